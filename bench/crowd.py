@@ -157,12 +157,12 @@ def add_array(waiting: int, *, node: Node, owner: Identity) -> Array:
     from deployments.given import read_given
     from deployments.lifecycle.array.rules.tasks import Tasks
     from deployments.lifecycle.array.services import Options, array_submit
-    from node.wake import unsent
+    from node.wake import suppress_wakeups
 
     one = tree(0)["allocations"]["part0"] | {"type": "task"}
     given = read_given({"allocations": {"work": one}, "nodes": {"here": {"allocations": ["work"]}}})
     tasks, options = Tasks.parse(f"1-{waiting}"), Options(name="sweep")
-    with unsent():
+    with suppress_wakeups():
         return array_submit(
             owner=owner, node=node, given=given, tasks=tasks, options=options, now=timezone.now()
         )

@@ -23,7 +23,7 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules.tokens import TokenList, issue_token, verify_token
-from node.actors.rules.envelope import Envelope, compose
+from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import Handle
 
 BEHAVIOR = "/dms/node/resources/free"
@@ -57,7 +57,7 @@ class Parties:
         self.until_ns = self.now_ns + 3_600 * 1_000_000_000
         self.node, self.organisation = PrivateKey.generate(), PrivateKey.generate()
         self.unit, self.caller, self.actor = (PrivateKey.generate() for _ in range(3))
-        self.did, self.handle = encode_did_key(self.node.public), Handle.of_key(self.node.public)
+        self.did, self.handle = encode_did_key(self.node.public), Handle.from_key(self.node.public)
         require = issue_token(
             self.node,
             action="delegate",
@@ -95,7 +95,7 @@ class Parties:
             chain=second,
         )
         sender = Handle(actor.public, encode_did_key(caller.public), actor.public.peer_id(), "user-1")
-        envelope = compose(
+        envelope = compose_envelope(
             to=self.handle,
             behavior=BEHAVIOR,
             sender=sender,

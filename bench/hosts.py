@@ -28,7 +28,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import KeyType, PrivateKey
 from capabilities.token.rules import tokens
-from node.actors.rules.envelope import Envelope, compose
+from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
 from tests.support.services import free_port
 from workers.p2p.control import Control
@@ -58,7 +58,7 @@ class Site:
     def receive(self, data: bytes, peer_id: str) -> Said:
         """Answer what asks for an answer."""
         question = Envelope.parse(data)
-        reply = question.reply({}, nonce=time.time_ns(), source=Handle.of_key(self.key.public))
+        reply = question.reply({}, nonce=time.time_ns(), source=Handle.from_key(self.key.public))
         return Said(answer=reply.sign(self.key).to_json())
 
     def gossip(self, data: bytes, peer_id: str) -> None:
@@ -104,10 +104,10 @@ class Site:
     def question(self, to: Site) -> bytes:
         """Return a question to another one, signed."""
         self.nonce += 1
-        asked = compose(
-            to=Handle.of_key(to.key.public),
+        asked = compose_envelope(
+            to=Handle.from_key(to.key.public),
             behavior="/x",
-            sender=Handle.of_key(self.key.public),
+            sender=Handle.from_key(self.key.public),
             nonce=self.nonce,
             now_ns=time.time_ns(),
             payload={},
@@ -128,10 +128,10 @@ class Site:
             expires_ns=time.time_ns() + 600 * 1_000_000_000,
         )
         return (
-            compose(
+            compose_envelope(
                 to=EMPTY,
                 behavior="/broadcast/hello",
-                sender=Handle.of_key(self.key.public),
+                sender=Handle.from_key(self.key.public),
                 nonce=self.nonce,
                 now_ns=time.time_ns(),
                 payload={},

@@ -18,7 +18,7 @@ from bench.result import Result
 from deployments.placement.queue.rules.backfill import Ending, Outlook, Waiting, look
 from deployments.placement.queue.rules.fairness import HOUR_S, Asking, Group, faded, in_turn
 from deployments.rules.demand import Demand, FreeCapacity
-from node.machine.rules.ledger import UNKNOWN, view_of
+from node.machine.rules.ledger import UNKNOWN_HEADROOM, build_ledger_view
 from node.machine.rules.resources import Resources
 
 MACHINES = 12
@@ -142,9 +142,9 @@ class Lab:
 
     def _outlook(self, machine: int) -> Outlook:
         running = self.running[machine].values()
-        view = view_of(OFFER, [], [job.needs for job, _ in running])
+        view = build_ledger_view(OFFER, [], [job.needs for job, _ in running])
         ends = [Ending(began + job.most_s, job.needs) for job, began in running]
-        return Outlook(FreeCapacity(view, UNKNOWN), ends, now=self.now)
+        return Outlook(FreeCapacity(view, UNKNOWN_HEADROOM), ends, now=self.now)
 
     def run(self) -> Outcome:
         """Let the month pass."""

@@ -32,10 +32,10 @@ def run() -> list[Result]:
     from dmsweb.setup.prepare import prepare
 
     prepare(lambda text: None)
-    from node.wake import unsent
+    from node.wake import suppress_wakeups
 
     # No worker runs here: the bench writes what they would report.
-    with unsent():
+    with suppress_wakeups():
         _onboard()
         # The small one comes first: the large one's lines in the ledger would slow it down, too.
         few, many = _measure(FEW), _measure(MANY)

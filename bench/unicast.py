@@ -74,23 +74,23 @@ def _asking() -> tuple[Callable[[], None], Callable[[], None], bytes]:
     from dmsweb.setup.prepare import prepare
 
     prepare(lambda text: None)
-    from node.actors.actor import local_actor
+    from node.actors.actor import get_local_actor
     from node.models import Peer
-    from node.peers.rules.multiaddr import way_of
-    from node.peers.services.sending import Destination, ask, of_peer
+    from node.peers.rules.multiaddr import get_transport_name
+    from node.peers.services.sending import Destination, build_peer_destination, invoke_peer
 
     peer = Peer.objects.get()
 
     def by(way: str) -> Callable[[], None]:
-        there = of_peer(peer)
-        addresses = tuple(address for address in there.addresses if way_of(address) == way)
+        there = build_peer_destination(peer)
+        addresses = tuple(address for address in there.addresses if get_transport_name(address) == way)
 
         def once() -> None:
-            ask(Destination(there.handle, addresses, peer), PATH, None, timeout_s=10.0)
+            invoke_peer(Destination(there.handle, addresses, peer), PATH, None, timeout_s=10.0)
 
         return once
 
-    sample = local_actor().compose(of_peer(peer).handle, PATH, None, reply=True)
+    sample = get_local_actor().compose(build_peer_destination(peer).handle, PATH, None, reply=True)
     return by("https"), by("libp2p"), sample.to_json()
 
 

@@ -68,11 +68,11 @@ from deployments.views import (
     deployment_shutdown,
     deployment_start,
 )
-from node.actors.invocation import may
-from node.admin import ReservationAdmin, invoke_told, state_mark
+from node.actors.invocation import can_invoke
+from node.admin import ReservationAdmin, invoke_and_report, render_state_badge
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.models import Reservation
-from node.pages.panel import in_panel
+from node.pages.panel import render_in_admin
 
 RESTART = "/dms/node/allocation/restart"
 STOP = "/dms/node/allocation/stop"
@@ -88,14 +88,14 @@ def shut_down(request: HttpRequest, keys: Iterable[str]) -> None:
 def each(request: HttpRequest, behavior: str, keys: Iterable[str], done: str) -> None:
     """Invoke a behavior with each deployment's id, and show each result."""
     for key in list(keys):
-        invoke_told(request, behavior, {"ID": key}, f"Deployment {key[:8]}", done)
+        invoke_and_report(request, behavior, {"ID": key}, f"Deployment {key[:8]}", done)
 
 
 def control(request: HttpRequest, behavior: str, rows: QuerySet[Allocation], done: str) -> None:
     """Invoke a behavior with each allocation, and show each result."""
     for row in rows:
         asked = {"ID": row.deployment_id, "AllocationName": str(row) if row.current else row.instance_name}
-        invoke_told(request, behavior, asked, f"Allocation {row} of {row.deployment_id[:8]}", done)
+        invoke_and_report(request, behavior, asked, f"Allocation {row} of {row.deployment_id[:8]}", done)
 
 
 @admin.register(Deployment)
@@ -116,11 +116,11 @@ class DeploymentAdmin(ReadOnlyAdmin):
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         """Return whether the person may deploy."""
-        return may(get_caller_identity(request), NEW)
+        return can_invoke(get_caller_identity(request), NEW)
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> HttpResponse:
         """Deploy with the form and the editor that all people use."""
-        return in_panel(deployment_new, request)
+        return render_in_admin(deployment_new, request)
 
     def change_view(
         self, request: HttpRequest, object_id: str, form_url: str = "", extra_context: Any = None
@@ -129,7 +129,7 @@ class DeploymentAdmin(ReadOnlyAdmin):
         if request.method == "POST":
             if (act := ACTS.get(request.POST.get("act", ""))) is None:
                 raise PermissionDenied
-            return in_panel(act, request, pk=object_id)
+            return render_in_admin(act, request, pk=object_id)
         row = self.get_object(request, object_id)
         if row is None and "X-Live" in request.headers:
             raise Http404  # the open page then leads to the list and says why
@@ -144,7 +144,7 @@ class DeploymentAdmin(ReadOnlyAdmin):
     @admin.display(description="status", ordering="status")
     def status_shown(self, row: Deployment) -> SafeString:
         """The status in its colour."""
-        return state_mark(row.shown)
+        return render_state_badge(row.shown)
 
     @admin.action(description="Shut down")
     def shut_down(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
@@ -259,7 +259,7 @@ class AllocationAdmin(ReadOnlyAdmin):
     @admin.display(description="status", ordering="status")
     def status_shown(self, row: Allocation) -> SafeString:
         """The status in its colour."""
-        return state_mark(row.status)
+        return render_state_badge(row.status)
 
     @admin.action(description="Restart")
     def restart(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
@@ -454,11 +454,11 @@ class QueueGroupAdmin(ReadOnlyAdmin):
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         """Return whether the person may set weights."""
-        return may(get_caller_identity(request), SET_WEIGHT)
+        return can_invoke(get_caller_identity(request), SET_WEIGHT)
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> HttpResponse:
         """Show the queue and the weights, with the form that sets them."""
-        return in_panel(queue_page, request)
+        return render_in_admin(queue_page, request)
 
 
 @admin.register(Quota)
@@ -478,11 +478,11 @@ class QuotaAdmin(ReadOnlyAdmin):
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         """Return whether the person may set limits."""
-        return may(get_caller_identity(request), SET_QUOTA)
+        return can_invoke(get_caller_identity(request), SET_QUOTA)
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> HttpResponse:
         """Show the limits and the use of all accounts, with the form that sets them."""
-        return in_panel(quota_page, request)
+        return render_in_admin(quota_page, request)
 
 
 class ReleasableReservationAdmin(ReservationAdmin):

@@ -48,9 +48,9 @@ from node.capability.rules.money import TotalDocument
 from node.machine.api import AllocationId
 from node.machine.rules.gpus import GpuDocument
 from node.models import DOCUMENTS as NODE_DOCUMENTS
-from node.pages.lists import Exported, listed, page_of
-from node.pages.shapes import shaped
-from node.pages.verbs import Members, Verb, Verbs
+from node.pages.lists import ExportMixin, build_paginated_response, paginated_action
+from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.shapes import schema_from_return_type
 from node.peers.selectors.names import SiteNames
 
 
@@ -95,13 +95,13 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
     )
     ports = serializers.SerializerMethodField(help_text="The public ports of its running allocations.")
 
-    @shaped
+    @schema_from_return_type
     def get_machines(self, row: Deployment) -> list[Machine]:
         """Return the machines on which it runs, or has run last."""
         places = sorted({(one.node__site, one.node__name) for one in self._placed.get(row.pk, ())})
         return [{"node": node, "site_name": self._names.name(site)} for site, node in places]
 
-    @shaped
+    @schema_from_return_type
     def get_ports(self, row: Deployment) -> list[GivenPort]:
         """Return the ports that lead to it now."""
         running = (one for one in self._placed.get(row.pk, ()) if one.status == Allocation.Status.RUNNING)
@@ -119,7 +119,7 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             found.setdefault(one.deployment_id, []).append(one)
         return found
 
-    @shaped
+    @schema_from_return_type
     def get_public(self, row: Deployment) -> list[PublicPort]:
         """Return its publications."""
         return [one.document() for one in self._publications.get(row.pk, ())]
@@ -129,7 +129,7 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
         """The publications of all rows of the page, or of the one row."""
         return publications(row.pk for row in getattr(self.parent, "instance", None) or [self.instance])
 
-    @shaped
+    @schema_from_return_type
     def get_needed(self, row: Deployment) -> Needed:
         """Return what it needs: `cpu_cores`, `ram_bytes`, `disk_bytes`, `gpus`; empty when it has ended."""
         needed = needed_by(row)
@@ -248,7 +248,7 @@ class DeploymentDetailSerializer(DeploymentSerializer):
         succession = succession_of(row, get_caller_identity(self.context["request"]))
         return asdict(succession) if succession else None
 
-    @shaped
+    @schema_from_return_type
     def get_warnings(self, row: Deployment) -> list[Doubt]:
         """Return the warnings about its placement."""
         return [problem.document() for problem in warnings_of(row)]
@@ -257,12 +257,12 @@ class DeploymentDetailSerializer(DeploymentSerializer):
         """Return the names of the sites and nodes that could not be told yet to stop."""
         return unreached(row)
 
-    @shaped
+    @schema_from_return_type
     def get_price(self, row: Deployment) -> TotalDocument:
         """Return what it costs for an hour."""
         return total_of(row).document()
 
-    @shaped
+    @schema_from_return_type
     def get_manifest(self, row: Deployment) -> Manifest:
         """Return the manifest: each allocation with its node, address and ports."""
         return manifest_of(row)
@@ -300,20 +300,20 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
 
     capability: ClassVar = {"events": "/dms/node/deployment/info", "": "/dms/node/deployment/list"}
     verbs: ClassVar = {
-        "create": Verb("/dms/node/deployment/new"),
-        "stop": Verb("/dms/node/deployment/shutdown"),
-        "start": Verb("/dms/node/deployment/start"),
-        "move": Verb("/dms/node/deployment/move"),
-        "restart": Verb("/dms/node/allocation/restart"),
-        "update": Verb(UPDATE),
-        "plan": Verb(f"{UPDATE}/plan"),
-        "rollback": Verb(f"{UPDATE}/rollback"),
-        "scale": Verb(f"{UPDATE}/scale"),
-        "promote": Verb(f"{UPDATE}/promote"),
-        "cancel": Verb(f"{UPDATE}/cancel"),
-        "difference": Verb("/dms/node/deployment/info/difference"),
-        "partial_update": Verb("/dms/node/deployment/team"),
-        "destroy": Verb("/dms/node/deployment/delete"),
+        "create": BehaviorAction("/dms/node/deployment/new"),
+        "stop": BehaviorAction("/dms/node/deployment/shutdown"),
+        "start": BehaviorAction("/dms/node/deployment/start"),
+        "move": BehaviorAction("/dms/node/deployment/move"),
+        "restart": BehaviorAction("/dms/node/allocation/restart"),
+        "update": BehaviorAction(UPDATE),
+        "plan": BehaviorAction(f"{UPDATE}/plan"),
+        "rollback": BehaviorAction(f"{UPDATE}/rollback"),
+        "scale": BehaviorAction(f"{UPDATE}/scale"),
+        "promote": BehaviorAction(f"{UPDATE}/promote"),
+        "cancel": BehaviorAction(f"{UPDATE}/cancel"),
+        "difference": BehaviorAction("/dms/node/deployment/info/difference"),
+        "partial_update": BehaviorAction("/dms/node/deployment/team"),
+        "destroy": BehaviorAction("/dms/node/deployment/delete"),
     }
     addressed = ("id",)
     serializer_class = DeploymentSerializer
@@ -369,7 +369,7 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
             look_note(get_caller_identity(self.request), deployment)
         return deployment
 
-    def made(self, members: Members, result: Members) -> tuple[str, bool]:
+    def identify_created_row(self, members: RequestFields, result: RequestFields) -> tuple[str, bool]:
         """Return the id of the new deployment."""
         return result["ensemble_id"], True
 
@@ -397,13 +397,13 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
             return bool(self.get_object())
         return False
 
-    @listed(EventSerializer)
+    @paginated_action(EventSerializer)
     def events(self, request: Request, pk: str = "") -> Response:
         """List the deployment's timeline, oldest first."""
-        return page_of(self, self.get_object().events.order_by("at", "id"))
+        return build_paginated_response(self, self.get_object().events.order_by("at", "id"))
 
 
-class EventViewSet(Exported, viewsets.ReadOnlyModelViewSet[DeploymentEvent]):
+class EventViewSet(ExportMixin, viewsets.ReadOnlyModelViewSet[DeploymentEvent]):
     """The timelines of all deployments together."""
 
     capability: ClassVar = "/dms/node/deployment/info"

@@ -18,7 +18,7 @@ class DeploymentsConfig(AppConfig):
         from deployments.remote.services.routing import to_allocation, to_ensemble
         from node.actors.registry import load_behaviors
         from node.actors.rules.inboxes import ROUTES
-        from node.machine.signals import freed
+        from node.machine.signals import capacity_freed
         from node.status.metrics import SOURCES
 
         load_behaviors("deployments")
@@ -27,4 +27,4 @@ class DeploymentsConfig(AppConfig):
         if of_deployments not in SOURCES:
             SOURCES.append(of_deployments)
         ROUTES.extend(route for route in (to_allocation, to_ensemble) if route not in ROUTES)
-        freed.connect(on_freed, dispatch_uid="deployments.on_freed")
+        capacity_freed.connect(on_freed, dispatch_uid="deployments.on_freed")

@@ -48,7 +48,7 @@ from deployments.spec.formats.answers import PublicPort
 from deployments.submit import deployment_submit, warnings_before
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
-from node.actors.rules.phrases import Either
+from node.actors.rules.phrases import ConditionalPhrase
 
 SORTABLE = ("created_at", "updated_at", "completed_at", "name", "status")
 LOG_TEXT_BYTES = 262_144
@@ -413,7 +413,7 @@ class DeploymentTeamResponse(Message):
     request=DeploymentTeamRequest,
     response=DeploymentTeamResponse,
     changes=True,
-    audit=Either(
+    audit=ConditionalPhrase(
         "Team", "", "share {ID:deployment} with {Team:team}", "stop sharing {ID:deployment} with a team"
     ),
 )

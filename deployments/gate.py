@@ -41,11 +41,11 @@ from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.dataset.selectors import demand_datasets
 from deployments.storage.volume.places import request_for
-from node.capability.rules.money import ABOVE_LIMIT, Money, Total
+from node.capability.rules.money import ABOVE_LIMIT, HourlyTotal, Money
 from node.machine.services.hardware import usage_of
 from node.machine.services.ledger import NOBODY_AHEAD
 from node.models import Node, Peer
-from node.peers.services.host import host_up
+from node.peers.services.host import is_p2p_host_up
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -110,7 +110,7 @@ class Work:
 class Quote:
     """The price for an hour, or None while something has no place. `why` says why the asker has to agree to it."""
 
-    price: Total | None
+    price: HourlyTotal | None
     why: str
 
 
@@ -171,11 +171,11 @@ def ask_price(
     owners = None if by.pk == work.owner.pk else limit_of(work.owner)
     if own is None and owners is None:
         return
-    before = total_of(work.deployment) if work.deployment else Total()
+    before = total_of(work.deployment) if work.deployment else HourlyTotal()
     quote = quoted() if quoted else _quote(work, own, times, before)
     # Work without a place may get one a moment later, at any price.
     if owners is not None and (
-        quote.price is None or (quote.price.above(owners) and quote.price.exceeds(before))
+        quote.price is None or (quote.price.is_above_limit(owners) and quote.price.exceeds(before))
     ):
         cost = NOT_PLACED if quote.price is None else f"it would cost {quote.price.words}"
         text = f"{cost}, and {work.owner} wants to be asked first"
@@ -184,11 +184,11 @@ def ask_price(
         raise Refusal(ABOVE_LIMIT, quote.why, status=409, hint=AGREE)
 
 
-def _quote(work: Work, limit: Money | None, times: int, before: Total) -> Quote:
+def _quote(work: Work, limit: Money | None, times: int, before: HourlyTotal) -> Quote:
     made = work.planned()
     why = question_about(limit, made, times).why
     # Ended allocations return to their machines, even if others are cheaper.
-    if not (why or work.replaces) and limit is not None and before.above(limit):
+    if not (why or work.replaces) and limit is not None and before.is_above_limit(limit):
         why = f"it cost {before.words} the last time; your limit is {limit.words} an hour"
     return Quote(made.price if made.placeable else None, why)
 
@@ -202,7 +202,7 @@ def demand_allowances(work: Work) -> None:
 def others_asked(owner: Identity, config: Ensemble) -> bool:
     """Return whether other nodes or sites may run a part of the ensemble; each checks its allowances when it bids."""
     asked, silent = sites_to_ask(request_for(owner, config, name_of(config)))
-    return bool(asked or (silent and host_up())) or Node.objects.count() > 1
+    return bool(asked or (silent and is_p2p_host_up())) or Node.objects.count() > 1
 
 
 def admit(

@@ -98,7 +98,7 @@ def _nodes(keys: set[UUID]) -> dict[UUID, Node]:
 @lru_cache(maxsize=4096)
 def _handle(did: str) -> HandleDocument:
     """Return the document of the handle of a DID. It is cached: do not change it."""
-    return Handle.of_did(did).document()
+    return Handle.from_did(did).document()
 
 
 def _orchestrator(deployment: Deployment, did: str) -> HandleDocument:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from deployments.models import Allocation
     from deployments.spec.formats.bundle import Bundle
     from node.backup.models import Snapshot
-    from node.backup.rules.snapshots import Entry as BackedUp
+    from node.backup.rules.snapshots import SnapshotFile
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,7 +265,7 @@ class Outside:
     # Returns the id of the image that has a name on this machine; empty if there is none, or nobody knows.
     image_id: Callable[[str], str] | None = None
     # Returns what lies in a folder of the backup of a volume, for the identity with this id. Raises Refusal.
-    backed_up: Callable[[Snapshot, str, int], list[BackedUp]] | None = None
+    backed_up: Callable[[Snapshot, str, int], list[SnapshotFile]] | None = None
 
 
 OUTSIDE = Outside()

@@ -38,9 +38,9 @@ from deployments.services.series import kept_by_arrays
 from deployments.services.sleep import end_pause
 from deployments.services.timeline import announce
 from deployments.storage.volume.unnamed import unnamed_drop
-from node.hosts.selectors import leader_node
-from node.machine.services.kept import kept_drop
-from node.wake import node_queue, wake
+from node.hosts.selectors import get_leader_node
+from node.machine.services.kept_containers import remove_kept_containers
+from node.wake import enqueue_on_commit, format_node_queue
 from node.workers.downtime import measure_downtime_s
 
 TAKE_AWAY = "workers.tasks.removal.take_away"
@@ -79,7 +79,7 @@ def _mark(keys: list[str], actor: str) -> int:
         usage_keep([row.pk for row in rows], timezone.now())
         Deployment.objects.filter(pk__in=[row.pk for row in rows]).update(delete_wanted=True)
         publications_end(rows)
-        kept_drop(deployment_id__in=[row.pk for row in rows])
+        remove_kept_containers(deployment_id__in=[row.pk for row in rows])
         parts_retire(rows, timezone.now())  # it finds paused jobs by the mark that `end_pause` takes away
         end_pause(rows)
         begun = Allocation.objects.filter(BEGUN, deployment__in=rows)
@@ -94,7 +94,7 @@ def _mark(keys: list[str], actor: str) -> int:
             announce(row)
         unnamed_drop()
         if rows:
-            wake(TAKE_AWAY, queue=node_queue(leader_node().pk))
+            enqueue_on_commit(TAKE_AWAY, queue=format_node_queue(get_leader_node().pk))
     return len(rows)
 
 

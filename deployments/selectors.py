@@ -41,8 +41,8 @@ from deployments.spec.ensemble.copies import writer_warnings
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.ensemble.standby import data_warnings
 from deployments.spec.formats.answers import GivenPort
-from node.machine.rules.instances import FIRST
-from node.machine.rules.resources import Resources, sum_of
+from node.machine.rules.instances import FIRST_ROUND
+from node.machine.rules.resources import Resources, sum_resource_amounts
 
 # No id is longer, and SQLite refuses a pattern of 50 kB.
 ID_LENGTH = 64
@@ -86,7 +86,7 @@ def needed_by(deployment: Deployment) -> Resources | None:
 @lru_cache(maxsize=DEMANDS_KEPT)
 def _needed(demand: str) -> Resources:
     """Return the sum of a demand in JSON. A list asks for each of its rows, and most demands repeat."""
-    return sum_of(Demand.parse(json.loads(demand)).parts)
+    return sum_resource_amounts(Demand.parse(json.loads(demand)).parts)
 
 
 def _of(identity: Identity, owner: str, deployment: str = "") -> Q:
@@ -297,7 +297,7 @@ def instances_of(key: str) -> Q:
     rows = Q(deployment_id=deployment, ensemble_node=node, name=name)
     if not marked:
         return rows
-    return rows & Q(pk=public if number == FIRST else key)
+    return rows & Q(pk=public if number == FIRST_ROUND else key)
 
 
 def with_id(key: str) -> Q:

@@ -59,7 +59,7 @@ from deployments.storage.volume.services import refuse_second_writer
 from deployments.storage.volume.told import volumes_told
 from node.machine.rules.succession import Predecessors
 from node.models import Node, Peer
-from node.wake import wake
+from node.wake import enqueue_on_commit
 
 
 def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble, name_owners: NameOwners) -> None:
@@ -185,7 +185,7 @@ def deployment_submit(
         if config.timing.hours:
             hours_follow(deployment, config)
         announce(deployment)
-        wake(ADVANCE, deployment.pk, queue="orchestrator")
+        enqueue_on_commit(ADVANCE, deployment.pk, queue="orchestrator")
     return deployment
 
 
@@ -209,7 +209,7 @@ def _all_connect() -> bool:
     nodes = Node.known.filter(Q(site="") | ~Q(router_engine=""), lost_at=None, left_at=None)
     engines = nodes.values_list("router_engine", flat=True)
     peers = Peer.objects.filter(blocked_at=None).only("version")
-    return can_connect(list(engines)) and all(peer.reaches(PARTS_SINCE) for peer in peers)
+    return can_connect(list(engines)) and all(peer.has_min_release(PARTS_SINCE) for peer in peers)
 
 
 def queue_seconds(requested: float | None) -> float:

@@ -18,8 +18,8 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation, Deployment
-from node.logger.rules.context import FOLLOWERS, bind
-from node.logger.rules.spans import TRACES, label
+from node.logger.rules.context import FOLLOWERS, bind_log_ids
+from node.logger.rules.spans import TRACES, set_span_attributes
 
 Key = TypeVar("Key")
 Result = TypeVar("Result")
@@ -32,7 +32,7 @@ def following(name: str, key: object, model: type[Model] = Deployment) -> Iterat
     `key` is that of the deployment, or of a row of `model` that has a `deployment`.
     """
     found = None
-    if TRACES.on:
+    if TRACES.is_enabled:
         way = "" if model is Deployment else "deployment__"
         rows: QuerySet[Model] = QuerySet(model)
         found = rows.filter(pk=key).values_list(f"{way}pk", f"{way}trace", f"{way}created_at").first()
@@ -42,8 +42,8 @@ def following(name: str, key: object, model: type[Model] = Deployment) -> Iterat
     deployment_id, trace, created_at = found
     if timezone.now() - created_at > timedelta(seconds=NUMBERS.trace_follow_s):
         trace = ""
-    label(within=trace, deployment=deployment_id)
-    with bind(deployment=deployment_id), TRACES.span(name, within=trace, quiet=True):
+    set_span_attributes(within=trace, deployment=deployment_id)
+    with bind_log_ids(deployment=deployment_id), TRACES.span(name, within=trace, quiet=True):
         yield
 
 
@@ -63,7 +63,7 @@ def follows(model: type[Model]) -> Callable[[Callable[[Key], Result]], Callable[
 
 def _saved(instance: Deployment, created: bool, **_: object) -> None:
     if created:
-        label(deployment=instance.pk)
+        set_span_attributes(deployment=instance.pk)
 
 
 def register() -> None:

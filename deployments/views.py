@@ -18,7 +18,7 @@ from deployments.placement.consent.views import accept_posted
 from deployments.selectors import visible_to
 from node.actors import invocation
 from node.capability.rules.money import ABOVE_LIMIT
-from node.pages.requests import demand, invoke, refusals_told
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 
 INFO = "/dms/node/deployment/info"
 LIST = "/dms/node/deployment/list"
@@ -35,7 +35,7 @@ SHARE = "/dms/node/deployment/share"
 @login_required
 def deployment_list(request: HttpRequest) -> HttpResponse:
     """Show the deployments that the person may see, filtered and sorted by the query."""
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
     schedules, more_schedules = schedule_lines(identity, request.GET.dict())
     context = {
@@ -44,7 +44,7 @@ def deployment_list(request: HttpRequest) -> HttpResponse:
         "more_schedules": more_schedules,
         "origins": origins(identity),
         "columns": COLUMNS,
-        "may_deploy": invocation.may(identity, NEW),
+        "may_deploy": invocation.can_invoke(identity, NEW),
     }
     return render(request, "deployments/list.html", context)
 
@@ -54,9 +54,9 @@ def deployment_list(request: HttpRequest) -> HttpResponse:
 def deployment_share(request: HttpRequest, pk: str) -> HttpResponse:
     """Share a deployment with a person or a team, or end that."""
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
-    with refusals_told(request):
+    with flash_refusals(request):
         name, level = request.POST.get("with", "").strip(), request.POST.get("level") or None
-        answer = invoke(request, SHARE, {"ID": deployment.pk, "With": name, "Level": level})
+        answer = invoke_as_user(request, SHARE, {"ID": deployment.pk, "With": name, "Level": level})
         names = ", ".join(one["Name"] for one in answer["Shared"]) or "nobody"
         messages.info(request, f"{deployment.name} is shared with {names}.")
     return redirect("deployment-settings" if "settings" in request.POST else "deployment", pk=pk)
@@ -67,8 +67,8 @@ def deployment_share(request: HttpRequest, pk: str) -> HttpResponse:
 def deployment_leave(request: HttpRequest, pk: str) -> HttpResponse:
     """Give up a deployment that somebody shares with the person."""
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
-    with refusals_told(request):
-        answer = invoke(request, LEAVE, {"ID": deployment.pk})
+    with flash_refusals(request):
+        answer = invoke_as_user(request, LEAVE, {"ID": deployment.pk})
         messages.info(request, f"{answer['Name']} is no longer shared with you.")
     return redirect("deployments")
 
@@ -79,8 +79,8 @@ def deployment_shutdown(request: HttpRequest, pk: str) -> HttpResponse:
     """Shut a deployment down."""
     identity = get_caller_identity(request)
     deployment = get_object_or_404(visible_to(identity), pk=pk)
-    with refusals_told(request):
-        invoke(request, SHUTDOWN, {"ID": deployment.pk})
+    with flash_refusals(request):
+        invoke_as_user(request, SHUTDOWN, {"ID": deployment.pk})
         messages.info(request, f"{deployment.name} is stopping.")
     return redirect("deployment", pk=pk)
 
@@ -93,7 +93,7 @@ def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
     try:
         give_posted(request, deployment.owner)
         accept_posted(request)
-        invoke(request, START, {"ID": deployment.pk, "Agreed": bool(request.POST.get("agreed"))})
+        invoke_as_user(request, START, {"ID": deployment.pk, "Agreed": bool(request.POST.get("agreed"))})
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
             return render(request, "deployments/start.html", {"it": deployment, "question": refusal.detail})
@@ -111,10 +111,10 @@ def deployment_allocation(request: HttpRequest, pk: str) -> HttpResponse:
     """Restart or stop one allocation."""
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     act, name = request.POST.get("act", ""), request.POST.get("allocation", "")
-    with refusals_told(request):
+    with flash_refusals(request):
         if act not in ALLOCATION_ACTS:
             raise Refusal("invalid_request", f"there is no action {act[:20]!r}", hint="restart or stop")
-        invoke(request, f"/dms/node/allocation/{act}", {"ID": deployment.pk, "AllocationName": name})
+        invoke_as_user(request, f"/dms/node/allocation/{act}", {"ID": deployment.pk, "AllocationName": name})
         messages.info(request, f"{name} is being {ALLOCATION_ACTS[act]}.")
     return redirect("deployment", pk=pk)
 
@@ -125,7 +125,7 @@ def deployment_delete(request: HttpRequest, pk: str) -> HttpResponse:
     """Delete an ended deployment."""
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     try:
-        invoke(request, DELETE, {"ID": deployment.pk})
+        invoke_as_user(request, DELETE, {"ID": deployment.pk})
     except Refusal as refusal:
         messages.error(request, refusal.detail_with_hint)
         return redirect("deployment", pk=pk)

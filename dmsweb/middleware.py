@@ -15,7 +15,7 @@ from django.shortcuts import render
 from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Refusal
 from dmsweb.api.problems import answer
-from node.logger.rules.context import REQUEST_ID, bind
+from node.logger.rules.context import REQUEST_ID, bind_log_ids
 
 HEADER = "X-Request-ID"
 
@@ -30,7 +30,7 @@ class RequestIdMiddleware:
         """Answer the request with its id in a header. An unsuitable id from the client is replaced."""
         given = request.headers.get(HEADER, "")
         chosen = given if REQUEST_ID.fullmatch(given) else uuid.uuid4().hex
-        with bind(request=chosen):
+        with bind_log_ids(request=chosen):
             response = self.get_response(request)
         response.headers[HEADER] = chosen
         return response

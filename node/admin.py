@@ -18,8 +18,8 @@ from capabilities.audit.recorder import record_changes
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root, record_audit_entry
-from node.allowance.rules import read
-from node.allowance.services import everybody_set
+from node.allowance.rules import parse_allowance
+from node.allowance.services import set_allowances_for_everybody
 from node.backup import admin as backup  # noqa: F401 - registers its pages
 from node.machine.views import node_offboard, node_onboard
 from node.models import (
@@ -49,32 +49,32 @@ from node.models import (
     Volume,
 )
 from node.notice import admin as notices  # noqa: F401 - registers its pages
-from node.pages.panel import in_panel
-from node.pages.requests import done_told, invoke
-from node.pages.rules.states import state_of
+from node.pages.panel import render_in_admin
+from node.pages.requests import flash_success, invoke_as_user
+from node.pages.rules.states import get_state_display
 from node.periodic import admin as periodic  # noqa: F401 - registers its page
 from node.storage import admin as storage  # noqa: F401 - registers its pages
 
 DELETE_VOLUME = "/dms/node/volume/delete"
 
 
-def state_mark(name: str) -> SafeString:
+def render_state_badge(name: str) -> SafeString:
     """Draw the word of a state in its colour, from the table that pages use."""
-    state = state_of(name)
+    state = get_state_display(name)
     return format_html('<span class="state state-{}">{}</span>', state.colour, state.word)
 
 
-def invoke_told(
-    request: HttpRequest, behavior: str, asked: Mapping[str, object], what: str, done: str
+def invoke_and_report(
+    request: HttpRequest, behavior: str, payload: Mapping[str, object], what: str, done: str
 ) -> None:
     """Invoke a behavior for one chosen row, and show the result."""
     try:
-        done_told(request, f"{what} {done}", invoke(request, behavior, asked))
+        flash_success(request, f"{what} {done}", invoke_as_user(request, behavior, payload))
     except Refusal as refusal:
         messages.error(request, f"{what}: {refusal.detail_with_hint}")
 
 
-class Lines(forms.JSONField):
+class LineListField(forms.JSONField):
     """A list that people write with one item a line. JSON is accepted, too, because programs send it."""
 
     def __init__(self, help_text: str) -> None:
@@ -84,9 +84,9 @@ class Lines(forms.JSONField):
         """Return the document that the text means."""
         if not isinstance(value, str) or value.lstrip().startswith(("[", "{")):
             return super().to_python(value)
-        return self.of_lines([line.strip() for line in value.splitlines() if line.strip()])
+        return self.parse_lines([line.strip() for line in value.splitlines() if line.strip()])
 
-    def of_lines(self, lines: list[str]) -> Any:
+    def parse_lines(self, lines: list[str]) -> Any:
         """Return the document with these lines."""
         return lines
 
@@ -101,10 +101,10 @@ class Lines(forms.JSONField):
         return "\n".join(value) if isinstance(value, list) else value
 
 
-class NamedLines(Lines):
+class KeyValueLinesField(LineListField):
     """An object that people write with one `name: value` a line."""
 
-    def of_lines(self, lines: list[str]) -> Any:
+    def parse_lines(self, lines: list[str]) -> Any:
         """Return the values by their names."""
         if wrong := [line for line in lines if ":" not in line]:
             raise forms.ValidationError(f"{wrong[0][:80]!r} has no name. Write it as in country: Germany.")
@@ -114,8 +114,8 @@ class NamedLines(Lines):
 class NodeForm(forms.ModelForm):  # type: ignore[type-arg]
     """The fields that the owner sets. `allowances` lists those for everybody, in the form of release 0.1."""
 
-    location = NamedLines("Write continent, country and city each on a line, as in country: Germany.")
-    allowances = Lines(
+    location = KeyValueLinesField("Write continent, country and city each on a line, as in country: Germany.")
+    allowances = LineListField(
         "Allowances for everybody, also on other sites, one a line, such as privileged. The machine's page has those "
         "for people and teams."
     )
@@ -133,16 +133,16 @@ class NodeForm(forms.ModelForm):  # type: ignore[type-arg]
         present: list[str] = self.instance.allowances
         if self.add_prefix("allowances") not in self.data:
             return present
-        listed = self.cleaned_data["allowances"] or []
-        if not isinstance(listed, list) or not all(isinstance(item, str) and item for item in listed):
+        lines = self.cleaned_data["allowances"] or []
+        if not isinstance(lines, list) or not all(isinstance(line, str) and line for line in lines):
             raise forms.ValidationError("Write one name a line, such as privileged.")
-        found = []
-        for item in listed:
-            allowance, reasons = (item, ()) if item in present else read(*item.split(" ", 1))
+        allowances = []
+        for line in lines:
+            allowance, reasons = (line, ()) if line in present else parse_allowance(*line.split(" ", 1))
             if reasons:
                 raise forms.ValidationError(f"{reasons[0].message}: {reasons[0].hint}.")
-            found.append(allowance)
-        return found
+            allowances.append(allowance)
+        return allowances
 
 
 @admin.register(Node)
@@ -172,7 +172,7 @@ class NodeAdmin(ReadOnlyAdmin):
 
         def page(name: str) -> URLPattern:
             def view(request: HttpRequest, pk: str) -> HttpResponse:
-                return in_panel(views[name], request, pk=pk)
+                return render_in_admin(views[name], request, pk=pk)
 
             return path(f"<uuid:pk>/{name}/", self.admin_site.admin_view(view), name=f"node_{name}")
 
@@ -186,7 +186,9 @@ class NodeAdmin(ReadOnlyAdmin):
         """Write the owner's two fields and nothing that the worker measures."""
         with record_changes() as recorder:
             obj.save(update_fields=["location"])
-            everybody_set(obj, form.cleaned_data["allowances"], by=get_caller_identity(request))
+            set_allowances_for_everybody(
+                obj, form.cleaned_data["allowances"], by=get_caller_identity(request)
+            )
         record_audit_entry(
             actor=get_caller_identity(request).did,
             path="/dms/node/allowances",
@@ -247,7 +249,7 @@ class ReservationAdmin(ReadOnlyAdmin):
     @admin.display(description="state", ordering="state")
     def state_shown(self, row: Reservation) -> SafeString:
         """Return the state in its colour."""
-        return state_mark(row.state)
+        return render_state_badge(row.state)
 
 
 @admin.register(PortReservation)
@@ -322,8 +324,8 @@ class VolumeAdmin(ReadOnlyAdmin):
     def delete_volumes(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
         """Delete the chosen volumes. Those that an allocation mounts stay."""
         for row in rows:
-            asked = {"Name": row.name, "ID": row.pk}
-            invoke_told(request, DELETE_VOLUME, asked, f"Volume {row.name}", "is deleted")
+            payload = {"Name": row.name, "ID": row.pk}
+            invoke_and_report(request, DELETE_VOLUME, payload, f"Volume {row.name}", "is deleted")
 
 
 @admin.register(NodeEvent)

@@ -16,11 +16,13 @@ class NodeConfig(AppConfig):
         from capabilities.token.revocations import add_revocation_listener
         from node.actors.registry import load_behaviors
         from node.models import Peer
-        from node.peers.services.host import host_need
-        from node.peers.services.outgoing import revocation_out
-        from node.peers.services.revocations import revocation_gossip
+        from node.peers.services.host import request_p2p_host
+        from node.peers.services.outgoing import enqueue_revocations
+        from node.peers.services.revocations import schedule_revocation_gossip
 
         load_behaviors("node")
-        add_revocation_listener(revocation_out)
-        add_revocation_listener(revocation_gossip)
-        post_save.connect(host_need, sender=Peer, dispatch_uid="the first known site needs a libp2p host")
+        add_revocation_listener(enqueue_revocations)
+        add_revocation_listener(schedule_revocation_gossip)
+        post_save.connect(
+            request_p2p_host, sender=Peer, dispatch_uid="the first known site needs a libp2p host"
+        )

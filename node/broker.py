@@ -10,7 +10,7 @@ CONNECT_S = 2.0
 CONNECTIONS_MAX = 10_000
 
 
-def broker(timeout_s: float) -> Redis:
+def create_redis_client(timeout_s: float) -> Redis:
     """Return a new client, which waits `timeout_s` for an answer."""
     connect_s = min(timeout_s, CONNECT_S)
     return Redis.from_url(

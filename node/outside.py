@@ -7,10 +7,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Protocol, TypedDict, runtime_checkable
 
-from node.backup.rules.location import Location
+from node.backup.rules.location import RepositoryLocation
 from node.capability.rules.benchmark import Figure
 from node.machine.rules.hardware import HardwareDocument, UsageDocument
-from node.peers.rules.multiaddr import way_of
+from node.peers.rules.multiaddr import get_transport_name
 
 if TYPE_CHECKING:
     from node.storage.models import SiteStorage
@@ -24,22 +24,22 @@ class Interface(TypedDict):
     mac_address: str
 
 
-class Probe(Protocol):
+class HardwareProbe(Protocol):
     """Measures the machine on which this process runs."""
 
     def hardware(self) -> HardwareDocument:
         """Return the hardware facts, in the form of `node.machine.rules.hardware.HardwareFacts.document()`."""
 
     def usage(self) -> UsageDocument:
-        """Return what all programs use now, in the form of `node.machine.rules.hardware.Usage.document()`."""
+        """Return what all programs use now, in the form of `node.machine.rules.hardware.MachineUsage.document()`."""
 
     def benchmark(self, budget_s: float) -> dict[str, Figure]:
-        """Measure the machine within the time; return figures by name (`node.capability.rules.benchmark.NAMES`)."""
+        """Measure the machine within the time; return figures by name (`node.capability.rules.benchmark.FIGURE_LABELS`)."""
 
     def interfaces(self) -> list[Interface]:
         """Return the machine's network interfaces that are up: name, ip (a list), mac_address."""
 
-    def port_busy(self, port: int) -> bool:
+    def is_port_busy(self, port: int) -> bool:
         """Say whether something on the host listens on `port`, TCP or UDP, on any address."""
 
 
@@ -50,7 +50,9 @@ class Transport(Protocol):
     signed it.
     """
 
-    def carry(self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float) -> bytes:
+    def send_envelope(
+        self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float
+    ) -> bytes:
         """Send the envelope with `verb` (send, invoke, broadcast), and return the answer unparsed.
 
         `connect_s`: how long to wait for a connection before the address is given up; there may be another. Raises
@@ -62,15 +64,15 @@ class Transport(Protocol):
 
 
 @runtime_checkable
-class Gauge(Protocol):
+class BandwidthGauge(Protocol):
     """An ability that some transports have: measuring the bandwidth to an address."""
 
-    def width_kbps(self, address: str, timeout_s: float) -> float:
+    def measure_bandwidth_kbps(self, address: str, timeout_s: float) -> float:
         """Return the bandwidth of one connection to the address, in kbit/s. Raises
         `node.peers.rules.delivery.Unreachable`."""
 
 
-class Network(Protocol):
+class Libp2pNetwork(Protocol):
     """The site's libp2p host. Each method raises `node.peers.rules.delivery.Unreachable` when no host runs."""
 
     def publish(self, topic: str, envelope: bytes, timeout_s: float) -> None:
@@ -80,18 +82,18 @@ class Network(Protocol):
         """Publish a broadcast. Return the answers that arrive within the time, unparsed, as a JSON list of
         envelopes."""
 
-    def seen(self, what: str, timeout_s: float) -> Any:
+    def query_host(self, what: str, timeout_s: float) -> Any:
         """Return what the host sees: `peers`, `dht`, `score` or `counts`."""
 
 
 @dataclass
-class Outside:
-    """The registered interfaces. `transports` are by the result of `node.peers.rules.multiaddr.way_of` for an
+class ExternalInterfaces:
+    """The registered interfaces. `transports` are by the result of `node.peers.rules.multiaddr.get_transport_name` for an
     address."""
 
-    probe: Probe | None = None
+    probe: HardwareProbe | None = None
     transports: dict[str, Transport] = field(default_factory=dict)
-    network: Network | None = None
+    network: Libp2pNetwork | None = None
     # Return the ports that this site needs on the machine with what needs them, and what has a port: a container (its
     # name only if the caller may see it) or a process. Empty if unknown.
     site_ports: Callable[[], dict[int, str]] | None = None
@@ -113,14 +115,14 @@ class Outside:
     # Returns the IP address of a host's name, or the name if it has none.
     address_of: Callable[[str], str] = str
     # Returns the id of a repository of backups, which it makes if the address has none. Raises Refusal.
-    repository_open: Callable[[Location], str] | None = None
+    repository_open: Callable[[RepositoryLocation], str] | None = None
     # Tries whether a storage takes files. Raises Refusal.
     storage_try: Callable[[SiteStorage], None] | None = None
 
 
-OUTSIDE = Outside()
+OUTSIDE = ExternalInterfaces()
 
 
-def transport_of(address: str) -> Transport:
+def get_transport(address: str) -> Transport:
     """Return the transport that serves an address."""
-    return OUTSIDE.transports[way_of(address)]
+    return OUTSIDE.transports[get_transport_name(address)]

@@ -20,8 +20,8 @@ from node.actors import nonces
 from node.models import BenchmarkRun
 
 
-def _nonces(now: datetime) -> int:
-    return nonces.purge(int(now.timestamp()) * NS)
+def _purge_nonces(now: datetime) -> int:
+    return nonces.purge_expired_nonces(int(now.timestamp()) * NS)
 
 
 OPEN = (BenchmarkRun.Status.WANTED, BenchmarkRun.Status.RUNNING)
@@ -162,6 +162,6 @@ RULES: list[RetentionRule] = [
     CustomSweepRule(
         model="node.SeenNonce",
         why="deleted some minutes after the envelope has expired, once a minute",
-        by=_nonces,
+        by=_purge_nonces,
     ),
 ]

@@ -14,7 +14,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, can_see_all_deployments, get_scoped_deployment_id
-from node.hosts.rules.lease import own_term
+from node.hosts.rules.lease import get_own_leader_term
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import HardwareFacts
 from node.machine.rules.resources import Resources
@@ -33,26 +33,26 @@ from node.models import (
     Reservation,
     UsageSample,
 )
-from node.workers.rules import is_here
+from node.workers.rules import is_local_node
 
 
 def host_node() -> Node:
     """Return the node whose key is the site's: the first one, made by `./dms up`.
 
-    It stays the site's identity when its machine is gone. `node.hosts.selectors.leader_node` is the machine that acts.
+    It stays the site's identity when its machine is gone. `node.hosts.selectors.get_leader_node` is the machine that acts.
     """
-    node = _first_node()
+    node = _find_first_node()
     if node is None:
         raise Refusal("not_found", "this site has no node yet", status=404, hint=f"start the site: {DMS} up")
     return node
 
 
-def own_site_name() -> str:
+def get_own_site_name() -> str:
     """Return this site's name, which is that of its host node. Other sites see the same name."""
     return Node.objects.order_by("created_at", "pk").values_list("name", flat=True).first() or "dmsweb"
 
 
-def _first_node(key: UUID | None = None, name: str = "") -> Node | None:
+def _find_first_node(key: UUID | None = None, name: str = "") -> Node | None:
     nodes = Node.objects.select_related("identity").order_by("created_at", "pk")
     if key:
         nodes = nodes.filter(pk=key)
@@ -61,7 +61,7 @@ def _first_node(key: UUID | None = None, name: str = "") -> Node | None:
     return nodes.first()
 
 
-def node_option(node: Node) -> str:
+def format_node_option(node: Node) -> str:
     """Return the option that names the node in a command, with a blank before it; empty for the host node, the
     default."""
     return "" if node.pk == host_node().pk else f" --node {node.name}"
@@ -94,39 +94,39 @@ def node_named(text: str) -> Node:
 def local_node() -> Node:
     """Return the node this process acts for: by DMS_NODE_ID, by DMS_NODE (a name), else the site's first."""
     key, name = os.environ.get("DMS_NODE_ID", ""), os.environ.get("DMS_NODE", "")
-    node = _first_node(UUID(key) if key else None, name)
+    node = _find_first_node(UUID(key) if key else None, name)
     if node is None:
         what = f"node {key or name} not found" if key or name else "this site has no node yet"
         raise Refusal("not_found", what, status=404, hint=f"start the site: {DMS} up")
     return node
 
 
-def site_node() -> Node:
+def get_site_node() -> Node:
     """Return the node in whose name this process accepts requests: its own, but the first one under any leader."""
-    return host_node() if own_term() else local_node()
+    return host_node() if get_own_leader_term() else local_node()
 
 
-def local_ids() -> tuple[UUID, str]:
+def get_local_node_ids() -> tuple[UUID, str]:
     """Return the id and the DID of `local_node()`. A process that acts for one node reads them once."""
     key = os.environ.get("DMS_NODE_ID", "")
     if key not in _IDS:
         node = local_node()
-        found = node.pk, node.identity.did
+        ids = node.pk, node.identity.did
         if not key:
-            return found
-        _IDS[key] = found
+            return ids
+        _IDS[key] = ids
     return _IDS[key]
 
 
 _IDS: dict[str, tuple[UUID, str]] = {}
 
 
-def latest_sample(node: Node) -> UsageSample | None:
+def find_latest_usage_sample(node: Node) -> UsageSample | None:
     """Return the newest usage sample of the node."""
     return UsageSample.objects.filter(node=node).order_by("-at").first()
 
 
-def busy_fraction(node: Node, now: datetime) -> float | None:
+def compute_cpu_busy_fraction(node: Node, now: datetime) -> float | None:
     """Return how busy the machine's cores are, from 0 to 1, with all its programs; None before the first measurement.
 
     The result is the higher of the newest sample and the mean of the last `cpu_sustained_s`. So a machine that is
@@ -135,23 +135,23 @@ def busy_fraction(node: Node, now: datetime) -> float | None:
     samples = UsageSample.objects.filter(node=node, at__gt=now - timedelta(seconds=NUMBERS.cpu_sustained_s))
     recent = list(samples.order_by("-at").values_list("cpu_percent", flat=True))
     if not recent:
-        sample = latest_sample(node)
+        sample = find_latest_usage_sample(node)
         recent = [sample.cpu_percent] if sample else []
     return min(1.0, max(recent[0], sum(recent) / len(recent)) / 100) if recent else None
 
 
-def onboarded(node: Node) -> Resources | None:
+def find_onboarded_resources(node: Node) -> Resources | None:
     """Return what the node offers, None when it is not onboarded."""
     row = Onboarding.objects.filter(node=node).first()
-    return None if row is None else amount_of(row, node)
+    return None if row is None else read_row_resources(row, node)
 
 
-def offers_gpus() -> bool:
+def has_onboarded_gpus() -> bool:
     """Say whether the node of this machine offers any GPU."""
-    return any(map(is_here, Onboarding.objects.exclude(gpus=[]).values_list("node_id", flat=True)))
+    return any(map(is_local_node, Onboarding.objects.exclude(gpus=[]).values_list("node_id", flat=True)))
 
 
-def amount_of(row: Onboarding | Reservation, node: Node | None = None) -> Resources:
+def read_row_resources(row: Onboarding | Reservation, node: Node | None = None) -> Resources:
     """Return the resources in a row; with `node`, also the present traits of its CPU and its GPUs."""
     gpus = tuple(Gpu.parse(gpu) for gpu in row.gpus)
     if node is None:
@@ -191,8 +191,8 @@ def benchmarks_visible_to(identity: Identity) -> QuerySet[BenchmarkRun]:
 def reservations_visible_to(identity: Identity) -> QuerySet[Reservation]:
     """Return the lines of the ledger: all, or those of the identity's own allocations."""
     rows = Reservation.objects.select_related("node", "owner")
-    if only := get_scoped_deployment_id(identity):
-        rows = rows.filter(deployment_id=only)
+    if deployment_id := get_scoped_deployment_id(identity):
+        rows = rows.filter(deployment_id=deployment_id)
     return rows if can_see_all_deployments(identity) else rows.filter(owner=identity)
 
 

@@ -21,29 +21,29 @@ from celery import current_app
 from django.db import transaction
 
 from capabilities.config.numbers import NUMBERS
-from node.logger.rules.context import request_id
-from node.logger.rules.spans import carried, keep
+from node.logger.rules.context import get_request_id
+from node.logger.rules.spans import carried, keep_current_span
 from node.logger.rules.traceparent import TRACE_HEADER
 
 logger = logging.getLogger(__name__)
 # The queue of the tasks that talk to other sites.
-NETWORK: Final = "network"
+NETWORK_QUEUE: Final = "network"
 # The queues of nodes begin with this name. In `-Q` and `-X` it stands for the queue of the home's node.
 EXECUTOR: Final = "executor"
 # The header with the id of the request for which a task works.
 REQUEST_HEADER = "dms_request"
 # A broker that refuses a connection does so at once. A failure that takes this long means that it is silent.
 SILENT_S: Final = 1.0
-_unsent: Final = contextvars.ContextVar("unsent", default=False)
+_suppressed: Final = contextvars.ContextVar("unsent", default=False)
 _silent_until = 0.0
 
 
-def node_queue(node_id: UUID | str) -> str:
+def format_node_queue(node_id: UUID | str) -> str:
     """Return the queue of a node."""
     return f"{EXECUTOR}.{node_id}"
 
 
-def node_of(queue: str) -> UUID | None:
+def parse_queue_node_id(queue: str) -> UUID | None:
     """Return the node whose queue this is; None for any other queue."""
     try:
         return UUID(queue.removeprefix(f"{EXECUTOR}."))
@@ -52,33 +52,33 @@ def node_of(queue: str) -> UUID | None:
 
 
 @contextmanager
-def unsent() -> Iterator[None]:
+def suppress_wakeups() -> Iterator[None]:
     """Drop the wake-ups of a caller that must never wait for the broker."""
-    token = _unsent.set(True)
+    token = _suppressed.set(True)
     try:
         yield
     finally:
-        _unsent.reset(token)
+        _suppressed.reset(token)
 
 
-def wake(task: str, *args: object, queue: str, after_s: float = 0.0) -> None:
+def enqueue_on_commit(task: str, *args: object, queue: str, after_s: float = 0.0) -> None:
     """Send `task` with `args` to `queue` after the current transaction has committed. It runs `after_s` later."""
-    keep()
-    now = contextvars.copy_context()  # the request and the trace may have ended by the commit
-    transaction.on_commit(partial(now.run, send, task, *args, queue=queue, after_s=after_s))
+    keep_current_span()
+    context = contextvars.copy_context()  # the request and the trace may have ended by the commit
+    transaction.on_commit(partial(context.run, enqueue_now, task, *args, queue=queue, after_s=after_s))
 
 
-def send(task: str, *args: object, queue: str, after_s: float = 0.0) -> None:
+def enqueue_now(task: str, *args: object, queue: str, after_s: float = 0.0) -> None:
     """Send a task at once, for a caller that has written nothing.
 
     After a silent broker has held up one caller, the next ones do not try for a while. Other sites wait for their
     answers, and the leases of their jobs depend on them.
     """
     global _silent_until
-    begun = time.monotonic()
-    if _unsent.get() or begun < _silent_until:
+    started = time.monotonic()
+    if _suppressed.get() or started < _silent_until:
         return
-    ids = {REQUEST_HEADER: request_id(), TRACE_HEADER: carried()}
+    ids = {REQUEST_HEADER: get_request_id(), TRACE_HEADER: carried()}
     try:
         current_app.send_task(
             task,
@@ -90,7 +90,7 @@ def send(task: str, *args: object, queue: str, after_s: float = 0.0) -> None:
             countdown=after_s or None,
         )
     except Exception as error:  # noqa: BLE001 - any broker failure: the sweep finds the row
-        if time.monotonic() - begun > SILENT_S:
+        if time.monotonic() - started > SILENT_S:
             _silent_until = time.monotonic() + NUMBERS.broker_silent_s
         level = logging.WARNING if os.environ.get("DMS_PROCESS") else logging.DEBUG
         logger.log(level, "wake %s%r on %s failed, the sweep will find it: %s", task, args, queue, error)

@@ -15,7 +15,7 @@ class WorkersConfig(AppConfig):
 
         from deployments.outside import OUTSIDE as DEPLOYMENTS
         from node.outside import OUTSIDE as NODE
-        from node.selectors import offers_gpus
+        from node.selectors import has_onboarded_gpus
         from workers.executors.registry import container_name
         from workers.images.tags import digest_of, image_id_of
         from workers.p2p.control import SOCKET
@@ -41,7 +41,7 @@ class WorkersConfig(AppConfig):
         libp2p = Libp2p(settings.DMS_HOME.socket(SOCKET))
         NODE.transports = {"local": Local(), "https": Https(), "libp2p": libp2p}
         NODE.network = libp2p
-        NODE.probe = MachineProbe(settings.DMS_HOME.path("work"), offers_gpus)
+        NODE.probe = MachineProbe(settings.DMS_HOME.path("work"), has_onboarded_gpus)
         NODE.site_ports, NODE.port_holder = site_ports, port_holder
         NODE.repository_open, NODE.storage_try = repository_open, storage_try
         NODE.is_shared_folder, NODE.address_of = is_shared_folder, address_of

@@ -16,9 +16,9 @@ from deployments.lifecycle.allocation.services.reports import reports_store
 from deployments.models import Allocation
 from deployments.rules.failures import Cause
 from deployments.services.stop import ADVANCE
-from node.broker import broker
+from node.broker import create_redis_client
 from node.models import Node, Onboarding
-from node.wake import node_queue, send
+from node.wake import enqueue_now, format_node_queue
 
 GIB = 1 << 30
 BEAT_S = 3.0
@@ -47,7 +47,9 @@ class Fleet:
         if time.monotonic() - self._beaten_at > BEAT_S:
             self._beaten_at = time.monotonic()
             Node.objects.filter(pk__in=self._nodes).update(last_seen_at=timezone.now())
-            broker(5.0).delete(*map(node_queue, self._nodes))  # their workers would have taken the messages
+            create_redis_client(5.0).delete(
+                *map(format_node_queue, self._nodes)
+            )  # their workers would have taken the messages
 
 
 def _node(number: int) -> UUID:
@@ -72,4 +74,4 @@ def _run(node_id: UUID) -> None:
     reports_store(
         [Ended(key=one.key, deployment_id=one.deployment_id, attempt=1, ending=DONE) for one in due]
     )
-    send(ADVANCE, *(one.deployment_id for one in due), queue="orchestrator")
+    enqueue_now(ADVANCE, *(one.deployment_id for one in due), queue="orchestrator")

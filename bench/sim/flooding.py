@@ -13,8 +13,15 @@ from dataclasses import dataclass
 from bench.sim.asking import Mesh
 from bench.sim.links import WORLD
 from bench.sim.loop import Loop
-from node.network.admission import DEPLOYMENT, HELLO, REVOCATION, Admission, Broadcast, Verdict
-from node.network.scores import Scores
+from node.network.admission import (
+    DEPLOYMENT,
+    HELLO,
+    REVOCATION,
+    BroadcastHeader,
+    GossipAdmission,
+    GossipVerdict,
+)
+from node.network.scores import PeerScores
 
 # What a flooder sends: well-formed and signed by itself, wrongly signed, no message at all, one message over and over.
 KINDS = ("signed", "forged", "malformed", "replayed")
@@ -26,21 +33,21 @@ class Reader:
     def __init__(self) -> None:
         self.verified_count = 0
 
-    def read(self, data: bytes) -> Broadcast:
+    def read(self, data: bytes) -> BroadcastHeader:
         """Read one."""
         topic, author, expires, _, _ = data.decode().split("|")
-        return Broadcast(author, topic, float(expires))
+        return BroadcastHeader(author, topic, float(expires))
 
-    def capable(self, data: bytes, said: Broadcast) -> str:
+    def describe_missing_capability(self, data: bytes, header: BroadcastHeader) -> str:
         """Everybody shows a token."""
         return ""
 
-    def verified(self, data: bytes, said: Broadcast) -> bool:
+    def has_valid_signature(self, data: bytes, header: BroadcastHeader) -> bool:
         """Look at the signature."""
         self.verified_count += 1
         return data.split(b"|")[3] == b"good"
 
-    def unsound(self, data: bytes, said: Broadcast) -> str:
+    def describe_invalid_content(self, data: bytes, header: BroadcastHeader) -> str:
         """Look at what it says."""
         return ""
 
@@ -67,8 +74,8 @@ class Flooded:
         self.mesh = Mesh(nodes, self.chance)
         self.nodes, self.flooders, self.kind, self.per_s = nodes, flooders, kind, per_s
         self.readers = [Reader() for _ in range(nodes)]
-        self.admissions = [Admission(reader) for reader in self.readers]
-        self.scores = [Scores() for _ in range(nodes)]
+        self.admissions = [GossipAdmission(reader) for reader in self.readers]
+        self.scores = [PeerScores() for _ in range(nodes)]
         self.reached: Counter[bytes] = Counter()
         self.last: dict[bytes, float] = {}
         self._number = 0
@@ -92,7 +99,7 @@ class Flooded:
         return Flood(
             reached, self.last[revocation] - begun if everybody else float("inf"), self._banned(),
             sum(reader.verified_count for reader in self.readers) / honest / seconds,
-            max(admission.sizes()["seen"] for admission in self.admissions),
+            max(admission.count_table_entries()["seen"] for admission in self.admissions),
         )  # fmt: skip
 
     def _honest(self) -> int:
@@ -135,21 +142,21 @@ class Flooded:
             return
         now, name = self.loop.now, str(source)
         scores = self.scores[node]
-        if scores.of(name, now).banned(now):
+        if scores.get_score(name, now).is_banned(now):
             return
-        judged = self.admissions[node].judge(name, topic, data, now)
-        if judged.verdict is Verdict.ACCEPT:
+        judged = self.admissions[node].judge_message(name, topic, data, now)
+        if judged.verdict is GossipVerdict.ACCEPT:
             # What a node has published itself comes back to it.
             if data.split(b"|")[1] != str(node).encode():
                 self._note(node, data)
                 self._pass_on(node, source, topic, data)
         else:
-            scores.judged(name, judged.check, judged.verdict is Verdict.REJECT, now)
+            scores.record_verdict(name, judged.check, judged.verdict is GossipVerdict.REJECT, now)
 
     def _banned(self) -> float:
         now = self.loop.now
         found = [
-            self.scores[other].of(str(number), now).banned(now)
+            self.scores[other].get_score(str(number), now).is_banned(now)
             for number in range(self.flooders)
             for other in self.mesh.neighbours[number]
             if other >= self.flooders

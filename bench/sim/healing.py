@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from bench.sim.links import WORLD, Delays
 from bench.sim.members import Members
-from node.network.claims import THERE, State
+from node.network.claims import PRESENT_STATES, MemberState
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,11 +106,13 @@ def churn(
                 for name in names:
                     looked += 1
                     member = roster.get(name)
-                    there = member is not None and member.claim.state in THERE
+                    there = member is not None and member.claim.state in PRESENT_STATES
                     long_dead = name in world.dead and second - died_at[name] > 30.0
                     stale += there and long_dead
                     wrongly += (
-                        name not in world.dead and member is not None and member.claim.state is State.GONE
+                        name not in world.dead
+                        and member is not None
+                        and member.claim.state is MemberState.GONE
                     )
     sends = sum(world.sent.values())
     return Churned(

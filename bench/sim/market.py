@@ -13,8 +13,8 @@ from bench.sim.sites.world import Node, World
 from bench.sim.uptime import Service
 from deployments.engine.subjects import Instance, Machine
 from deployments.placement.bids.rules.sampling import lot
-from deployments.placement.matching import NodeDemand, Offer, Problem, Traits, cost_of, place
-from node.machine.rules.ledger import LedgerItem, LedgerView, gaps, view_of
+from deployments.placement.matching import NodeDemand, NodeTraits, Offer, Problem, cost_of, place
+from node.machine.rules.ledger import LedgerItem, LedgerView, build_ledger_view, list_capacity_gaps
 from node.machine.rules.resources import Resources
 
 GIB = 1 << 30
@@ -101,17 +101,17 @@ class Market(World):
         return one.liar or self._fits(one, deployment, [name])
 
     def _fits(self, one: Provider, deployment: str, names: Sequence[str]) -> bool:
-        return not gaps(
+        return not list_capacity_gaps(
             self._ledger(one), [LedgerItem(name, self.services[deployment, name].needs) for name in names]
         )
 
     def _ledger(self, one: Provider) -> LedgerView:
         jobs = one.node.site.deployments
         here = ((key, row.name) for key, job in jobs.items() for row in job.rows.live if not row.site)
-        return view_of(one.onboarded, [], [self.services[service].needs for service in here])
+        return build_ledger_view(one.onboarded, [], [self.services[service].needs for service in here])
 
     def _offer(self, one: Provider, deployment: str, name: str) -> Offer:
         free = max(1, self._ledger(one).free.cpu_centicores)
         load = min(1.0, self.services[deployment, name].needs.cpu_centicores / free)
-        traits = Traits(Decimal(f"{one.price:.4f}"), 50.0, 0.5, 1.0, None, load)
+        traits = NodeTraits(Decimal(f"{one.price:.4f}"), 50.0, 0.5, 1.0, None, load)
         return Offer(name, one.node.site.name, sum(cost_of(traits, Decimal(1)).values()))

@@ -1,4 +1,4 @@
-"""Thousands of members, each the product's own `Membership`, over simulated links."""
+"""Thousands of members, each the product's own `MembershipProtocol`, over simulated links."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from collections.abc import Callable
 from bench.sim.links import WORLD, Delays, Links
 from bench.sim.loop import Loop
 from bench.sim.roster import Common, SharedRoster
-from node.network.claims import Claim, State
-from node.network.members import Member, Pace
-from node.network.membership import Membership
-from node.network.messages import Kind, Message, Send
+from node.network.claims import MemberClaim, MemberState
+from node.network.members import MembershipConfig, RosterMember
+from node.network.membership import MembershipProtocol
+from node.network.messages import MemberMessage, MemberMessageKind, OutboundMemberMessage
 
 
 class Members:
@@ -26,16 +26,17 @@ class Members:
         *,
         loss: float = 0.0,
         delays: Delays = WORLD,
-        pace: Pace | None = None,
+        pace: MembershipConfig | None = None,
     ) -> None:
         self.loop, self.chance = Loop(), random.Random(seed)
         self.links = Links(self.chance, delays, loss)
-        self.pace = pace or Pace()
+        self.pace = pace or MembershipConfig()
         names = [f"m{number}" for number in range(count)]
         self.common = Common(
-            Member(Claim(name, 0, address=name), 0.0, "there from the beginning") for name in names
+            RosterMember(MemberClaim(name, 0, address=name), 0.0, "there from the beginning")
+            for name in names
         )
-        self.nodes: dict[str, Membership] = {}
+        self.nodes: dict[str, MembershipProtocol] = {}
         self.dead: set[str] = set()
         # Who takes that long to look at each message.
         self.slow_s: dict[str, float] = {}
@@ -46,10 +47,10 @@ class Members:
         for name in names:
             self.start(name)
 
-    def start(self, name: str, incarnation: int = 0) -> Membership:
+    def start(self, name: str, incarnation: int = 0) -> MembershipProtocol:
         """Start a member, or start it anew."""
-        node = Membership(
-            Claim(name, incarnation, address=name),
+        node = MembershipProtocol(
+            MemberClaim(name, incarnation, address=name),
             random.Random(self.chance.random()),
             self.loop.now,
             pace=self.pace,
@@ -73,12 +74,14 @@ class Members:
         here, there = self.nodes.get(one), self.nodes.get(other)
         return here is not None and there is not None and (other in here.view or one in there.view)
 
-    def _goes(self, sender: str, to: str, message: Message) -> bool:
+    def _goes(self, sender: str, to: str, message: MemberMessage) -> bool:
         """Say whether a message has a way: who joins, and who is tried though it is gone, is dialled for it."""
-        joins = message.kind is Kind.JOIN or (message.kind is Kind.TABLE and message.address)
+        joins = message.kind is MemberMessageKind.JOIN or (
+            message.kind is MemberMessageKind.TABLE and message.address
+        )
         return bool(joins) or to in self.nodes[sender].sought or self.connected(sender, to)
 
-    def post(self, sender: str, sends: list[Send]) -> None:
+    def post(self, sender: str, sends: list[OutboundMemberMessage]) -> None:
         """Put messages on their way."""
         for send in sends:
             to = send.to or send.address
@@ -90,7 +93,7 @@ class Members:
             if takes_s is not None:
                 self.loop.after(takes_s + self.slow_s.get(to, 0.0), self._deliver, sender, to, send.message)
 
-    def _deliver(self, sender: str, to: str, message: Message) -> None:
+    def _deliver(self, sender: str, to: str, message: MemberMessage) -> None:
         if to in self.dead or (node := self.nodes.get(to)) is None:
             return
         before = node.knowledge.news
@@ -101,13 +104,13 @@ class Members:
             self.heard(to)
         self._plan(to, node)
 
-    def _plan(self, name: str, node: Membership) -> None:
+    def _plan(self, name: str, node: MembershipProtocol) -> None:
         planned, due = self._ticks.get(name), max(node.next_at, self.loop.now)
         if planned is None or due < planned - 1e-9:
             self._ticks[name] = due
             self.loop.at(due, self._tick, name, node)
 
-    def _tick(self, name: str, node: Membership) -> None:
+    def _tick(self, name: str, node: MembershipProtocol) -> None:
         # One that was planned before something sooner came up, or before a restart.
         if self.nodes.get(name) is not node or self._ticks.get(name) != self.loop.now:
             return
@@ -122,7 +125,7 @@ class Members:
             self.heard(name)
         self._plan(name, node)
 
-    def holds(self, observer: str, of: str) -> State | None:
+    def holds(self, observer: str, of: str) -> MemberState | None:
         """Return what one holds another to be."""
         member = self.nodes[observer].roster.get(of)
         return member.claim.state if member is not None else None

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from bench.sim.links import WORLD, Delays
 from bench.sim.members import Members
-from node.network.claims import State
+from node.network.claims import MemberState
 
 SETTLE_S = 1.0
 
@@ -85,7 +85,7 @@ def death(
         for key in roster.away:
             if key != "m1":
                 wrongly.add(key)
-            elif world.holds(name, key) is State.GONE:
+            elif world.holds(name, key) is MemberState.GONE:
                 knowing.setdefault(name, world.loop.now - begun)
 
     world.heard = heard

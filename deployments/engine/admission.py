@@ -37,9 +37,9 @@ from deployments.rules.versions import only
 from deployments.services.timeline import record
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.volume.remote.selectors import demand_stored
-from node.machine.rules.resources import Resources, sum_of
-from node.machine.rules.succession import Predecessors, excess, larger
-from node.machine.services.ledger import lenders_of
+from node.machine.rules.resources import Resources, sum_resource_amounts
+from node.machine.rules.succession import Predecessors, compute_resource_excess, compute_resource_maximum
+from node.machine.services.ledger import list_lender_allocation_ids
 from node.models import Node
 
 
@@ -80,9 +80,11 @@ def admit(
     enforce(invoker, demand, without=asked.ensemble_id, predecessors=predecessors)
     if deployment is not None and going:
         # The job counts with the larger of both versions, so it cannot heap up instances by calling them outdated.
-        before = sum_of(_demand([*staying, *going], None).parts)
-        demand = replace(demand, parts=(larger(before, sum_of(demand.parts)),))
-        if excess(before, sum_of(demand_in(deployment).parts)) != Resources():
+        before = sum_resource_amounts(_demand([*staying, *going], None).parts)
+        demand = replace(
+            demand, parts=(compute_resource_maximum(before, sum_resource_amounts(demand.parts)),)
+        )
+        if compute_resource_excess(before, sum_resource_amounts(demand_in(deployment).parts)) != Resources():
             enforce(invoker, demand, without=asked.ensemble_id, predecessors=predecessors)
     # All bids of a round are under the same contract.
     if did := next(iter(terms.values())).contract:
@@ -147,7 +149,7 @@ def go_on(deployment: Deployment, asked: PartOf, now: datetime) -> None:
 
 def refuse_early(rows: Sequence[Allocation]) -> None:
     """Raise Refusal if instances are to run in room that they have borrowed from others which are not retired."""
-    lenders = lenders_of([row.pk for row in rows if row.in_way])
+    lenders = list_lender_allocation_ids([row.pk for row in rows if row.in_way])
     if lender := Allocation.objects.filter(pk__in=lenders).exclude(desired=Desired.RETIRE).first():
         detail = f"{lender.instance_name} still holds the room of an instance that is to run"
         raise Refusal("room_borrowed", detail, status=409, hint="retire it first")
@@ -156,10 +158,12 @@ def refuse_early(rows: Sequence[Allocation]) -> None:
 def recount(deployment: Deployment) -> None:
     """Let a job count for its site's quota with the instances that are not retired, and with no more than before."""
     demand = _demand(ensembles_of(_kept(deployment)), deployment.demand.get(LASTS))
-    left = sum_of(demand.parts)
+    left = sum_resource_amounts(demand.parts)
     # In the middle of an update, it has instances of two versions.
-    if (twice := excess(left, sum_of(demand_in(deployment).parts))) != Resources():
-        demand = replace(demand, parts=(excess(left, twice),))
+    if (
+        twice := compute_resource_excess(left, sum_resource_amounts(demand_in(deployment).parts))
+    ) != Resources():
+        demand = replace(demand, parts=(compute_resource_excess(left, twice),))
     deployment.demand = demand.document()
     deployment.save(update_fields=["demand"])
 

@@ -32,13 +32,13 @@ from deployments.placement.services.commit import lock_for_commits
 from deployments.rules import states
 from deployments.services.stop import ADVANCE
 from deployments.services.timeline import lines_together
-from node.logger.rules.context import about
+from node.logger.rules.context import with_log_id
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.outside import OUTSIDE
-from node.wake import wake
+from node.wake import enqueue_on_commit
 
 
-@about("deployment")
+@with_log_id("deployment")
 def deployment_advance(deployment_id: str, *, has_room: bool = False) -> str:
     """Take all steps that are possible now; return the new status, empty if the deployment does not exist.
 
@@ -94,7 +94,7 @@ def advance_without_bids(deployment: Deployment) -> None:
     Raise Refusal if a node has no room for what is to start again.
     """
     if _steps([Run(deployment, Bidder(deployment), Waiting())])[0].needs_bids:
-        wake(ADVANCE, deployment.pk, queue="orchestrator")
+        enqueue_on_commit(ADVANCE, deployment.pk, queue="orchestrator")
 
 
 @dataclass(eq=False)

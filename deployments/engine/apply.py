@@ -44,12 +44,12 @@ from deployments.services.stop import ADVANCE, stop_ask
 from deployments.services.succession import hook_pass_on, succession_given_up
 from deployments.services.timeline import announce, record
 from deployments.storage.recovery.services import restores_abandon, restores_open, volumes_adopt
-from node.logger.rules.context import bind
-from node.logger.rules.spans import happened
-from node.machine.services.kept import kept_drop
-from node.machine.services.ledger import release
-from node.pages.rules.formats import count
-from node.wake import wake
+from node.logger.rules.context import bind_log_ids
+from node.logger.rules.spans import add_span_event
+from node.machine.services.kept_containers import remove_kept_containers
+from node.machine.services.ledger import release_reservations
+from node.pages.rules.formats import format_count
+from node.wake import enqueue_on_commit
 
 logger = logging.getLogger(__name__)
 CLEAN_UP = "workers.tasks.execute.clean_up"
@@ -163,7 +163,7 @@ def _on_instances(deployment: Deployment, facts: Facts, action: actions.OnInstan
     if held := [
         one for one in action.instances if one.desired is Desired.HOLD and wish_of(action) in states.WANTED
     ]:
-        record(deployment, EventKind.COMMIT, f"committed {count(len(held), 'allocation')}")
+        record(deployment, EventKind.COMMIT, f"committed {format_count(len(held), 'allocation')}")
     if isinstance(action, actions.End) and action.interruption:
         mark_interrupted(deployment, rows, action.interruption)
     match action:
@@ -209,7 +209,7 @@ def _on_instances(deployment: Deployment, facts: Facts, action: actions.OnInstan
                 rows.update(current=False)
             allocations_stop(rows, Desired.RETIRE, action.reason)
         case actions.Discard():
-            release(action.keys)
+            release_reservations(action.keys)
             rows.delete()
         case actions.LiftLease():
             rows.update(leased=False)
@@ -226,10 +226,10 @@ def _stop_predecessors(deployment: Deployment, facts: Facts, why: str, now: date
         stop_ask(old, f"replaced by a new deployment of {deployment.owner}", actor=deployment.owner.did)
         # Its containers go, or each version would leave its own on the disk. `start` gives it new ones.
         instances.stop(old, old.instances.all(), Desired.RETIRE, f"replaced by {deployment.pk[:8]}", now)
-        kept_drop(deployment_id=old.pk)
+        remove_kept_containers(deployment_id=old.pk)
         record(deployment, EventKind.NOTICE, f"stopping {running[old.pk]}: {why}", stopped=old.pk)
         if old.completed_at:  # it has slept, so no end of it will wake its successor
-            wake(ADVANCE, deployment.pk, queue="orchestrator")
+            enqueue_on_commit(ADVANCE, deployment.pk, queue="orchestrator")
     hook_pass_on(deployment, running)
     # A deadline must not end it between the stop of the former version and its own start.
     _store(
@@ -266,11 +266,11 @@ def _status_after(deployment: Deployment, plan: Plan, now: datetime) -> dict[str
         )
         news = News.END if after.ended else None
         record(deployment, EventKind.STATUS, plan.news, news=news, **data)  # type: ignore[arg-type]
-        with bind(deployment=deployment.pk):
+        with bind_log_ids(deployment=deployment.pk):
             logger.info(
                 "%s: %s -> %s: %s", deployment, before.status, after.status, after.reason or plan.news
             )
-        happened("status", status=after.status.value)
+        add_span_event("status", status=after.status.value)
     if after.ended:
         unconfirmed = any(one.cause == Cause.UNCONFIRMED for one in after.instances)
         stopped, ran = after.desired is Desired.STOP, after.running_at is not None or after.asleep
@@ -290,14 +290,14 @@ def _follow_status(deployment: Deployment, plan: Plan) -> None:
 def _finish(deployment: Deployment, facts: Facts) -> None:
     """Wake the deployments that wait for one that has ended."""
     if any(one.site for one in facts.instances) and queue.anybody_waits():
-        wake(ROOM_ELSEWHERE, str(deployment.orchestrator_id), queue="orchestrator")
+        enqueue_on_commit(ROOM_ELSEWHERE, str(deployment.orchestrator_id), queue="orchestrator")
     if spared := [one.id for one in facts.predecessors if not one.stopping]:
         succession_given_up(deployment, spared)
     if facts.desired is Desired.STOP:
         alike = Deployment.objects.filter(owner=deployment.owner_id, name=deployment.name, completed_at=None)
         for key, predecessors in alike.values_list("pk", "predecessors"):
             if deployment.pk in predecessors:
-                wake(ADVANCE, key, queue="orchestrator")
+                enqueue_on_commit(ADVANCE, key, queue="orchestrator")
 
 
 def _store(deployment: Deployment, **values: object) -> None:

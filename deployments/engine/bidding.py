@@ -43,13 +43,13 @@ from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.recovery.told import stranded_tell
 from deployments.storage.volume.places import request_of
 from node.machine.rules.hardware import UsageDocument
-from node.machine.rules.resources import Resources, sum_of
-from node.machine.rules.succession import excess
-from node.machine.services.ledger import NOBODY_AHEAD, Ahead
+from node.machine.rules.resources import Resources, sum_resource_amounts
+from node.machine.rules.succession import compute_resource_excess
+from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
 from node.models import Node, Peer
-from node.peers.selectors.names import site_name
-from node.peers.services.remote_nodes import peer_keys
-from node.wake import NETWORK, node_queue, wake
+from node.peers.selectors.names import get_site_name
+from node.peers.services.remote_nodes import map_peer_signing_keys
+from node.wake import NETWORK_QUEUE, enqueue_on_commit, format_node_queue
 
 PREPARE_NETWORK = "workers.tasks.execute.prepare"
 
@@ -90,7 +90,11 @@ def only_goes_on(facts: Facts) -> bool:
     if any(_has_lost_machine(instance) for instance in facts.current.values()):
         return True
     # The quota counted the abandoned version. What a smaller one has freed may be in use by now.
-    return update.back and excess(_sum_resources(facts.version), _sum_resources(update.other)) == Resources()
+    return (
+        update.back
+        and compute_resource_excess(_sum_resources(facts.version), _sum_resources(update.other))
+        == Resources()
+    )
 
 
 def _has_lost_machine(instance: Instance) -> bool:
@@ -99,7 +103,7 @@ def _has_lost_machine(instance: Instance) -> bool:
 
 
 def _sum_resources(version: Mapping[str, Wanted]) -> Resources:
-    return sum_of([needed(wanted.spec.resources) for wanted in version.values()])
+    return sum_resource_amounts([needed(wanted.spec.resources) for wanted in version.values()])
 
 
 def begins_at(facts: Facts, sites: Set[str]) -> bool:
@@ -195,7 +199,7 @@ class Bidder:
             rounds.round_end(request, now)
         if not decided.placement.complete:
             lines = decided.reasons + rounds.reasons_of(request)
-            late = tuple(map(site_name, rounds.late_in(request)))
+            late = tuple(map(get_site_name, rounds.late_in(request)))
             return replace(self.unplaced(facts, ensemble, decided.placement.missing, lines, now), late=late)
         self._winners = decided.winners
         return won_by(decided.providers)
@@ -254,15 +258,17 @@ class Bidder:
         for executor in {
             row.executor for row in here if not (row.workload.network_mode or row.workload.in_networks)
         }:
-            wake(PREPARE_NETWORK, deployment.pk, executor, queue=node_queue(deployment.orchestrator_id))
+            enqueue_on_commit(
+                PREPARE_NETWORK, deployment.pk, executor, queue=format_node_queue(deployment.orchestrator_id)
+            )
         return None
 
-    def _ahead(self, ensemble: Ensemble) -> Ahead:
+    def _ahead(self, ensemble: Ensemble) -> QueueAhead:
         deployment = self._deployment
         demand = bidding.demand_of(ensemble)
         return queue.ahead_of(deployment.orchestrator, demand, owner=deployment.owner, deployment=deployment)
 
-    def _without_round(self, facts: Facts, ensemble: Ensemble, ahead: Ahead, now: datetime) -> Bidding:
+    def _without_round(self, facts: Facts, ensemble: Ensemble, ahead: QueueAhead, now: datetime) -> Bidding:
         """Return how a queued deployment stands if a round would tell nothing new; None if it needs one."""
         deployment = self._deployment
         requested = request_of(deployment, ensemble)
@@ -279,7 +285,7 @@ class Bidder:
         return None if self._has_room or due or queue.pause_ended(deployment) else Waiting()
 
     def _open(
-        self, facts: Facts, action: AskForBids, ensemble: Ensemble, ahead: Ahead, now: datetime
+        self, facts: Facts, action: AskForBids, ensemble: Ensemble, ahead: QueueAhead, now: datetime
     ) -> tuple[BidRequest, list[Bid]]:
         deployment, nodes = self._deployment, list(facts.nodes_of(action.names))
         if facts.queued or facts.waits_for_machine:
@@ -290,7 +296,7 @@ class Bidder:
         if not facts.launching:
             # Ensemble nodes that are pinned to a site that is away must not delay the others.
             peers = Peer.objects.filter(did__in=rounds.refusers(deployment))
-            away = {key for peer in peers for key in peer_keys(peer)}
+            away = {key for peer in peers for key in map_peer_signing_keys(peer)}
             nodes = [name for name in nodes if ensemble.nodes[name].peer not in away] or nodes
             nodes = choose_nodes_to_ask(facts, nodes)
         return self._send(request_in(facts, deployment, ensemble, nodes), now, ahead)
@@ -312,14 +318,14 @@ class Bidder:
         requests.filter(decided=True).exclude(round__in=self._deployment.instances.values("round")).delete()
 
     def _send(
-        self, requested: Requested, now: datetime, ahead: Ahead, standby: str = ""
+        self, requested: Requested, now: datetime, ahead: QueueAhead, standby: str = ""
     ) -> tuple[BidRequest, list[Bid]]:
         deployment = self._deployment
         deployment.attempt += 1
         Deployment.objects.filter(pk=deployment.pk).update(attempt=deployment.attempt)
         request, answers = rounds.round_open(deployment, requested, self._usage, now, ahead, standby=standby)
         if request.closed_at is None:
-            wake(rounds.COLLECT, request.pk, queue=NETWORK)
+            enqueue_on_commit(rounds.COLLECT, request.pk, queue=NETWORK_QUEUE)
         return request, answers
 
     def unplaced(

@@ -9,10 +9,10 @@ from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
 from deployments.placement.queue.services import queue
-from node.machine.services.drain import drained
+from node.machine.services.drain import mark_drained_if_empty
 from node.machine.services.hardware import usage_of
 from node.models import Node
-from node.wake import wake
+from node.wake import enqueue_on_commit
 
 RESOURCES_FREED = "workers.tasks.orchestrate.room"
 
@@ -20,7 +20,7 @@ RESOURCES_FREED = "workers.tasks.orchestrate.room"
 def drain_complete(node: Node) -> None:
     """Complete the node's drain, if nothing runs there any more."""
     if node.draining_at is not None and node.drained_at is None:
-        drained(node, timezone.now())
+        mark_drained_if_empty(node, timezone.now())
 
 
 def resources_freed(node: Node) -> None:
@@ -45,4 +45,4 @@ def on_freed(sender: Any, node_id: UUID, **_: Any) -> None:
     """Wake a worker if a deployment or a drain waits for the freed resources."""
     draining = Node.objects.filter(pk=node_id, drained_at=None).exclude(draining_at=None)
     if queue.anybody_waits() or draining.exists():
-        wake(RESOURCES_FREED, str(node_id), queue="orchestrator")
+        enqueue_on_commit(RESOURCES_FREED, str(node_id), queue="orchestrator")

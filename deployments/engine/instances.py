@@ -25,7 +25,7 @@ from deployments.remote.services.parts import environment_of, note_unkept, parts
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.spec.ensemble.parts import with_environment
 from deployments.storage.volume.places import note_left_behind
-from node.machine.services.ledger import keep
+from node.machine.services.ledger import clear_reservation_expiry
 from node.models import Node
 
 Status = Allocation.Status
@@ -35,7 +35,7 @@ def prepare(rows: QuerySet[Allocation]) -> None:
     """Let instances stand by, and wake the workers that prepare those of this site."""
     rows.update(desired=Desired.STANDBY)
     here = list(rows.filter(node__site="").values_list("pk", "node", "deployment"))
-    keep([key for key, _, _ in here])  # nobody knows how long they wait for their turn
+    clear_reservation_expiry([key for key, _, _ in here])  # nobody knows how long they wait for their turn
     wake_nodes((node_id, deployment_id) for _, node_id, deployment_id in here)
 
 

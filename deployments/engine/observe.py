@@ -48,12 +48,12 @@ from deployments.services.deadlines import not_restored, restarts
 from deployments.services.timeline import begun_at
 from deployments.storage.recovery.progress import recoveries_of
 from deployments.storage.recovery.selectors import is_gone
-from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_open
-from node.hosts.selectors import leader_node
+from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_within_hours
+from node.hosts.selectors import get_leader_node
 from node.models import Node
 from node.peers.selectors.names import SiteNames
 from node.workers.downtime import measure_downtime_s
-from node.workers.selectors import awake_at
+from node.workers.selectors import find_listening_start
 
 MACHINE: Final = (
     "node__name",
@@ -130,7 +130,7 @@ def _facts(deployment: Deployment, rows: Sequence[Any], bidding: Bidding, now: d
         queue_until=deployment.queue_until,
         forbidden=unreadable or right_lost(deployment),
         stalled=not_restored(deployment, now),
-        awake_at=awake_at() if parts else None,
+        awake_at=find_listening_start() if parts else None,
         unwaited=unwaited(deployment) if any(map(_unready, instances)) else Unwaited(),
         trouble=Trouble(*trouble_of(deployment)) if any(map(_troubled, instances)) else Trouble(),
     )
@@ -247,7 +247,7 @@ def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: dat
         lost_at, left_at = locked.values_list("lost_at", "left_at").get()
     node = Node.objects.get(pk=key) if left_at else None
     offline = (
-        left_at is not None and key != leader_node().pk
+        left_at is not None and key != get_leader_node().pk
     )  # a leader that starts stops its instances itself
     return Machine(
         id=key,
@@ -260,7 +260,7 @@ def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: dat
         moves_services=vacating and vacate_by is None,
         draining=draining_at is not None,
         reclaimed=(vacate_by is not None and vacate_by <= now)
-        or (bool(hours) and not is_open(hours, now) and is_guest(hours, deployment.owner.did)),
+        or (bool(hours) and not is_within_hours(hours, now) and is_guest(hours, deployment.owner.did)),
     )
 
 

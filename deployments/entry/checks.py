@@ -13,7 +13,7 @@ from deployments.rules.browsing import CHANGING
 from deployments.rules.paths import path_at
 from deployments.storage.volume.remote.selectors import stored_refused
 from deployments.storage.volume.selectors import volume_refused
-from node.peers.exclusions import blocked_words
+from node.peers.exclusions import describe_block
 
 
 def exec_refused(identity: Identity, session: ExecSession) -> Refusal | None:
@@ -36,7 +36,7 @@ def exec_refused(identity: Identity, session: ExecSession) -> Refusal | None:
 def is_ssh_login_revoked(login: SshLogin) -> bool:
     """Say whether the processes of a login have to end. A token that has merely expired ends none."""
     unrevoked = SshLogin.objects.filter(pk=login.pk, revoked=False).exclude(owner__user__is_active=False)
-    if not unrevoked.exists() or (login.from_peer and blocked_words(login.owner.did)):
+    if not unrevoked.exists() or (login.from_peer and describe_block(login.owner.did)):
         return True
     path = path_at(login.allocation.deployment_id, "exec") if login.from_peer else EXEC
     return allocation_refused(login.owner, login.allocation_id, path) is not None

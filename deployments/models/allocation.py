@@ -17,10 +17,10 @@ from deployments.rules.ports import PortBinding
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
 from deployments.spec.ensemble.model import AllocationSpec
 from deployments.spec.ensemble.workload.model import Workload
-from node.machine.rules.instances import instance_id, public_id
+from node.machine.rules.instances import to_instance_id, to_public_allocation_id
 from node.machine.rules.resources import Resources
 from node.models import Node
-from node.volume.people import keeper
+from node.volume.person_keys import build_keeper_id
 
 # The attempt that runs has to end: for good, or for the next one.
 STOPPING = Q(desired__in=sorted(UNWANTED)) | Q(desired_attempt__gt=F("attempt"))
@@ -278,12 +278,12 @@ class Allocation(Recorded):
     @property
     def public_id(self) -> str:
         """The id of its allocation, which stays when that moves."""
-        return public_id(self.id)
+        return to_public_allocation_id(self.id)
 
     @property
     def instance_id(self) -> str:
         """The id that means this instance, whether it serves or not."""
-        return instance_id(self.id)
+        return to_instance_id(self.id)
 
     @property
     def instance_name(self) -> str:
@@ -293,7 +293,7 @@ class Allocation(Recorded):
     @property
     def replaced_instance_id(self) -> str | None:
         """The `instance_id` of the instance whose place it took."""
-        return self.replaces_id and instance_id(self.replaces_id)
+        return self.replaces_id and to_instance_id(self.replaces_id)
 
     @property
     def declared(self) -> AllocationSpec:
@@ -351,7 +351,7 @@ class Allocation(Recorded):
     @property
     def keeper(self) -> str:
         """For whom the node keeps its files and images: its owner, or one person of the site that owns it."""
-        return keeper(self.owner.did, self.deployment.person)
+        return build_keeper_id(self.owner.did, self.deployment.person)
 
     @property
     def why(self) -> str:
@@ -467,7 +467,7 @@ class AllocationSample(models.Model):
 class AllocationTombstone(models.Model):
     """The permanent record of a started allocation whose deployment is deleted. It is never changed or deleted."""
 
-    # A replaced instance has its `instance_id` here.
+    # A replaced instance has its `to_instance_id` here.
     allocation_id = models.CharField(primary_key=True, max_length=255)
     deployment_id = models.CharField(max_length=64, db_index=True)
     deployment_name = models.CharField(max_length=200)

@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 from node.pages.rules.local_time import format_local_time
 
 
@@ -79,7 +79,7 @@ class LendingPause(Recorded):
     def describe(self, machine: str, now: datetime) -> str:
         """Return the reason and the end, for guests."""
         if self.gpu:
-            return f"the owner of {machine} uses its GPU; guests return {span(NUMBERS.gpu_reclaim_quiet_s)} after that"
+            return f"the owner of {machine} uses its GPU; guests return {format_time_span(NUMBERS.gpu_reclaim_quiet_s)} after that"
         end = f" until {format_local_time(self.until, now)}" if self.until else ""
         if self.evicts:
             return f"the owner of {machine} has taken it back{end or ' until further notice'}"

@@ -21,8 +21,8 @@ from deployments.rules.states import Desired
 from node.logger.rules.spans import carried
 from node.logger.rules.traceparent import TRACEPARENT_LENGTH
 from node.models import Node
-from node.pages.rules.states import shown_state
-from node.volume.people import KEY_LENGTH
+from node.pages.rules.states import derive_display_state
+from node.volume.person_keys import KEY_LENGTH
 
 # Long columns that no list of deployments shows; the queries of lists leave them out.
 UNLISTED = ("reasons",)
@@ -313,7 +313,9 @@ class Deployment(Recorded):
     def shown(self) -> str:
         """The state that people see: the status, or the outcome where Completed would hide it."""
         waits = bool(self.awaits or self.waits_for_machine)
-        return shown_state(self.status, self.outcome, queued=waits, asleep=self.asleep_at is not None)
+        return derive_display_state(
+            self.status, self.outcome, queued=waits, asleep=self.asleep_at is not None
+        )
 
     @property
     def source(self) -> str:

@@ -8,7 +8,7 @@ from typing import Final
 from deployments.needs import data, rights
 from deployments.needs.machines import find_machine_needs
 from deployments.needs.watching import Finder, begin_watch
-from node.actors.impact import WATCHES, Watch
+from node.actors.impact import WATCHES, ImpactWatch
 
 PLACE: Final = (find_machine_needs,)
 MACHINE: Final = (find_machine_needs, data.find_container_needs)
@@ -84,4 +84,4 @@ WARN_ONLY: Final = (
 def register_watches() -> None:
     """Let the dispatcher check these behaviors."""
     for path, finders in AT_RISK.items():
-        WATCHES[path] = Watch(partial(begin_watch, finders), can_roll_back=path not in WARN_ONLY)
+        WATCHES[path] = ImpactWatch(partial(begin_watch, finders), can_roll_back=path not in WARN_ONLY)

@@ -24,8 +24,8 @@ from deployments.storage.image.services import with_images
 from deployments.storage.secret.services import secrets_missing, with_logins
 from deployments.storage.volume.places import VolumeHomes, places_of, shown
 from deployments.waiting import Planned
-from node.backup.selectors import repository
-from node.machine.services.kept import kept_counted
+from node.backup.selectors import find_backup_repository
+from node.machine.services.kept_containers import list_counted_kept_containers
 from node.models import Volume
 
 
@@ -92,12 +92,12 @@ def _check_volume(volume: Volume) -> str:
 def find_backup_needs(work: Planned) -> Iterator[Check]:
     """Work with `failure_recovery: restore` needs the site's backups."""
     if any(node.restores for node in work.ensemble.nodes.values()):
-        yield lambda: "" if repository() else "no backup brings it back if its machine is lost"
+        yield lambda: "" if find_backup_repository() else "no backup brings it back if its machine is lost"
 
 
 def find_container_needs() -> Iterator[Need]:
     """Kept containers have files of their own. Those of stopped deployments count, too."""
-    instances = Allocation.objects.filter(pk__in=kept_counted().values("allocation_id"))
+    instances = Allocation.objects.filter(pk__in=list_counted_kept_containers().values("allocation_id"))
     for instance in instances.select_related("deployment__owner").defer("spec").order_by("pk"):
         yield Need(instance.deployment, partial(_check_container, instance))
 

@@ -22,11 +22,11 @@ from deployments.rules.states import Desired
 from deployments.rules.versions import only
 from deployments.spec.ensemble.document import ensemble_document
 from deployments.waiting import Planned
-from node.allowance.services import allowed_to
-from node.machine.rules.ledger import LedgerView, emptied, gaps
+from node.allowance.services import load_allowance_names
+from node.machine.rules.ledger import LedgerView, build_empty_ledger_view, list_capacity_gaps
 from node.machine.services.ledger import ledger
 from node.models import Node, Peer
-from node.peers.selectors.names import site_name
+from node.peers.selectors.names import get_site_name
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ def find_machine_needs(work: Planned) -> Iterator[Check]:
         peer_id = placed_on.get(name) or homes.peer
         home = Node.known.filter(peer_id=peer_id).first() if peer_id else None
         if home and home.site:
-            yield partial(_check_site, placement, home.site, site_name(home.site))
+            yield partial(_check_site, placement, home.site, get_site_name(home.site))
             continue
         candidates = [home] if home else [node for node, _ in _read_offers().values() if not peer_id]
         if able := [node for node in candidates if not _check_machine(placement, node)]:
@@ -64,7 +64,7 @@ def find_machine_needs(work: Planned) -> Iterator[Check]:
 def _read_offers() -> dict[str, tuple[Node, LedgerView]]:
     """Return this site's onboarded machines by their peer ids, each with its ledger as if nothing ran."""
     nodes = Node.objects.filter(onboarding__isnull=False)
-    return {node.peer_id: (node, emptied(ledger(node))) for node in nodes}
+    return {node.peer_id: (node, build_empty_ledger_view(ledger(node))) for node in nodes}
 
 
 def _check_machine(placement: Placement, machine: Node) -> str:
@@ -73,10 +73,10 @@ def _check_machine(placement: Placement, machine: Node) -> str:
     node, offer = _read_offers()[machine.peer_id]
     owner, ensemble, requested = placement.work.by.owner, placement.work.ensemble, placement.request.nodes[0]
     document = ensemble_document(only(ensemble, ensemble.nodes[placement.name].allocations))
-    if missing := allowances_missing(document, allowed_to(node, owner)):
+    if missing := allowances_missing(document, load_allowance_names(node, owner)):
         return f"it needs the allowance {', '.join(missing)} on {node.name}"
     reasons = (
-        *gaps(offer, Demand(requested.parts).items()),
+        *list_capacity_gaps(offer, Demand(requested.parts).items()),
         *location_reasons(node, requested.name, requested.location),
         *OwnerPreferences(node, owner, placement.request, empty=True).reasons(requested),
     )

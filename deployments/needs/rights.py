@@ -22,7 +22,7 @@ from deployments.placement.price.services import total_of
 from deployments.placement.quota.services import demand_within, quota_reasons
 from deployments.spec.ensemble.copies import with_copies
 from deployments.waiting import Planned
-from node.capability.rules.money import Money, Total
+from node.capability.rules.money import HourlyTotal, Money
 from node.selectors import host_node
 
 
@@ -83,7 +83,7 @@ def _require_budget(work: Planned) -> None:
 def find_price_needs(work: Planned) -> Iterator[Check]:
     """Schedules and hours start nothing above their owner's price limit. This takes the last known price."""
     if isinstance(work.by, Schedule):
-        price = Total(tuple(map(Money.parse, work.by.agreed_price)))
+        price = HourlyTotal(tuple(map(Money.parse, work.by.agreed_price)))
         yield partial(demand_price, work.by, price, price)
     elif isinstance(work.by, Deployment) and (hours := Schedule.objects.filter(service=work.by).first()):
         price = total_of(work.by)

@@ -19,11 +19,11 @@ from deployments.spec.ensemble import parse
 from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.ensemble.model import Ensemble
 from node.actors import invocation
-from node.allowance.rules import lets
-from node.allowance.services import allowed_to
+from node.allowance.rules import describe_allowance
+from node.allowance.services import load_allowance_names
 from node.allowance.views import GIVE
 from node.models import Node
-from node.pages.requests import invoke
+from node.pages.requests import invoke_as_user
 
 # The name of the button, whose value is the node. The fields `allow-NODE` hold the allowances that the page has shown.
 BUTTON = "allow"
@@ -40,13 +40,13 @@ class Lacking:
 
 def lacking_in(request: HttpRequest, ensemble: Ensemble, owner: Identity) -> list[Lacking]:
     """Return what the owner lacks on each node of the site; nothing if the person cannot give it."""
-    if owner.kind != Identity.Kind.USER or not invocation.may(get_caller_identity(request), GIVE):
+    if owner.kind != Identity.Kind.USER or not invocation.can_invoke(get_caller_identity(request), GIVE):
         return []
     document = ensemble_document(ensemble)
     return [
-        Lacking(node, owner, {one: lets(one) for one in missing})
+        Lacking(node, owner, {one: describe_allowance(one) for one in missing})
         for node in own_nodes()
-        if (missing := allowances_missing(document, allowed_to(node, owner)))
+        if (missing := allowances_missing(document, load_allowance_names(node, owner)))
     ]
 
 
@@ -72,5 +72,7 @@ def give_posted(request: HttpRequest, owner: Identity) -> None:
     if not shown:
         raise Refusal("invalid_allowance", "no allowance is given", status=422)
     name, _, path = shown[0].partition(" ")
-    invoke(request, GIVE, {"Allowance": name, "Path": path, "More": shown[1:], "For": [owner.did]}, node=node)
+    invoke_as_user(
+        request, GIVE, {"Allowance": name, "Path": path, "More": shown[1:], "For": [owner.did]}, node=node
+    )
     messages.success(request, f"{node.name} allows {owner}: {', '.join(shown)}.")

@@ -40,10 +40,10 @@ from deployments.selectors import warnings_of
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats.manifest import Manifest
 from deployments.storage.volume.unnamed import going_with
-from node.capability.rules.money import Total
-from node.machine.services.kept import kept_size
+from node.capability.rules.money import HourlyTotal
+from node.machine.services.kept_containers import build_kept_size_expression
 from node.models import KeptContainer
-from node.pages.rules.formats import count, span
+from node.pages.rules.formats import format_count, format_time_span
 from node.peers.selectors.names import SiteNames
 
 ALLOCATIONS_SHOWN = 200
@@ -82,7 +82,11 @@ class DeploymentPage:
     @cached_property
     def allocations(self) -> list[Allocation]:
         """The first instances that serve."""
-        return list(_listed(self.deployment.allocations.annotate(kept_bytes=kept_size()))[:ALLOCATIONS_SHOWN])
+        return list(
+            _listed(self.deployment.allocations.annotate(kept_bytes=build_kept_size_expression()))[
+                :ALLOCATIONS_SHOWN
+            ]
+        )
 
     @cached_property
     def allocations_total(self) -> int:
@@ -253,7 +257,7 @@ class DeploymentPage:
         return standing([self.deployment]).get(self.deployment.pk)
 
     @cached_property
-    def total(self) -> Total:
+    def total(self) -> HourlyTotal:
         """Its price for an hour."""
         return total_of(self.deployment)
 
@@ -288,7 +292,7 @@ class DeploymentPage:
     def sleep_after(self) -> str:
         """The time without use after which it sleeps, in words; empty for never."""
         after_s = sleep_after_s(self.deployment)
-        return span(after_s) if after_s else ""
+        return format_time_span(after_s) if after_s else ""
 
     @property
     def deletable(self) -> bool:
@@ -343,9 +347,9 @@ class DeploymentPage:
             return "Nothing of it has started yet."
         more = "at least " if self.allocations_total > len(self.allocations) else ""
         kinds = Counter(kind for kind, _ in {(a.type, getattr(a, "copy_of", "") or a.name) for a in live})
-        what = " and ".join(count(number, kind) for kind, number in sorted(kinds.items()))
+        what = " and ".join(format_count(number, kind) for kind, number in sorted(kinds.items()))
         return (
-            f"Stops {more}{what} on {count(machines, 'machine')}"
+            f"Stops {more}{what} on {format_count(machines, 'machine')}"
             f"{f' of {others} other site' if others else ''}{'s' if others > 1 else ''}. Logs and volumes are kept."
             f"{' The site that has sent it is informed.' if self.job else ''}"
         )

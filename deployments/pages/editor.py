@@ -10,12 +10,12 @@ from capabilities.rules.refusal import Refusal
 from deployments.rules.names import NAME_MAX
 from deployments.spec.ensemble import parse
 from deployments.spec.translate import Translation, services_of, translate
-from node.machine.services.ports import lowest_port
+from node.machine.services.ports import compute_lowest_public_port
 
 
 def site_numbers() -> Numbers:
     """Return the numbers for a translation, with the ports that this site offers."""
-    return replace(NUMBERS, port_own_from=lowest_port())
+    return replace(NUMBERS, port_own_from=compute_lowest_public_port())
 
 
 def translated(source: str, project: str = "") -> Translation | None:

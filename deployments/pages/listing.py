@@ -22,7 +22,7 @@ from deployments.placement.queue.services.queue import places as queue_places
 from deployments.rules.outcomes import Outcome
 from deployments.selectors import listed_for, needed_by
 from node.machine.rules.resources import Resources
-from node.pages.stored import PAGE_ROWS, SEARCH_MAX
+from node.pages.storage_lists import PAGE_ROWS, SEARCH_MAX
 from node.peers.selectors.names import SiteNames
 
 PLACES_SHOWN = 3

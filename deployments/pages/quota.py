@@ -17,7 +17,7 @@ from deployments.placement.price.views import LIMIT
 from deployments.placement.quota.rules import KINDS, Kind
 from deployments.placement.quota.services import limits_of, used_by
 from node.actors import invocation
-from node.pages.requests import invoke, refusals_told
+from node.pages.requests import flash_refusals, invoke_as_user
 from node.pages.rules.meters import Meter
 
 LIST = "/dms/node/quota/list"
@@ -84,24 +84,24 @@ def quota_page(request: HttpRequest) -> HttpResponse:
         asked = {
             member: text for field, member in MEMBERS.items() if (text := request.POST.get(field, "").strip())
         }
-        with refusals_told(request):
-            invoke(request, SET, asked | {"Identity": request.POST.get("identity", "")})
+        with flash_refusals(request):
+            invoke_as_user(request, SET, asked | {"Identity": request.POST.get("identity", "")})
             messages.success(request, "The new limits apply from now on.")
         return redirect("quota")
     context = {
         "meters": quota_meters(identity),
         "running_time": running_time(identity),
         "kinds": KINDS,
-        "rows": _rows(request) if invocation.may(identity, LIST) else [],
-        "may_set": invocation.may(identity, SET),
-        "may_limit": invocation.may(identity, LIMIT),
+        "rows": _rows(request) if invocation.can_invoke(identity, LIST) else [],
+        "may_set": invocation.can_invoke(identity, SET),
+        "may_limit": invocation.can_invoke(identity, LIMIT),
         "price_limit": limit_of(identity) or "",
     }
     return render(request, "deployments/quota.html", context)
 
 
 def _rows(request: HttpRequest) -> list[tuple[str, str, list[tuple[Kind, str]]]]:
-    answer = invoke(request, LIST, {})
+    answer = invoke_as_user(request, LIST, {})
     rows = [("", "everybody", [(kind, _limit(kind, answer["Everybody"])) for kind in KINDS])]
     for item in answer["Quotas"]:
         cells = []

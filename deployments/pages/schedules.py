@@ -12,7 +12,7 @@ from capabilities.models import Identity
 from deployments.lifecycle.schedule.entries import entries_of
 from deployments.lifecycle.schedule.messages import ScheduleEntry
 from deployments.lifecycle.schedule.selectors import schedules_listed_for
-from node.pages.stored import SEARCH_MAX
+from node.pages.storage_lists import SEARCH_MAX
 
 LINES_MAX: Final = 10
 

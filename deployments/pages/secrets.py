@@ -17,8 +17,8 @@ from deployments.access.sharing.teams import own_teams
 from deployments.secret_users import kind_of, seen_by, users_of
 from deployments.storage.secret.selectors import demand_own_secret, secrets_visible_to
 from node.actors import invocation
-from node.pages.requests import demand, invoke, refusals_told
-from node.pages.stored import stored_page
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.pages.storage_lists import paginate_stored_rows
 
 LIST = "/dms/node/deployment/secret/list"
 SET = "/dms/node/deployment/secret/set"
@@ -37,20 +37,20 @@ def secret_list(request: HttpRequest) -> HttpResponse:
 
 
 def _page(request: HttpRequest, refusal: Refusal | None = None) -> HttpResponse:
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
-    listing = stored_page(
+    listing = paginate_stored_rows(
         secrets_visible_to(identity),
         request.GET.dict(),
         fields=("name", "owner__name", "team__name"),
         sorts=SORTS,
-        first="name",
+        default_sort="name",
     )
     rows = list(listing.page.object_list)
     users = users_of(rows)
     seen = set(seen_by(identity, [one for of in users.values() for one in of]))
     teams = own_teams(identity, SET)
-    may_delete = invocation.may(identity, DELETE)
+    may_delete = invocation.can_invoke(identity, DELETE)
     context = {
         "listing": listing,
         "rows": [
@@ -62,7 +62,7 @@ def _page(request: HttpRequest, refusal: Refusal | None = None) -> HttpResponse:
             for row in rows
         ],
         "columns": COLUMNS,
-        "may_set": invocation.may(identity, SET),
+        "may_set": invocation.can_invoke(identity, SET),
         "teams": teams,
         "refusal": refusal,
         # The value is not among these: the page never sends one back.
@@ -81,7 +81,7 @@ def _set(request: HttpRequest) -> HttpResponse:
         "Restart": bool(form.get("restart")),
     }
     try:
-        answer = invoke(request, SET, payload)
+        answer = invoke_as_user(request, SET, payload)
     except Refusal as refusal:
         return _page(request, refusal)
     messages.success(request, f"{answer['Name']} is {'stored' if answer['New'] else 'changed'}.")
@@ -101,10 +101,10 @@ def _set(request: HttpRequest) -> HttpResponse:
 def secret_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete a secret."""
     row = get_object_or_404(secrets_visible_to(get_caller_identity(request)), pk=pk)
-    with refusals_told(request):
+    with flash_refusals(request):
         demand_own_secret(get_caller_identity(request), row)
         force = bool(request.POST.get("force"))
-        invoke(request, DELETE, {"Name": row.name, "Team": str(row.team or ""), "Force": force})
+        invoke_as_user(request, DELETE, {"Name": row.name, "Team": str(row.team or ""), "Force": force})
         messages.info(request, f"{row.full_name} is deleted.")
     return redirect("secrets")
 

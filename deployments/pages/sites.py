@@ -18,11 +18,11 @@ from deployments.placement.matching import TERMS
 from deployments.placement.services.choice import comparison, priced_of, weights_for
 from deployments.remote.selectors import nodes_of
 from deployments.storage.dataset.selectors import Travel
-from node.capability.rules.comparator import Line
+from node.capability.rules.comparator import CriterionResult
 from node.graph.rules import Edge
-from node.machine.rules.resources import Resources, sum_of
+from node.machine.rules.resources import Resources, sum_resource_amounts
 from node.models import Node, Peer
-from node.pages.rules.formats import cores, gib
+from node.pages.rules.formats import format_core_number, format_gib
 from node.peers.selectors.names import SiteNames
 
 BIDS_SHOWN = 25
@@ -40,7 +40,7 @@ class BidLine:
     peer: Peer | None
     over: bool = False
     # The comparison of the ensemble node with this bid, part by part; empty for a refusal.
-    compared: tuple[Line, ...] = ()
+    compared: tuple[CriterionResult, ...] = ()
 
     @property
     def verdict(self) -> str:
@@ -164,14 +164,15 @@ def bids_of(deployment: Deployment, names: SiteNames, asked: Mapping[str, str] |
             BidLine(
                 bid,
                 names.name(bid.node.site),
-                names.peer(bid.node.site),
+                names.find_peer(bid.node.site),
                 request.decided,
                 compared.get(bid.pk, ()),
             )
             for bid in page.object_list
         ),
         silent=tuple(
-            Silent(did, names.name(did), names.peer(did), str(why)) for did, why in request.unanswered.items()
+            Silent(did, names.name(did), names.find_peer(did), str(why))
+            for did, why in request.unanswered.items()
         ),
         weights=" · ".join(f"{name} {weights[name]:g}" for name in TERMS),
         counts={name: counts[name] for name in Bid.Verdict.values if name in counts},
@@ -183,7 +184,7 @@ def bids_of(deployment: Deployment, names: SiteNames, asked: Mapping[str, str] |
 
 def _compared(
     deployment: Deployment, bids: Iterable[Bid], weights: Mapping[str, float]
-) -> dict[int, tuple[Line, ...]]:
+) -> dict[int, tuple[CriterionResult, ...]]:
     """Compare what each ensemble node needs with its bids. What a part counted is known from the decision."""
     body = _body(deployment)
     offers = [bid for bid in bids if bid.cost is not None and bid.ensemble_node in body["nodes"]]
@@ -192,7 +193,7 @@ def _compared(
     needed = {}
     for name in {bid.ensemble_node for bid in offers}:
         parts = [body["allocations"][item]["resources"] for item in body["nodes"][name]["allocations"]]
-        needed[name] = sum_of([Resources.parse(part) for part in parts])
+        needed[name] = sum_resource_amounts([Resources.parse(part) for part in parts])
     results = comparison(priced_of(offers), needed, weights, Travel(ensemble_in(deployment.version_id)))
     return {
         bid.pk: tuple(
@@ -208,7 +209,7 @@ def parts_of(deployment: Deployment, names: SiteNames) -> list[PartLine]:
     parts = [] if deployment.site else list(deployment.parts.order_by("-epoch", "site"))
     nodes = nodes_of(parts)
     return [
-        PartLine(part, names.name(part.site), names.peer(part.site), ", ".join(nodes[part.pk]))
+        PartLine(part, names.name(part.site), names.find_peer(part.site), ", ".join(nodes[part.pk]))
         for part in parts
     ]
 
@@ -218,7 +219,7 @@ def job_of(deployment: Deployment, names: SiteNames) -> JobOf | None:
     if not deployment.site:
         return None
     job = Job.objects.filter(pk=deployment.pk).first()
-    return JobOf(deployment.site, names.name(deployment.site), names.peer(deployment.site), job)
+    return JobOf(deployment.site, names.name(deployment.site), names.find_peer(deployment.site), job)
 
 
 def committed_of(deployment: Deployment, allocations: Iterable[Allocation]) -> list[Committed]:
@@ -229,9 +230,9 @@ def committed_of(deployment: Deployment, allocations: Iterable[Allocation]) -> l
     for row in allocations:
         of = row.resources
         parts = [
-            f"{cores(of.cpu_centicores)} cores",
-            f"{gib(of.ram_bytes)} GiB",
-            f"{gib(of.disk_bytes)} GiB disk",
+            f"{format_core_number(of.cpu_centicores)} cores",
+            f"{format_gib(of.ram_bytes)} GiB",
+            f"{format_gib(of.disk_bytes)} GiB disk",
         ]
         parts += [f"{len(of.gpus)} GPUs"] if of.gpus else []
         found.append(Committed(str(row), ", ".join(parts)))
@@ -256,12 +257,12 @@ def graph_of(
         rows.setdefault(row.ensemble_node, []).append(row)
     placed = {bid.ensemble_node: bid.node for bid in bids.won}
     placed |= {name: listed[0].node for name, listed in rows.items()}
-    sites = {node.site: names.peer(node.site) for node in placed.values() if node.site}
+    sites = {node.site: names.find_peer(node.site) for node in placed.values() if node.site}
     round_trips = {did: peer.rtt_ms if peer else None for did, peer in sites.items()}
     graph = ensemble_graph(deployment, placed, rows, round_trips)
     vertices = tuple(_vertex(name, rows.get(name, ()), placed.get(name), lost, names) for name in nodes)
     ways = tuple(
-        _way(number, edge, graph.between(*edge_ends(deployment, edge)))
+        _way(number, edge, graph.resolve_edge(*edge_ends(deployment, edge)))
         for number, edge in enumerate(body.get("edges") or (), start=1)
     )
     return Graph(

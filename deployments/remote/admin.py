@@ -7,7 +7,7 @@ from django.utils.safestring import SafeString
 
 from capabilities.admin import ReadOnlyAdmin
 from deployments.models import Bid, BidRequest, Job, Part
-from node.admin import state_mark
+from node.admin import render_state_badge
 
 
 @admin.register(BidRequest)
@@ -30,7 +30,7 @@ class BidAdmin(ReadOnlyAdmin):
     @admin.display(description="verdict", ordering="verdict")
     def verdict_shown(self, row: Bid) -> SafeString:
         """The verdict in its colour."""
-        return state_mark(row.verdict)
+        return render_state_badge(row.verdict)
 
 
 @admin.register(Part)

@@ -18,8 +18,8 @@ from deployments.remote.rules.reports import ATTEMPTS_MAX, InstanceDocument, Ins
 from deployments.rules.states import Desired
 from deployments.spec.formats.entries import DIGEST
 from node.actors.rules.message import Message
-from node.actors.rules.shapes import Described, Shaped
-from node.volume.people import KEY_PATTERN
+from node.actors.rules.shapes import SchemaOnly, Shaped
+from node.volume.person_keys import KEY_PATTERN
 
 ID_PATTERN = r"^[0-9A-Za-z-]{8,64}$"
 LEASE_MAX_S = 1e9
@@ -328,7 +328,7 @@ class JobState(Message):
     allocations: list[Shaped[InstanceDocument]] = Field(
         default_factory=list, alias="Allocations", max_length=INSTANCES_MAX
     )
-    network: list[Annotated[dict[str, Any], Described(Report)]] | None = Field(
+    network: list[Annotated[dict[str, Any], SchemaOnly(Report)]] | None = Field(
         None,
         alias="Network",
         max_length=MEMBERS_MAX,

@@ -18,7 +18,7 @@ from deployments.models import Allocation, Part
 from deployments.rules import states
 from deployments.rules.paths import COMMIT, PART
 from deployments.selectors import allocations_visible_to
-from node.cap import door
+from node.cap import site_access
 from node.peers.selectors.names import SiteNames
 
 NEW = "/dms/node/deployment/new"
@@ -79,15 +79,19 @@ def _rights(listed: Iterable[Job]) -> None:
 
 def right_to_room(site: str) -> AccessCheckResult:
     """Say whether another site may have work committed here, with the messages of this release or an earlier one."""
-    sent = door.sent_by(site)
-    answer = door.decided(site, PART, sent)
-    return answer if answer.allowed else door.decided(site, COMMIT, sent)
+    sent = site_access.list_known_delegations(site)
+    answer = site_access.evaluate_site_access(site, PART, sent)
+    return answer if answer.allowed else site_access.evaluate_site_access(site, COMMIT, sent)
 
 
 def _right(owner: Identity, *, foreign: bool) -> tuple[bool, str, datetime | None]:
     if is_root(owner):
         return True, "a root of this node", None
-    answer = right_to_room(owner.did) if foreign else door.decided(owner.did, NEW, door.sent_by(owner.did))
+    answer = (
+        right_to_room(owner.did)
+        if foreign
+        else site_access.evaluate_site_access(owner.did, NEW, site_access.list_known_delegations(owner.did))
+    )
     if not answer.allowed:
         return False, "no valid token", None
     if row := select_token_by_key(answer.chain[0].key).first():

@@ -19,8 +19,8 @@ from deployments.remote.selectors import jobs
 from deployments.remote.services.received_requests import RECEIVED
 from deployments.selectors import visible_to
 from node.actors import invocation
-from node.pages.requests import demand, invoke, refusals_told
-from node.selectors import SEES_PEERS, site_node
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.selectors import SEES_PEERS, get_site_node
 
 LIST = "/dms/node/deployment/list"
 SHUTDOWN = "/dms/node/deployment/shutdown"
@@ -31,19 +31,19 @@ REQUESTS = "/dms/node/bids/requests"
 @login_required
 def job_list(request: HttpRequest) -> HttpResponse:
     """Show what runs on this site's nodes, for whom, since when and under which token."""
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
     context = {
         "jobs": jobs(identity),
-        "node": site_node(),
-        "may_stop": invocation.may(identity, SHUTDOWN),
+        "node": get_site_node(),
+        "may_stop": invocation.can_invoke(identity, SHUTDOWN),
         "sees_requests": _sees_requests(identity),
     }
     return render(request, "deployments/jobs.html", context)
 
 
 def _sees_requests(identity: Identity) -> bool:
-    return invocation.may(identity, REQUESTS) and can_see_all_deployments(identity)
+    return invocation.can_invoke(identity, REQUESTS) and can_see_all_deployments(identity)
 
 
 @require_safe
@@ -59,7 +59,7 @@ def request_list(request: HttpRequest) -> HttpResponse:
         "page": page,
         "group": RECEIVED,
         "kept_s": NUMBERS.bid_requests_kept_s,
-        "sees_peers": invocation.may(identity, SEES_PEERS),
+        "sees_peers": invocation.can_invoke(identity, SEES_PEERS),
     }
     return render(request, "deployments/requests.html", context)
 
@@ -69,7 +69,7 @@ def request_list(request: HttpRequest) -> HttpResponse:
 def job_stop(request: HttpRequest, pk: str) -> HttpResponse:
     """Shut down the deployment of a job."""
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
-    with refusals_told(request):
-        invoke(request, SHUTDOWN, {"ID": deployment.pk})
+    with flash_refusals(request):
+        invoke_as_user(request, SHUTDOWN, {"ID": deployment.pk})
         messages.info(request, f"{deployment.name} is being shut down.")
     return redirect("jobs")

@@ -14,12 +14,21 @@ from typing import Any, Final
 from capabilities.rules.refusal import Reason
 from deployments.rules.host_paths import host_path, means_engine, reaches_engine
 from deployments.spec.ensemble.workload.options import SHARED_NETWORK
-from node.allowance.rules import DOCKER_SOCKET, Way, covers, fewest, for_device, for_path, instead_of, name_of
+from node.allowance.rules import (
+    DOCKER_SOCKET,
+    AllowanceHint,
+    build_device_allowance,
+    build_path_allowance,
+    describe_allowance_alternative,
+    drop_redundant_allowances,
+    has_allowance,
+    parse_allowance_name,
+)
 
 # A forbidden option: the allowance that it needs, its path in the document, and a message.
 Found = tuple[str, str, str]
 
-_ANY_WAY: Final = Way()
+_ANY_WAY: Final = AllowanceHint()
 # The parser limits ensembles to 32 levels; anything deeper than this is refused without a check.
 _DEPTH_MAX: Final = 40
 
@@ -70,7 +79,7 @@ def violations(
     *,
     path: str,
     owner_folder: str = "",
-    way: Way = _ANY_WAY,
+    way: AllowanceHint = _ANY_WAY,
 ) -> tuple[Reason, ...]:
     """Return a reason for each option of an execution that `allowances` does not cover.
 
@@ -86,7 +95,7 @@ def violations(
 
 
 def ensemble_violations(
-    document: Mapping[str, Any], allowances: Collection[str], way: Way = _ANY_WAY
+    document: Mapping[str, Any], allowances: Collection[str], way: AllowanceHint = _ANY_WAY
 ) -> tuple[Reason, ...]:
     """Return every violation in a V1 ensemble: `allocations.<name>.execution` and `.volume(s)`."""
     return _reasons(_asked(document), allowances, way)
@@ -116,29 +125,33 @@ def allowances_needed(document: Mapping[str, Any]) -> tuple[tuple[str, str], ...
 
 def allowances_missing(document: Mapping[str, Any], allowances: Collection[str]) -> list[str]:
     """Return the allowances that a V1 ensemble needs beside `allowances`."""
-    return fewest(needed for needed, _, _ in _asked(document) if not covers(allowances, needed))
+    return drop_redundant_allowances(
+        needed for needed, _, _ in _asked(document) if not has_allowance(allowances, needed)
+    )
 
 
 def lacking(
-    needed: Sequence[tuple[str, str]], allowances: Collection[str], way: Way = _ANY_WAY
+    needed: Sequence[tuple[str, str]], allowances: Collection[str], way: AllowanceHint = _ANY_WAY
 ) -> tuple[Reason, ...]:
     """Return a reason for each allowance from `allowances_needed` that is missing in `allowances`."""
-    found = [(item, where, f"this node does not allow {name_of(item)}") for item, where in needed]
+    found = [
+        (item, where, f"this node does not allow {parse_allowance_name(item)}") for item, where in needed
+    ]
     return _reasons(found, allowances, way)
 
 
-def _reasons(found: Sequence[Found], allowances: Collection[str], way: Way) -> tuple[Reason, ...]:
+def _reasons(found: Sequence[Found], allowances: Collection[str], way: AllowanceHint) -> tuple[Reason, ...]:
     """Return a reason for each option that is not covered. The first one has the command that allows them all."""
-    refused = dict.fromkeys(item for item in found if not covers(allowances, item[0]))
-    missing = fewest(allowance for allowance, _, _ in refused)
-    hints = [instead_of(allowance) for allowance, _, _ in refused]
+    refused = dict.fromkeys(item for item in found if not has_allowance(allowances, item[0]))
+    missing = drop_redundant_allowances(allowance for allowance, _, _ in refused)
+    hints = [describe_allowance_alternative(allowance) for allowance, _, _ in refused]
     if len(missing) > 1:
         hints[0] = f"do without these options; or, for all {len(missing)} allowances, {way.to(*missing)}"
     elif missing:
         hints[0] += f"; or {way.to(*missing)}"
     return tuple(
         Reason(
-            check=f"confinement.{name_of(allowance)}",
+            check=f"confinement.{parse_allowance_name(allowance)}",
             message=message,
             path=where,
             needed=f"the node's allowance {allowance}",
@@ -184,7 +197,11 @@ def _option(name: str, value: Any, where: str, folder: str) -> Iterator[Found]:
                 )
     elif name == "devices" and isinstance(value, list | tuple):
         for index, item in enumerate(value):
-            yield for_device(str(item)), f"{where}[{index}]", f"{str(item)[:80]!r} is a device of the host"
+            yield (
+                build_device_allowance(str(item)),
+                f"{where}[{index}]",
+                f"{str(item)[:80]!r} is a device of the host",
+            )
     elif name in _DEVICE_KEYS and _given(value):
         yield "devices", where, "it asks for devices of the host"
     elif name in _CAPABILITY_KEYS and _given(value) and not _usual(value):
@@ -247,7 +264,7 @@ def _source(text: str, where: str, folder: str, read_only: bool = False) -> Iter
         said = f"{text!r} leads to the container engine's socket, which gives the whole machine away"
         yield DOCKER_SOCKET, where, said
     if not inside and not means_engine(text) and host_path(text, folder):
-        needed = for_path(text, read_only=read_only)
+        needed = build_path_allowance(text, read_only=read_only)
         yield needed, where, f"{text!r} is a path of the host outside the owner's folder"
 
 

@@ -9,9 +9,17 @@ from typing import Any, Final, Self
 
 from capabilities.rules.refusal import Reason
 from node.machine.rules.gpu_arithmetic import add_gpus
-from node.machine.rules.ledger import Headroom, LedgerItem, LedgerView, decide, emptied, gaps, set_aside
-from node.machine.rules.resources import Resources, Shortage, sum_of
-from node.machine.rules.succession import excess
+from node.machine.rules.ledger import (
+    Headroom,
+    LedgerItem,
+    LedgerView,
+    assign_resources,
+    build_empty_ledger_view,
+    list_capacity_gaps,
+    set_aside_capacity,
+)
+from node.machine.rules.resources import Resources, ShortageError, sum_resource_amounts
+from node.machine.rules.succession import compute_resource_excess
 
 LASTS: Final = "lasts_s"
 
@@ -34,7 +42,10 @@ class Demand:
     def items(self) -> list[LedgerItem]:
         """Return the parts as lines for the ledger; one line has all parts without GPUs, of which there may be many."""
         plain = [part for part in self.parts if not part.gpus]
-        lines = [*([sum_of(plain)] if plain else ()), *(part for part in self.parts if part.gpus)]
+        lines = [
+            *([sum_resource_amounts(plain)] if plain else ()),
+            *(part for part in self.parts if part.gpus),
+        ]
         return [LedgerItem(str(number), line) for number, line in enumerate(lines)]
 
     def document(self) -> dict[str, Any]:
@@ -69,7 +80,7 @@ class FreeCapacity:
 
     def lacks(self, demand: Demand) -> tuple[Reason, ...]:
         """Return what is missing for `demand`; empty if it fits."""
-        reasons = gaps(self.view, demand.items(), self.headroom)
+        reasons = list_capacity_gaps(self.view, demand.items(), self.headroom)
         for port in sorted(self.taken & demand.static):
             reasons += (_no_ports(f"port {port} is in use or reserved", f"port {port}", "in use"),)
         ports = demand.dynamic + len(demand.static)
@@ -83,11 +94,17 @@ class FreeCapacity:
         """Say whether the demand needs a card that is faulty or that its owner uses, so no end of work would help."""
         if not any(part.gpus for part in demand.parts):
             return False
-        return bool(gaps(emptied(self.view), demand.items(), Headroom(gpu_states=self.headroom.gpu_states)))
+        return bool(
+            list_capacity_gaps(
+                build_empty_ledger_view(self.view),
+                demand.items(),
+                Headroom(gpu_states=self.headroom.gpu_states),
+            )
+        )
 
     def without(self, demand: Demand) -> FreeCapacity:
         """Return what is left after `demand` is taken, or kept for a waiting deployment."""
-        view, headroom = set_aside(self.view, self.headroom, demand.items())
+        view, headroom = set_aside_capacity(self.view, self.headroom, demand.items())
         ports = max(0, self.ports - demand.dynamic - len(demand.static))
         return replace(self, view=view, headroom=headroom, taken=self.taken | demand.static, ports=ports)
 
@@ -116,17 +133,17 @@ class FreeCapacity:
 
     def still_needed(self, demand: Demand, lent: Resources, ports: frozenset[int]) -> Demand:
         """Return what a successor needs here beyond the amount and the ports that its predecessors lend it."""
-        needed = sum_of([replace(part, gpus=()) for part in demand.parts])
+        needed = sum_resource_amounts([replace(part, gpus=()) for part in demand.parts])
         wanted = [Resources(gpus=part.gpus) for part in demand.parts if part.gpus]
-        with suppress(Shortage):  # then it waits for all its GPUs
+        with suppress(ShortageError):  # then it waits for all its GPUs
             room = self.with_more(lent)
-            needed = sum_of(
-                [needed, *decide(room.view, Demand(tuple(wanted)).items(), room.headroom).values()]
+            needed = sum_resource_amounts(
+                [needed, *assign_resources(room.view, Demand(tuple(wanted)).items(), room.headroom).values()]
             )
             wanted = []
         return replace(
             demand,
-            parts=(replace(excess(needed, lent), traits=needed.traits), *wanted),
+            parts=(replace(compute_resource_excess(needed, lent), traits=needed.traits), *wanted),
             static=demand.static - ports,
             dynamic=max(0, demand.dynamic - len(ports - demand.static)),
         )
@@ -191,7 +208,7 @@ def _no_ports(message: str, needed: str, available: str) -> Reason:
 def together(one: Demand, other: Demand) -> Demand:
     """Return what both need together, without a time."""
     parts = [*one.parts, *other.parts]
-    plain = sum_of([part for part in parts if not part.gpus])
+    plain = sum_resource_amounts([part for part in parts if not part.gpus])
     return Demand(
         (plain, *(part for part in parts if part.gpus)),
         one.static | other.static,
@@ -201,4 +218,4 @@ def together(one: Demand, other: Demand) -> Demand:
 
 def impossible(view: LedgerView, demand: Demand) -> bool:
     """Return whether the demand would not fit even on the empty node."""
-    return bool(gaps(emptied(view), demand.items()))
+    return bool(list_capacity_gaps(build_empty_ledger_view(view), demand.items()))

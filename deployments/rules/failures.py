@@ -9,7 +9,7 @@ from typing import Final
 from capabilities.rules.product import DMS
 from deployments.rules.reasons import Line, complete
 from deployments.spec.ensemble.model import ResourceSpec
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 
 
 class Cause(StrEnum):
@@ -216,7 +216,7 @@ def failure_line(
 def _available(cause: str, exit_code: int | None, resources: ResourceSpec) -> str:
     limits: dict[str, int] = {Cause.OOM_KILLED: resources.ram_bytes, Cause.DISK_LIMIT: resources.disk_bytes}
     if (size := limits.get(cause)) is not None:
-        return f"a limit of {show_bytes(size)}" if size else "its limit"
+        return f"a limit of {format_byte_size(size)}" if size else "its limit"
     return f"exit code {exit_code}" if exit_code is not None else explain(cause) or "failed"
 
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any, TypeVar
 
 from deployments.spec.ensemble.model import LIMIT, OFFER
-from node.machine.rules.quantities import parse_centicores, show_bytes
+from node.machine.rules.quantities import format_byte_size, parse_centicores
 from node.machine.rules.resources import Resources
 
 Workload = TypeVar("Workload")
@@ -59,5 +59,5 @@ def why_it_ends(all_together: str, used: int, reserved: int) -> str:
     """Return the sentence for one that `furthest_over` names. `all_together`: the predicate of all workloads."""
     return (
         f"all workloads together {all_together} that the node offers, and this one was furthest over its "
-        f"{show_bytes(reserved)}: {show_bytes(used)}"
+        f"{format_byte_size(reserved)}: {format_byte_size(used)}"
     )

@@ -8,7 +8,7 @@ from deployments.rules.confinement import allowances_missing, allowances_needed,
 from deployments.services.stop import ADVANCE as ADVANCE
 from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.ensemble.model import Ensemble
-from node.allowance.services import allowed_to, way_to
+from node.allowance.services import build_allowance_hint, load_allowance_names
 from node.models import Node
 
 
@@ -16,8 +16,8 @@ def refuse_forbidden(ensemble: Ensemble, node: Node, owner: Identity) -> None:
     """Raise Refusal if the ensemble has options that the node does not allow to this owner."""
     if not allowances_needed(document := ensemble_document(ensemble)):
         return
-    given = allowed_to(node, owner)
-    if reasons := ensemble_violations(document, given, way_to(node, owner)):
+    given = load_allowance_names(node, owner)
+    if reasons := ensemble_violations(document, given, build_allowance_hint(node, owner)):
         missing = allowances_missing(document, given)
         several = f"{owner} needs {len(missing)} allowances on {node.name} for this"
         raise Refusal(

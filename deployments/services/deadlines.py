@@ -15,7 +15,7 @@ from deployments.models import Deployment
 from deployments.rules import states
 from node.machine.services.hardware import WORKER_STARTED
 from node.models import NodeEvent
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 
 
 def restarts(node: Any, since: Any, limit_s: float, now: datetime) -> QuerySet[NodeEvent]:
@@ -49,4 +49,4 @@ def not_restored(deployment: Deployment, now: datetime) -> str:
         and not parts.exclude(state=states.PartState.ALLOCATED).exists()
     ):
         return ""
-    return f"still {deployment.status} {span(limit_s)} after a restart of this site's worker"
+    return f"still {deployment.status} {format_time_span(limit_s)} after a restart of this site's worker"

@@ -7,7 +7,7 @@ from django.db.models.functions import Concat
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import OF_ARRAY, Array, Deployment
-from node.wake import wake
+from node.wake import enqueue_on_commit
 
 FEED = "workers.tasks.orchestrate.feed"
 
@@ -15,7 +15,7 @@ FEED = "workers.tasks.orchestrate.feed"
 def series_wake(series: str) -> None:
     """Wake the array with this mark. Other marks need nobody."""
     if series.startswith(OF_ARRAY):
-        wake(FEED, series.removeprefix(OF_ARRAY), queue="orchestrator")
+        enqueue_on_commit(FEED, series.removeprefix(OF_ARRAY), queue="orchestrator")
 
 
 def kept_by_arrays() -> Q:

@@ -12,7 +12,7 @@ from django.utils import timezone
 
 from deployments.models import ASLEEP, PAUSED, Deployment, Sleep
 from deployments.rules.states import ALLOCATION_TERMINAL
-from node.machine.rules.resources import Resources, sum_of
+from node.machine.rules.resources import Resources, sum_resource_amounts
 
 
 def sleep_begin(deployment: Deployment, now: datetime) -> None:
@@ -29,7 +29,7 @@ def sleep_begin(deployment: Deployment, now: datetime) -> None:
             owner_id=deployment.owner_id,
             team_id=deployment.team_id,
             began_at=now,
-            resources=sum_of(parts).document(),
+            resources=sum_resource_amounts(parts).document(),
         )
         for node_id, parts in reserved.items()
     )

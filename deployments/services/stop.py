@@ -18,7 +18,7 @@ from deployments.selectors import launched
 from deployments.services.sleep import end_pause
 from deployments.services.timeline import announce, record
 from node.models import Node
-from node.wake import wake
+from node.wake import enqueue_on_commit
 
 ADVANCE = "workers.tasks.orchestrate.advance"
 
@@ -41,7 +41,7 @@ def stop_ask(deployment: Deployment, text: str, *, actor: str = "", failed: bool
     if asked:
         record(deployment, EventKind.SHUTDOWN, text, actor=actor)
         announce(deployment)
-    wake(ADVANCE, deployment.pk, queue="orchestrator")
+    enqueue_on_commit(ADVANCE, deployment.pk, queue="orchestrator")
     return asked
 
 

@@ -14,8 +14,8 @@ from django.db.models import QuerySet
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.rules import states
 from deployments.rules.events import TEXT_MAX, EventKind, News
-from node.pages.live import changed
-from node.wake import NETWORK, wake
+from node.pages.live import publish_live_update
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 # The task that reports a job to its orchestrator.
 REPORT = "workers.tasks.sites.report"
@@ -119,6 +119,6 @@ def announce(deployment: Deployment, nodes: Iterable[Any] = ()) -> None:
     if deployment.with_people:
         groups += [f"identity.{pk}" for pk in deployment.sharings.values_list("identity_id", flat=True)]
     groups += [f"node.{pk}" for pk in {deployment.orchestrator_id, *nodes}]
-    changed(*groups)
+    publish_live_update(*groups)
     if deployment.site and deployment.status != states.COMMITTING:  # the answer to the commit reports that
-        wake(REPORT, deployment.pk, queue=NETWORK)
+        enqueue_on_commit(REPORT, deployment.pk, queue=NETWORK_QUEUE)

@@ -17,7 +17,7 @@ from deployments.rules.failures import Cause
 from deployments.rules.outcomes import Outcome
 from deployments.services.timeline import announce, record
 from node.models import Node
-from node.peers.selectors.names import site_name
+from node.peers.selectors.names import get_site_name
 
 CONFIRMED = "everything is stopped: all sites and nodes have confirmed it"
 
@@ -30,7 +30,7 @@ def unconfirmed_of(deployment: Deployment) -> QuerySet[Allocation]:
 def unreached(deployment: Deployment) -> list[str]:
     """Return the names of the sites and of this site's nodes that could not be told yet to stop their part."""
     rows = unconfirmed_of(deployment).order_by().values_list("node__site", "node__name").distinct()
-    return sorted({site_name(site) if site else name for site, name in rows})
+    return sorted({get_site_name(site) if site else name for site, name in rows})
 
 
 def ends_known(rows: QuerySet[Allocation], event: str = CONFIRMED) -> None:

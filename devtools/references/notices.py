@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from devtools.references.tables import declared, page, table
-from node.notice.rules.kinds import ABOUT, Kind, Way, wanted
+from node.notice.rules.kinds import NOTICE_KIND_INFO, Kind, Way, is_kind_enabled
 
 INTRODUCTION = """\
 # When a notice is sent
@@ -30,9 +30,14 @@ def notices_page() -> str:
 def _table(*, operators: bool) -> str:
     occasions = declared("notices")
     rows = [
-        (f"`{kind}`", one["when"], one.get("until", ""), "yes" if wanted(Way.MAIL, {}, kind) else "no")
+        (
+            f"`{kind}`",
+            one["when"],
+            one.get("until", ""),
+            "yes" if is_kind_enabled(Way.MAIL, {}, kind) else "no",
+        )
         for kind in Kind
-        if ABOUT[kind].operators == operators
+        if NOTICE_KIND_INFO[kind].operators == operators
         for one in occasions[kind]
     ]
     return table(("kind", "is sent when", "is one notice until", "by mail at first"), rows)

@@ -25,7 +25,7 @@ from capabilities.people.models import (
 )
 from capabilities.people.rules import describe_role
 from dmsweb.accounts.models import ApiToken, DeviceLogin, LoginLink, PersonInvitation, User
-from node.admin import invoke_told
+from node.admin import invoke_and_report
 
 # This site uses capabilities instead of Django's groups and permissions.
 admin.site.unregister(Group)
@@ -160,7 +160,7 @@ class ApiTokenAdmin(ReadOnlyAdmin):
         """End the chosen tokens."""
         for token in rows.filter(revoked_at=None).select_related("user"):
             asked = {"Key": token.token_key, "User": token.user.get_username()}
-            invoke_told(request, "/dms/token/revoke", asked, str(token), "is revoked")
+            invoke_and_report(request, "/dms/token/revoke", asked, str(token), "is revoked")
 
 
 @admin.register(Role)

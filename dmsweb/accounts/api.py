@@ -14,7 +14,7 @@ from dmsweb.accounts.messages import ListedAccount
 from dmsweb.accounts.models import User
 from dmsweb.accounts.services import user_get, users
 from node.actors.rules.message import Message
-from node.pages.verbs import Members, Verb, Verbs
+from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
 
 ROLE, MACHINE, ENABLE, DISABLE = (f"/dms/user/{word}" for word in ("role", "machine", "enable", "disable"))
 
@@ -71,10 +71,10 @@ class PersonViewSet(Verbs, viewsets.ReadOnlyModelViewSet[User]):
 
     capability: ClassVar = "/dms/user/list"
     verbs: ClassVar = {
-        "create": Verb("/dms/user/add"),
-        "partial_update": Verb(ROLE, (MACHINE, ENABLE, DISABLE), PersonChange),
-        "disable": Verb(DISABLE),
-        "enable": Verb(ENABLE),
+        "create": BehaviorAction("/dms/user/add"),
+        "partial_update": BehaviorAction(ROLE, (MACHINE, ENABLE, DISABLE), PersonChange),
+        "disable": BehaviorAction(DISABLE),
+        "enable": BehaviorAction(ENABLE),
     }
     addressed = ("name",)
     serializer_class = PersonSerializer
@@ -90,14 +90,14 @@ class PersonViewSet(Verbs, viewsets.ReadOnlyModelViewSet[User]):
         """Return the account of the address."""
         return user_get(self.key)
 
-    def made(self, members: Members, result: Members) -> tuple[str, bool]:
+    def identify_created_row(self, members: RequestFields, result: RequestFields) -> tuple[str, bool]:
         """Return the name of the new account."""
         return result["name"], True
 
-    def calls(self, members: Members) -> Iterator[tuple[str, Members]]:
+    def list_behavior_calls(self, members: RequestFields) -> Iterator[tuple[str, RequestFields]]:
         """Yield one behavior for each member of a PATCH."""
         if self.action != "partial_update":
-            yield from super().calls(members)
+            yield from super().list_behavior_calls(members)
             return
         paths = {
             "role": ROLE,

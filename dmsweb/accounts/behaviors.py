@@ -16,9 +16,9 @@ from dmsweb.accounts.roles import role_get
 from dmsweb.accounts.services import user_get
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
-from node.actors.rules.phrases import Either
+from node.actors.rules.phrases import ConditionalPhrase
 from node.actors.rules.shapes import Shaped
-from node.cap.ways import ways_left
+from node.cap.ways import list_remaining_access_routes
 
 
 def _role(role: Role) -> messages.RoleEntry:
@@ -107,7 +107,9 @@ def user_role(call: Call, request: messages.UserRoleRequest) -> messages.UserRol
     if request.role:
         now = roles.role_assign(user, request.role, by=call.invoker).role
         if before and call.is_root:
-            ways = ways_left(user.identity.did, roles.paths_of(roles.role_get(before)), roles.paths_of(now))
+            ways = list_remaining_access_routes(
+                user.identity.did, roles.paths_of(roles.role_get(before)), roles.paths_of(now)
+            )
     return messages.UserRoleResponse(**dict(_account(user)), ways=ways)
 
 
@@ -245,7 +247,7 @@ def organisation_remove(call: Call, request: OrganisationRequest) -> Empty:
     request=OrganisationMemberRequest,
     response=Empty,
     changes=True,
-    audit=Either(
+    audit=ConditionalPhrase(
         "Level",
         "member",
         "make {User:person} [{Level}|member] of {Organisation:team}",
@@ -268,7 +270,9 @@ def organisation_member(call: Call, request: OrganisationMemberRequest) -> Empty
     request=OrganisationOpenRequest,
     response=Empty,
     changes=True,
-    audit=Either("Open", True, "let people ask to join {Name:team}", "close {Name:team} to requests"),
+    audit=ConditionalPhrase(
+        "Open", True, "let people ask to join {Name:team}", "close {Name:team} to requests"
+    ),
 )
 def organisation_open(call: Call, request: OrganisationOpenRequest) -> Empty:
     """Let everybody on this site ask to join an organisation, or only its owners and admins add people."""
@@ -281,7 +285,9 @@ def organisation_open(call: Call, request: OrganisationOpenRequest) -> Empty:
     request=OrganisationJoinRequest,
     response=Empty,
     changes=True,
-    audit=Either("Withdraw", False, "withdraw the request to join {Name:team}", "ask to join {Name:team}"),
+    audit=ConditionalPhrase(
+        "Withdraw", False, "withdraw the request to join {Name:team}", "ask to join {Name:team}"
+    ),
 )
 def organisation_join(call: Call, request: OrganisationJoinRequest) -> Empty:
     """Ask the owners of an open organisation to let the caller join."""
@@ -312,7 +318,7 @@ def team_remove(call: Call, request: TeamRequest) -> Empty:
     request=TeamMemberRequest,
     response=Empty,
     changes=True,
-    audit=Either(
+    audit=ConditionalPhrase(
         "Role",
         "viewer",
         "make {User:person} [{Role}|viewer] in {Team:team}",

@@ -12,13 +12,13 @@ from django.dispatch import receiver
 
 from capabilities.models import Identity, TeamMembership
 from deployments.access.exec.ssh_logins import recheck_ssh_logins
-from node.pages.live import account_group, changed
+from node.pages.live import format_account_group, publish_live_update
 
 
 def account_changed(user_pk: int | None) -> None:
     """Announce after the commit that the logins or rights of an account have changed."""
     if user_pk is not None:
-        changed(account_group(user_pk))
+        publish_live_update(format_account_group(user_pk))
         recheck_ssh_logins([user_pk])
 
 

@@ -28,7 +28,7 @@ from dmsweb.accounts.live import account_changed
 from dmsweb.accounts.models import LoginLink, PersonInvitation, User
 from dmsweb.accounts.roles import keep_one_administrator, may_give, role_assign, role_restore, role_suspend
 from node.models import Invitation, Node
-from node.wake import wake
+from node.wake import enqueue_on_commit
 
 ANOTHER_NAME = f"choose another name, or print a link for an existing account: {DMS} user login-link NAME"
 
@@ -197,7 +197,9 @@ def _close(user: User) -> None:
     open_ = Invitation.objects.filter(created_by=user.identity, used_at=None, ended_at=None)
     open_.update(ended_at=timezone.now())
     for key in user.identity.deployments.filter(in_queue()).values_list("pk", flat=True):
-        wake(ADVANCE, key, queue="orchestrator")  # it ends, and no longer holds up those behind it
+        enqueue_on_commit(
+            ADVANCE, key, queue="orchestrator"
+        )  # it ends, and no longer holds up those behind it
 
 
 def password_set(user: User, password: str) -> None:

@@ -18,8 +18,8 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
 from dmsweb.accounts.roles import roles
 from node.actors import invocation
-from node.pages.requests import demand, done_told, invoke, refusals_told
-from node.site.rules import only_here
+from node.pages.requests import flash_refusals, flash_success, invoke_as_user, require_page_capabilities
+from node.site.rules import find_loopback_only_host
 
 LIST = "/dms/user/list"
 ROLES = "/dms/role/list"
@@ -65,9 +65,9 @@ ACTIONS: dict[str, Callable[[QueryDict], dict[str, Any]]] = {
 @login_required
 def teams(request: HttpRequest) -> HttpResponse:
     """Show the organisations of the person, with their members and teams."""
-    demand(request, TEAMS)
+    require_page_capabilities(request, TEAMS)
     root = is_root(get_caller_identity(request))
-    answer = invoke(request, TEAMS, {})
+    answer = invoke_as_user(request, TEAMS, {})
     organisations = answer["Organisations"]
     role_names = [role.name for role in roles()]
     for organisation in organisations:
@@ -95,7 +95,7 @@ def _grouped(members: list[dict[str, str]], by: str, order: list[str]) -> list[t
 @login_required
 def people(request: HttpRequest) -> HttpResponse:
     """Show the accounts with their roles, and all roles."""
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     return _people(request)
 
 
@@ -103,7 +103,7 @@ def _people(request: HttpRequest, invited: str = "") -> HttpResponse:
     link = request.build_absolute_uri(invited) if invited else ""
     context = {
         "invited": link,
-        "only_here": only_here([link]),
+        "only_here": find_loopback_only_host([link]),
         "invitations": _listed(request, INVITATIONS, "Invitations"),
         "users": _listed(request, LIST, "Users"),
         "roles": [
@@ -120,7 +120,11 @@ def _listed(request: HttpRequest, path: str, member: str) -> list[Any]:
 
     A refused list must not hide an invitation link, which is shown only once.
     """
-    return invoke(request, path, {})[member] if invocation.may(get_caller_identity(request), path) else []
+    return (
+        invoke_as_user(request, path, {})[member]
+        if invocation.can_invoke(get_caller_identity(request), path)
+        else []
+    )
 
 
 @require_POST
@@ -128,13 +132,15 @@ def _listed(request: HttpRequest, path: str, member: str) -> list[Any]:
 def people_do(request: HttpRequest) -> HttpResponse:
     """Invoke the behavior that a form of the page names."""
     path = request.POST.get("do", "")
-    with refusals_told(request):
+    with flash_refusals(request):
         if path == INVITE:
             asked = {name: request.POST.get(name.lower(), "") for name in ("Role", "Name", "Team")}
             # The link is shown in this answer and never again.
-            return _people(request, invoke(request, INVITE, asked)["Link"])
+            return _people(request, invoke_as_user(request, INVITE, asked)["Link"])
         if path not in ACTIONS:
             raise Refusal("invalid_request", f"this page cannot invoke {path[:80]!r}")
-        answer = invoke(request, path, ACTIONS[path](request.POST))
-        done_told(request, f"{request.POST.get('name', '')[:150]}: done. The change is in effect.", answer)
+        answer = invoke_as_user(request, path, ACTIONS[path](request.POST))
+        flash_success(
+            request, f"{request.POST.get('name', '')[:150]}: done. The change is in effect.", answer
+        )
     return redirect("teams" if path.startswith(("/dms/team/", "/dms/organisation/")) else "people")

@@ -18,15 +18,15 @@ from rest_framework.views import APIView
 from capabilities.caller import get_caller_address
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.actors.actor import local_actor
+from node.actors.actor import get_local_actor
 from node.actors.invocation import receive
-from node.actors.patience import Patience
+from node.actors.refusal_limiter import RefusalLimiter
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import HandleDocument
-from node.actors.rules.shapes import schema_of
-from node.peers.services.broadcasts import gathered
+from node.actors.rules.shapes import build_annotation_schema
+from node.peers.services.broadcasts import gather_broadcast_replies
 
-PATIENCE = Patience(NUMBERS.refusals_per_s, NUMBERS.refusals_burst)
+PATIENCE = RefusalLimiter(NUMBERS.refusals_per_s, NUMBERS.refusals_burst)
 ENVELOPE = {"application/json": OpenApiTypes.OBJECT}
 
 
@@ -78,16 +78,18 @@ class ActorView(APIView):
 class HandleView(ActorView):
     """The address of this node's actor."""
 
-    @extend_schema(operation_id="actor_handle", responses={200: schema_of(HandleDocument)})
+    @extend_schema(operation_id="actor_handle", responses={200: build_annotation_schema(HandleDocument)})
     def get(self, request: Request) -> Response:
         """Return the root actor's handle."""
-        return Response(local_actor().handle.document())
+        return Response(get_local_actor().handle.document())
 
 
 class SendView(ActorView):
     """Send one envelope to this node."""
 
-    @extend_schema(operation_id="actor_send", request=ENVELOPE, responses={200: schema_of(Sent)})
+    @extend_schema(
+        operation_id="actor_send", request=ENVELOPE, responses={200: build_annotation_schema(Sent)}
+    )
     def post(self, request: Request) -> HttpResponse:
         """Deliver the envelope. The answer only confirms the delivery."""
         return taken(request, "send")
@@ -99,7 +101,7 @@ class InvokeView(ActorView):
     @extend_schema(
         operation_id="actor_invoke",
         request=ENVELOPE,
-        responses={200: schema_of(Reply), 408: schema_of(Expired)},
+        responses={200: build_annotation_schema(Reply), 408: build_annotation_schema(Expired)},
     )
     def post(self, request: Request) -> HttpResponse:
         """Return the signed reply envelope, which may contain a refusal.
@@ -115,7 +117,7 @@ class BroadcastView(ActorView):
     @extend_schema(
         operation_id="actor_broadcast",
         request=ENVELOPE,
-        responses={200: schema_of(list[Reply])},
+        responses={200: build_annotation_schema(list[Reply])},
     )
     def post(self, request: Request) -> HttpResponse:
         """Return the reply envelopes of this node and of the sites that answer before the message expires."""
@@ -150,7 +152,7 @@ def take(verb: str, body: bytes, address: str) -> tuple[int, bytes]:
     if verb == "broadcast":
         replies = [] if reply is None else [reply]
         if reply is not None and not reply.problem:
-            replies += gathered(envelope)
+            replies += gather_broadcast_replies(envelope)
         return 200, b"[" + b",".join(one.to_json() for one in replies) + b"]"
     if reply is None:
         return 200, b"{}"

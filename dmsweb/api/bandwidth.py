@@ -9,7 +9,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.refusal import Refusal
 from dmsweb.api.limits import Application, Receive, Scope, Send, in_time
-from node.actors.rules.limits import address_key
+from node.actors.rules.limits import compute_rate_limit_key
 
 PATH = "/api/v1/actor/width"
 MEASUREMENTS = SharedSupply("measurements", "widths_at_once", "rate_limit_exceeded", "try again soon")
@@ -28,7 +28,7 @@ class Widths:
             await self._application(scope, receive, send)
             return
         try:
-            with await MEASUREMENTS.ahold_slot((address_key((scope.get("client") or ("",))[0]),)):
+            with await MEASUREMENTS.ahold_slot((compute_rate_limit_key((scope.get("client") or ("",))[0]),)):
                 count = await in_time(_count(receive), self._within_s)
         except Refusal as refusal:
             await _said(send, refusal.status, refusal.to_problem(), b"application/problem+json")

@@ -18,13 +18,13 @@ from rest_framework.views import APIView
 from capabilities.caller import get_caller_identity
 from dmsweb.api.parsing import BoundedJSON, FileParts
 from dmsweb.api.problems import nothing_at
-from node.actors.dispatch import find
-from node.actors.invocation import may
+from node.actors.dispatch import get_behavior
+from node.actors.invocation import can_invoke
 from node.actors.registry import REGISTRY, Behavior
 from node.actors.rules import shapes
 from node.actors.rules.impact import FIELD, build_warning_headers
-from node.pages.offers import Offer, link
-from node.pages.verbs import body_of, invoked, read_impact
+from node.pages.api_forms import ApiForm, build_api_url
+from node.pages.rest_actions import invoke_as_rest_caller, read_impact, read_json_body
 
 
 class CatalogueEntry(TypedDict):
@@ -60,23 +60,23 @@ class BehaviorView(APIView):
         """Name the page; DRF also asks views that have no request."""
         return self.path if hasattr(self, "kwargs") and REGISTRY.get(self.path) else "Behavior"
 
-    def offers(self, request: Request) -> Iterator[Offer]:
+    def offers(self, request: Request) -> Iterator[ApiForm]:
         """Yield the behavior, if the caller holds its capability."""
         entry = REGISTRY.get(self.path)
-        if entry is not None and may(get_caller_identity(request), entry.path):
-            yield Offer("Invoke", "POST", entry.doc, entry.request)
+        if entry is not None and can_invoke(get_caller_identity(request), entry.path):
+            yield ApiForm("Invoke", "POST", entry.doc, entry.request)
 
     def post(self, request: Request, path: str) -> Response:
         """Return the behavior's response with the member names of the original."""
         impact = read_impact(request)
-        answer = invoked(request, self.path, body_of(request), impact).wire()
+        answer = invoke_as_rest_caller(request, self.path, read_json_body(request), impact).wire()
         if impact.warnings:
             answer[FIELD] = impact.warnings
         return Response(answer, headers=build_warning_headers(impact.warnings))
 
     def options(self, request: Any, *args: Any, **kwargs: Any) -> Response:
         """Describe the behavior, if there is one."""
-        find(self.path)
+        get_behavior(self.path)
         return super().options(request, *args, **kwargs)
 
     def http_method_not_allowed(self, request: Any, *args: Any, **kwargs: Any) -> Response:
@@ -93,7 +93,7 @@ class RootView(APIRootView):
     def get(self, request: Request, *args: Any, **kwargs: Any) -> Response:
         """Return the address of each resource."""
         routes = {**(self.api_root_dict or {}), "me": "me", "behaviors": "behaviors"}
-        return Response({name: link(request, route) for name, route in routes.items()})
+        return Response({name: build_api_url(request, route) for name, route in routes.items()})
 
 
 class CatalogueView(APIView):
@@ -102,12 +102,16 @@ class CatalogueView(APIView):
     capability: ClassVar = ""
     name = "Behaviors"
 
-    @extend_schema(operation_id="behaviors_list", responses={200: shapes.schema_of(Catalogue)})
+    @extend_schema(operation_id="behaviors_list", responses={200: shapes.build_annotation_schema(Catalogue)})
     def get(self, request: Request) -> Response:
         """List every behavior; `allowed` says whether the caller holds its capability."""
         identity = get_caller_identity(request)
         return Response(
-            {"behaviors": [entry_of(entry) | {"allowed": may(identity, entry.path)} for entry in REGISTRY]}
+            {
+                "behaviors": [
+                    entry_of(entry) | {"allowed": can_invoke(identity, entry.path)} for entry in REGISTRY
+                ]
+            }
         )
 
 

@@ -24,7 +24,7 @@ from rest_framework.request import Request
 
 from dmsweb.api.lists import CheckedFilters
 from dmsweb.api.topics import OTHER, TOPICS, topic_of
-from node.pages.offers import Offer, link
+from node.pages.api_forms import ApiForm, build_api_url
 
 
 class Negotiation(DefaultContentNegotiation):
@@ -45,9 +45,13 @@ class Negotiation(DefaultContentNegotiation):
             return renderers[0], renderers[0].media_type
 
 
-def _offers(view: Any, request: Request) -> list[Offer]:
+def _offers(view: Any, request: Request) -> list[ApiForm]:
     """Return what a person may send to a view that has `offers`."""
-    return list(view.offers(request)) if hasattr(view, "offers") and request.user.is_authenticated else []
+    return (
+        list(view.list_api_forms(request))
+        if hasattr(view, "list_api_forms") and request.user.is_authenticated
+        else []
+    )
 
 
 class Metadata(SimpleMetadata):
@@ -106,12 +110,12 @@ def _links(view: Any, request: Request, data: Mapping[str, Any]) -> dict[str, di
         return _by_topic(data)
     if "behaviors" in data:
         paths = (one["path"] for one in data["behaviors"] if one["allowed"] and "{" not in one["path"])
-        return _by_topic({path: link(request, "behavior", path[1:]) for path in paths})
+        return _by_topic({path: build_api_url(request, "behavior", path[1:]) for path in paths})
     if not hasattr(view, "get_extra_actions"):
         return {}
     key = view.kwargs.get(view.lookup_url_kwarg or view.lookup_field)
     links = {
-        link(request, f"{view.basename}-{one.url_name}", *([key] if key else [])): one.url_path
+        build_api_url(request, f"{view.basename}-{one.url_name}", *([key] if key else [])): one.url_path
         for one in view.get_extra_actions()
         if "get" in one.mapping and one.detail == view.detail and view.action in ("list", "retrieve")
     }
@@ -124,7 +128,7 @@ def _links(view: Any, request: Request, data: Mapping[str, Any]) -> dict[str, di
             label = (
                 name if name == row[member] else f"{name} ({row[member]!s:.8})" if name else str(row[member])
             )
-            rows[link(request, f"{view.basename}-detail", row[member])] = label
+            rows[build_api_url(request, f"{view.basename}-detail", row[member])] = label
     return {heading: found for heading, found in (("More", links), ("Rows", rows)) if found}
 
 

@@ -23,8 +23,14 @@ from dmsweb.accounts.roles import role_of
 from dmsweb.accounts.token.behaviors import TokenNewRequest
 from dmsweb.accounts.token.services import tokens_live
 from dmsweb.api.lists import TimeFilter
-from node.actors.rules.shapes import schema_of
-from node.pages.verbs import Members, Verb, Verbs, body_of, invoked
+from node.actors.rules.shapes import build_annotation_schema
+from node.pages.rest_actions import (
+    BehaviorAction,
+    RequestFields,
+    Verbs,
+    invoke_as_rest_caller,
+    read_json_body,
+)
 
 NEW = "/dms/token/new"
 
@@ -44,7 +50,7 @@ class MeView(APIView):
 
     capability: ClassVar = ""
 
-    @extend_schema(operation_id="me", responses={200: schema_of(Caller)})
+    @extend_schema(operation_id="me", responses={200: build_annotation_schema(Caller)})
     def get(self, request: Request) -> Response:
         """Return the caller's name, DID, role and capabilities."""
         identity = get_caller_identity(request)
@@ -84,7 +90,10 @@ class ApiTokenViewSet(Verbs, mixins.ListModelMixin):
     """The caller's own API tokens."""
 
     capability: ClassVar = "/dms/token/list"
-    verbs: ClassVar = {"create": Verb(NEW, body=TokenNewRequest), "destroy": Verb("/dms/token/revoke")}
+    verbs: ClassVar = {
+        "create": BehaviorAction(NEW, body=TokenNewRequest),
+        "destroy": BehaviorAction("/dms/token/revoke"),
+    }
     addressed = ("key", "user")
     serializer_class = ApiTokenSerializer
     lookup_field = "token_key"
@@ -97,14 +106,14 @@ class ApiTokenViewSet(Verbs, mixins.ListModelMixin):
         """Return the caller's tokens, newest first."""
         return tokens_live(self.request.user)  # type: ignore[arg-type]
 
-    def row(self) -> Members:
+    def row(self) -> RequestFields:
         """Name one of the caller's own tokens."""
         return {"key": self.get_object().token_key}
 
     @extend_schema(responses={201: TokenMadeSerializer})
     def create(self, request: Request) -> Response:
         """Create a token. The member `token` has its text, which is not stored."""
-        made = invoked(request, NEW, body_of(request)).wire()
+        made = invoke_as_rest_caller(request, NEW, read_json_body(request)).wire()
         shown = {"token": made["Token"], "token_key": made["Key"], "name": made["Name"]}
         return Response(shown | {"expiry": made.get("ExpiresAt")}, status=201)
 

@@ -19,8 +19,8 @@ from rest_framework.views import APIView
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from dmsweb.database.schema import is_current
-from node.broker import broker
-from node.pages.verbs import invoked
+from node.broker import create_redis_client
+from node.pages.rest_actions import invoke_as_rest_caller
 from node.status.behaviors import MetricsResponse
 
 # A running process never loses migrations, so a successful check is not repeated.
@@ -55,7 +55,7 @@ def _database() -> dict[str, Any]:
 
 def _broker() -> dict[str, Any]:
     try:
-        with broker(NUMBERS.ready_check_timeout_s) as client:
+        with create_redis_client(NUMBERS.ready_check_timeout_s) as client:
             client.ping()
     except (redis.RedisError, OSError) as error:
         return {"ok": False, "reason": f"broker: {type(error).__name__}"}
@@ -81,6 +81,6 @@ class MetricsView(APIView):
     @extend_schema(exclude=True)
     def get(self, request: Request) -> HttpResponse:
         """Return the metrics; a caller without the capability gets a problem document."""
-        answer = invoked(request, PATH, {})
+        answer = invoke_as_rest_caller(request, PATH, {})
         assert isinstance(answer, MetricsResponse)
         return HttpResponse(answer.text, content_type=CONTENT_TYPE_LATEST)

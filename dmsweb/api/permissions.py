@@ -13,8 +13,8 @@ from rest_framework.request import Request
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, get_api_scope
-from node.actors.dispatch import not_authorized
-from node.actors.rules.parsing import unstorable
+from node.actors.dispatch import build_unauthorized_refusal
+from node.actors.rules.parsing import find_unstorable_value
 
 
 class Holds(BasePermission):
@@ -24,7 +24,7 @@ class Holds(BasePermission):
         """Say whether the caller is logged in; raise Refusal if they lack the capability, or the address has a NUL."""
         if not (request.user and request.user.is_authenticated):
             return False
-        if fault := unstorable({"address": request.path, **dict(request.query_params.lists())}):
+        if fault := find_unstorable_value({"address": request.path, **dict(request.query_params.lists())}):
             raise Refusal("invalid_request", f"{fault.path}: {fault.message}", reasons=(fault,))
         path = capability_of(view, request.method or "")
         identity = get_caller_identity(request)
@@ -40,7 +40,7 @@ class Holds(BasePermission):
         elif path:
             decision = authorize(identity, path)
             if not decision.allowed:
-                raise not_authorized(str(identity), path, decision.why)
+                raise build_unauthorized_refusal(str(identity), path, decision.why)
         return True
 
 

@@ -16,7 +16,7 @@ from rest_framework.views import set_rollback
 
 from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Reason, Refusal
-from node.logger.rules.context import request_id as current_request
+from node.logger.rules.context import get_request_id
 
 logger = logging.getLogger(__name__)
 
@@ -58,7 +58,7 @@ def of(error: Exception) -> Refusal:
     if full := find_disk_full_refusal(error):
         logger.warning("%s: %s", full.detail, full.hint)
         return full
-    request_id = current_request() or uuid.uuid4().hex
+    request_id = get_request_id() or uuid.uuid4().hex
     logger.error("request %s failed", request_id, exc_info=error)
     return Refusal(
         "internal_error",

@@ -15,8 +15,8 @@ from dmsweb.api.topics import TOPICS, topic_of
 from node.actors.impact import WATCHES
 from node.actors.registry import REGISTRY, Behavior
 from node.actors.rules import impact
-from node.actors.rules.shapes import WithShapes, schema_of
-from node.pages.verbs import USUAL, Verb, Verbs
+from node.actors.rules.shapes import ShapeSchemaGenerator, build_annotation_schema
+from node.pages.rest_actions import STANDARD_ACTIONS, BehaviorAction, Verbs
 
 PREFIX, JSON = "/api/v1", "application/json"
 PROBLEM: dict[str, Any] = {
@@ -29,7 +29,7 @@ PROBLEM: dict[str, Any] = {
         "status": {"type": "integer"},
         "detail": {"type": "string"},
         "hint": {"type": "string"},
-        "errors": {"type": "array", "items": schema_of(ReasonDocument)},
+        "errors": {"type": "array", "items": build_annotation_schema(ReasonDocument)},
     },
 }
 
@@ -74,7 +74,7 @@ class Operations(AutoSchema):
         return getattr(self.view, "action", "")
 
     @property
-    def _verb(self) -> Verb | None:
+    def _verb(self) -> BehaviorAction | None:
         return self.view.verbs.get(self._action) if isinstance(self.view, Verbs) else None
 
     def get_tags(self) -> list[str]:
@@ -99,7 +99,7 @@ class Operations(AutoSchema):
     def get_operation_id(self) -> str:
         """Return the library's name, but end that of an action with the action."""
         found = super().get_operation_id()
-        return found.removesuffix("_create") if self._verb and self._action not in USUAL else found
+        return found.removesuffix("_create") if self._verb and self._action not in STANDARD_ACTIONS else found
 
     def get_request_serializer(self) -> Any:
         """Return the serializer of the body. A verb has a message instead."""
@@ -109,7 +109,7 @@ class Operations(AutoSchema):
         """Return the filters, which only the list of a resource and its export have."""
         return list(self.view.filter_backends) if self._action in ("list", "export") else []
 
-    def _describe_verb(self, operation: dict[str, Any], verb: Verb) -> None:
+    def _describe_verb(self, operation: dict[str, Any], verb: BehaviorAction) -> None:
         body = self.view.body(self._action).model_json_schema(ref_template=REFERENCE)
         # The behavior's own request brings the same definitions into the document.
         body.pop("$defs", None)
@@ -149,7 +149,7 @@ def add_behaviors(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
         ordered,  # type: ignore[arg-type]
         by_alias=True,
         ref_template=REFERENCE,
-        schema_generator=WithShapes,
+        schema_generator=ShapeSchemaGenerator,
     )
     schemas = result.setdefault("components", {}).setdefault("schemas", {})
     schemas.update(definitions.get("$defs", {}))

@@ -13,10 +13,10 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.backup import archive
 from node.backup.models import Snapshot
-from node.backup.selectors import repository_get
-from node.machine.rules.quantities import show_bytes
+from node.backup.selectors import require_backup_repository
+from node.machine.rules.quantities import format_byte_size
 from node.models import Volume
-from node.pages.rules.formats import count
+from node.pages.rules.formats import format_count
 from workers.storage.backup.access import backup_folder, compared, scratch, site_restic
 from workers.storage.backup.restic import Restic
 
@@ -34,7 +34,7 @@ def prove(say: Callable[[str], None]) -> tuple[str, list[str]]:
     volumes = list(_newest_of_volumes())
     is_small = sum(size for _, size in volumes) <= NUMBERS.backup_proof_bytes
     parts = 1 if is_small else NUMBERS.backup_proof_parts
-    part = repository_get().proofs % parts + 1
+    part = require_backup_repository().proofs % parts + 1
     say("checking the repository")
     restic.check(part, parts)
     say("restoring the site")
@@ -53,13 +53,13 @@ def prove(say: Callable[[str], None]) -> tuple[str, list[str]]:
         except Refusal as refusal:
             faults.append(f"{snapshot.name} of {snapshot.owner}: {refusal.detail_with_hint}")
     some = (
-        count(proved, "volume") if proved == len(volumes) else f"{proved} of {count(len(volumes), 'volume')}"
+        format_count(proved, "volume")
+        if proved == len(volumes)
+        else f"{proved} of {format_count(len(volumes), 'volume')}"
     )
     read = "all" if parts == 1 else f"part {part} of {parts}"
-    summary = (
-        f"restored and compared the site and {some} ({show_bytes(total)}); read {read} of the repository"
-    )
-    return summary + (f"; it had {count(len(faults), 'fault')}" if faults else ""), faults
+    summary = f"restored and compared the site and {some} ({format_byte_size(total)}); read {read} of the repository"
+    return summary + (f"; it had {format_count(len(faults), 'fault')}" if faults else ""), faults
 
 
 def _newest_of_volumes() -> Iterator[tuple[Snapshot, int]]:

@@ -19,13 +19,13 @@ from dmsweb.backup import archive
 from dmsweb.backup.contents import UNREADABLE
 from dmsweb.backup.saving import gathered
 from node.backup.models import BackupRun, Snapshot
-from node.backup.rules.faults import FULL
-from node.backup.rules.tags import Tags
-from node.backup.selectors import repository_get
-from node.backup.services import site_did, snapshot_note
-from node.backup.snapshots import snapshots_expire
-from node.machine.rules.quantities import show_bytes
-from node.pages.rules.formats import count
+from node.backup.rules.restic_errors import FULL
+from node.backup.rules.tags import SnapshotTags
+from node.backup.selectors import require_backup_repository
+from node.backup.services import read_site_did_column, record_snapshot
+from node.backup.snapshots import expire_snapshots
+from node.machine.rules.quantities import format_byte_size
+from node.pages.rules.formats import format_count
 from workers.storage.backup.access import compared, scratch, site_restic
 from workers.storage.backup.restic import Restic
 from workers.storage.backup.volumes.saving import volumes_save
@@ -53,14 +53,14 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
                 raise
             # No backup would ever get as far as the keep rules.
             say("deleting old backups, because a disk is full")
-            restic.forget(snapshots_expire(repository_get(), listed, now=timezone.now()))
+            restic.forget(expire_snapshots(require_backup_repository(), listed, now=timezone.now()))
             restic.prune()
             faults += _site_save(restic)
             listed = restic.snapshots()
     # The volumes that stand in for a missing dump are saved after it, so an interrupted run may lack them.
     done = set(made.filter(incomplete="").values_list("volume", flat=True))
     volumes = [one for one in volumes_to_save() if one.pk not in done]
-    say(f"saving {count(len(volumes), 'volume')}")
+    say(f"saving {format_count(len(volumes), 'volume')}")
     failed = 0
     for number, outcome in enumerate(volumes_save(volumes, reason=reason), 1):
         if outcome.fault:
@@ -70,12 +70,14 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
     report_unsavable_volumes()
     rows = list(made.all())
     size, added = (sum(getattr(row, name) or 0 for row in rows) for name in ("size_bytes", "added_bytes"))
-    saved = count(sum(1 for row in rows if row.name), "volume")
-    summary = [f"saved the site and {saved} ({show_bytes(size)}); the repository got {show_bytes(added)}"]
-    summary += [f"{count(failed, 'volume')} could not be saved"] * bool(failed)
+    saved = format_count(sum(1 for row in rows if row.name), "volume")
+    summary = [
+        f"saved the site and {saved} ({format_byte_size(size)}); the repository got {format_byte_size(added)}"
+    ]
+    summary += [f"{format_count(failed, 'volume')} could not be saved"] * bool(failed)
     if incomplete := sum(1 for row in rows if row.incomplete):
-        summary.append(f"incomplete, without a current dump: {count(incomplete, 'volume')}")
-    if dropped := snapshots_expire(repository_get(), listed, now=timezone.now()):
+        summary.append(f"incomplete, without a current dump: {format_count(incomplete, 'volume')}")
+    if dropped := expire_snapshots(require_backup_repository(), listed, now=timezone.now()):
         say("deleting old backups")
         try:
             restic.forget(dropped)
@@ -83,7 +85,7 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
         except Refusal as refusal:
             faults.append(f"old backups were not deleted: {refusal.detail_with_hint}")
     if faults and not failed:
-        summary.append(f"it had {count(len(faults), 'fault')}")
+        summary.append(f"it had {format_count(len(faults), 'fault')}")
     return "; ".join(summary + volumes_passed_over()[:5]), faults
 
 
@@ -94,8 +96,8 @@ def _site_save(restic: Restic) -> list[str]:
         top = folder / archive.TOP
         files = {name: top / name for name, path in files.items() if _linked(path, top / name)}
         (top / archive.MANIFEST).write_bytes(archive.document(manifest | {"files": archive.entries(files)}))
-        saved = restic.backup(top, Tags(site_did(), Snapshot.Reason.SCHEDULE.value))
-    snapshot_note(saved, reason=Snapshot.Reason.SCHEDULE)
+        saved = restic.backup(top, SnapshotTags(read_site_did_column(), Snapshot.Reason.SCHEDULE.value))
+    record_snapshot(saved, reason=Snapshot.Reason.SCHEDULE)
     unread = [path for one in manifest["left_out"] if one["what"] == UNREADABLE for path in one["paths"]]
     return [f"the site cannot read its file {name}" for name in (*unread, *saved.unread)]
 

@@ -2,7 +2,7 @@
 
 The backup does not know which messages the site accepted afterwards, so they could be accepted again. To prevent that,
 the site refuses every message that expires before the time at which the last of them has expired
-(`node.actors.nonces.floor_set`).
+(`node.actors.nonces.set_expiry_floor`).
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ def _prepare(
     from dmsweb.backup import databases, rows
     from dmsweb.database.schema import migrate_if_needed
     from node.actors import nonces
-    from node.hosts.services import hosts_forget
+    from node.hosts.services import forget_all_hosts
 
     databases.check_known(manifest)
     if databases.in_use() and not force:
@@ -131,10 +131,10 @@ def _prepare(
     migrate_if_needed(progress)
     logs = manifest.get("logs", any(LOGS.match(name) for name in manifest["files"]))
     manifest["left_out"][:0] = rows.mark_missing((staged, home.root), logs=bool(logs))
-    hosts_forget()
+    forget_all_hosts()
     source.complete(home, manifest, progress)
     until_ns = time.time_ns() + int(NUMBERS.envelope_max_ahead_s * NS)
-    nonces.floor_set(until_ns)
+    nonces.set_expiry_floor(until_ns)
     connections.close_all()
     return until_ns
 

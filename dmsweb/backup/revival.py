@@ -17,13 +17,13 @@ from deployments.remote.services.conversation import part_claims_drop
 from deployments.rules.failures import Cause
 from dmsweb.home import Home
 from node.backup.models import BackupRepository, Snapshot
-from node.backup.rules.snapshots import Stored
-from node.backup.selectors import recurrence_of, repository_get
-from node.backup.services import sealed
-from node.backup.snapshots import snapshots_compare
+from node.backup.rules.snapshots import ListedSnapshot
+from node.backup.selectors import parse_backup_schedule, require_backup_repository
+from node.backup.services import seal_repository_location
+from node.backup.snapshots import sync_snapshot_rows
 from node.models import Volume
 from node.selectors import host_node
-from node.wake import unsent
+from node.wake import suppress_wakeups
 from workers.storage.backup.restic import Restic
 from workers.storage.backup.volumes.restoring import snapshot_restore
 from workers.storage.volume.folders import folder_of
@@ -40,17 +40,17 @@ class Restored(TypedDict):
     detail: str
 
 
-def repository_adopt(restic: Restic, listed: Sequence[Stored], chosen: Stored) -> None:
+def repository_adopt(restic: Restic, listed: Sequence[ListedSnapshot], chosen: ListedSnapshot) -> None:
     """Store the repository as it was reached now, and learn the snapshots that are younger than the site's rows."""
-    row, now = repository_get(), timezone.now()
-    recurrence = recurrence_of(row)
+    row, now = require_backup_repository(), timezone.now()
+    recurrence = parse_backup_schedule(row)
     # The operator may want to try another backup first, so the next one waits for its time.
     BackupRepository.objects.update(
         address=restic.location.address,
-        sealed=sealed(restic.location),
-        backup_at=recurrence.after(now) if recurrence else None,
+        sealed=seal_repository_location(restic.location),
+        backup_at=recurrence.compute_next_due(now) if recurrence else None,
     )
-    snapshots_compare(listed, listed_at=now)
+    sync_snapshot_rows(listed, listed_at=now)
 
 
 def workloads_end() -> None:
@@ -62,13 +62,13 @@ def workloads_end() -> None:
     node = host_node()
     part_claims_drop()
     running = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING)
-    with unsent():
+    with suppress_wakeups():
         for key in list(running.values_list("pk", flat=True)):
             for allocation in running.filter(pk=key):
                 allocation_ended(allocation, Ending(Cause.ENGINE_RESTARTED, LOST))
 
 
-def volume_snapshots(listed: Sequence[Stored], chosen: Stored) -> dict[int | None, Snapshot]:
+def volume_snapshots(listed: Sequence[ListedSnapshot], chosen: ListedSnapshot) -> dict[int | None, Snapshot]:
     """Return the newest snapshot of each volume, by the volume's key, up to the next backup of the site."""
     rows = Snapshot.objects.filter(volume__in=_volumes()).order_by("created_at")
     later = [one.at for one in listed if one.is_site(chosen.tags.site) and one.at > chosen.at]

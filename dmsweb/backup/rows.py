@@ -18,11 +18,11 @@ from deployments.rules.events import EventKind
 from deployments.spec.formats.results import Left
 from deployments.storage.files.services import files_in_use, files_kept
 from dmsweb.backup.contents import LeftOut
-from node.backup.selectors import open_runs
-from node.backup.services import site_did
+from node.backup.selectors import list_unfinished_backup_runs
+from node.backup.services import read_site_did_column
 from node.models import SiteStorage
-from node.pages.rules.formats import count
-from node.volume.people import owners_part
+from node.pages.rules.formats import format_count
+from node.volume.person_keys import extract_owner_folder
 from workers.storage.dataset.store import DatasetStore
 from workers.storage.files.results import results_of
 from workers.storage.files.store import Store, stores
@@ -43,7 +43,7 @@ def image_files(home: Path) -> dict[str, Path]:
     if VmImage._meta.db_table not in connection.introspection.table_names():
         return {}  # the database of release 0.1
     store, bundles = (
-        Store.of(home, site_did()),
+        Store.of(home, read_site_did_column()),
         VmImage.objects.exclude(bundle="").values_list("bundle", flat=True),
     )
     return {path.relative_to(home).as_posix(): path for bundle in bundles for path in store.files_of(bundle)}
@@ -56,7 +56,7 @@ def upload_files(home: Path) -> dict[str, Path]:
     """
     needed, guests = files_in_use() | files_kept(), guest_folders()
     paths: list[Path] = []
-    for root in (one for one in stores(home) if owners_part(one.parent.name) not in guests):
+    for root in (one for one in stores(home) if extract_owner_folder(one.parent.name) not in guests):
         bundles = needed.intersection(path.name for path in root.glob("bundles/*"))
         paths += [path for bundle in bundles for path in Store(root).files_of(bundle)]
         paths += root.glob("begun/*")
@@ -81,7 +81,7 @@ def _compare_storages() -> list[LeftOut]:
     for storage in SiteStorage.objects.order_by("pk"):
         try:
             if lost := compare(storage):
-                lacking.append(f"{count(lost, 'file')} that {storage} no longer has")
+                lacking.append(f"{format_count(lost, 'file')} that {storage} no longer has")
         except Refusal as refusal:
             lacking.append(f"perhaps files of {storage}, which was not checked: {refusal.detail}")
     SiteStorage.objects.update(compared_at=None)
@@ -97,14 +97,14 @@ def mark_missing(homes: Sequence[Path], *, logs: bool) -> list[LeftOut]:
 
     Django's home is the restored one. Their files may be in any of `homes`. `logs`: the backup has them.
     """
-    open_runs().delete()  # the backup was made in the middle of one
+    list_unfinished_backup_runs().delete()  # the backup was made in the middle of one
     of_storages = _compare_storages()
     _mark_results()
     if not logs:
         _mark_logs()
     VmImage.objects.filter(bundle="", state=VmImage.State.HERE).update(state=VmImage.State.FETCHING)
     uploaded = VmImage.objects.exclude(bundle="").select_related("owner")
-    places = [Store.of(home, site_did()) for home in homes]
+    places = [Store.of(home, read_site_did_column()) for home in homes]
     lost = [
         image
         for image in uploaded

@@ -22,7 +22,7 @@ from dmsweb.backup.contents import LOGS, RESULTS, UNREADABLE, UPLOADS, VOLUMES, 
 from dmsweb.backup.rows import image_files, left_in_storage, upload_files
 from dmsweb.database import schema
 from dmsweb.home import Home
-from node.backup.services import site_did
+from node.backup.services import read_site_did_column
 
 
 def save(
@@ -79,7 +79,7 @@ def gathered(
         "format": archive.FORMAT,
         "version": get_release_version(),
         "created_at": timezone.now().isoformat(),
-        "did": site_did(),
+        "did": read_site_did_column(),
         "database": databases.vendor(),
         "migrations": schema.migrations(),
         "logs": LOGS in adding,

@@ -13,8 +13,8 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.backup import archive
 from dmsweb.backup.archive import Manifest
 from dmsweb.home import Home
-from node.backup.rules.location import Location
-from node.backup.rules.snapshots import Stored, site_snapshot
+from node.backup.rules.location import RepositoryLocation
+from node.backup.rules.snapshots import ListedSnapshot, select_site_snapshot
 from workers.storage.backup.restic import Restic
 
 
@@ -54,10 +54,10 @@ class File:
 class Repository:
     """The site's snapshot in a repository: the one whose id begins with `wanted`, or the newest."""
 
-    location: Location
+    location: RepositoryLocation
     wanted: str = ""
     with_volumes: bool = True
-    _opened: tuple[Restic, list[Stored], Stored] = field(init=False)
+    _opened: tuple[Restic, list[ListedSnapshot], ListedSnapshot] = field(init=False)
 
     def unpack(self, staged: Path) -> Manifest:
         """Restore the snapshot. Nothing is written to the repository."""
@@ -65,7 +65,7 @@ class Repository:
         restic = Restic(self.location, folder / "restic", locks=False)
         restic.identity()
         listed = restic.snapshots()
-        chosen = site_snapshot(listed, self.wanted)
+        chosen = select_site_snapshot(listed, self.wanted)
         self._opened = (restic, listed, chosen)
         restic.restore(chosen.id, folder)
         return archive.read_folder(folder / archive.TOP, staged) | {"snapshot": chosen.id}

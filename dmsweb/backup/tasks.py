@@ -13,8 +13,17 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.backup.proof import prove
 from dmsweb.backup.repository import back_up
 from node.backup.models import BackupRun
-from node.backup.runs import QUEUE, WORK, Kind, run_begin, run_end, run_leave, run_say, runs_look
-from node.backup.selectors import open_runs
+from node.backup.runs import (
+    QUEUE,
+    WORK,
+    Kind,
+    finish_backup_run,
+    report_backup_progress,
+    request_due_backup_runs,
+    requeue_backup_run,
+    start_next_backup_run,
+)
+from node.backup.selectors import list_unfinished_backup_runs
 from node.workers.stopping import Interrupted
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, send_once
@@ -28,8 +37,8 @@ TRIES_MAX: Final = 3
 @alone
 def look() -> None:
     """Ask for the backup and the proof that are due, and continue a run whose worker has ended."""
-    runs_look(timezone.now())
-    if open_runs().exists():
+    request_due_backup_runs(timezone.now())
+    if list_unfinished_backup_runs().exists():
         send_once(WORK, queue=QUEUE)
 
 
@@ -38,19 +47,19 @@ def look() -> None:
 @alone
 def work() -> None:
     """Do the runs that wait, one after the other."""
-    while run := run_begin():
+    while run := start_next_backup_run():
         try:
             summary, faults = _result(run)
         except Interrupted:
-            run_leave(run)
+            requeue_backup_run(run)
             raise
-        run_end(run, summary, faults)
-        runs_look(timezone.now())
+        finish_backup_run(run, summary, faults)
+        request_due_backup_runs(timezone.now())
 
 
 def _result(run: BackupRun) -> tuple[str, list[str]]:
     def say(step: str) -> None:
-        run_say(run, step)
+        report_backup_progress(run, step)
         close_database_connection()
 
     if run.tries > TRIES_MAX:

@@ -23,7 +23,7 @@ from dmsweb.launch.bytecode import bytecode_ensure
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.processes import members, table
 from dmsweb.launch.processes.recipes import NETWORK
-from node.workers.delay import late_s
+from node.workers.delay import read_periodic_delay_s
 
 STOP_TIMEOUT_S = 15.0
 # The processes that a site without a supervisor needs, with the command of each.
@@ -179,7 +179,7 @@ def status(home: Home) -> dict[str, Any]:
         "ready": bool(site.get("ready")) and all_run,
         "running": running,
         "missing": missing,
-        "late_s": round(late_s(home.path("run"))),
+        "late_s": round(read_periodic_delay_s(home.path("run"))),
         "url": url,
         "home": str(home.root),
         "did": known.get("did"),

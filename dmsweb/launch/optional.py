@@ -17,7 +17,7 @@ from pathlib import Path
 
 from capabilities.rules.product import INSTALLED
 from dmsweb.launch.environment import SetUpFault, ensure, place, python_version, say
-from node.peers.rules.hosting import WITHOUT, wanted
+from node.peers.rules.hosting import HTTPS_ONLY_TEXT, is_p2p_enabled
 
 LOCK = "requirements/p2p.txt"
 HINT = "install gcc, libgmp-dev and Python's headers (apt-get install gcc libgmp-dev python3-dev)"
@@ -33,7 +33,7 @@ def network_ensure(folder: Path, checkout: Path, *, again: bool = True, quiet: b
     reason is printed in one line.
     """
     lock = checkout / LOCK
-    if not wanted() or not lock.exists():
+    if not is_p2p_enabled() or not lock.exists():
         return ""
     failed, obstacle = failed_file(folder), _find_obstacle(folder)
     attempt = f"{hashlib.sha256(lock.read_bytes()).hexdigest()} {obstacle}"
@@ -52,7 +52,7 @@ def network_ensure(folder: Path, checkout: Path, *, again: bool = True, quiet: b
             return ""
     _write(failed, f"{attempt}\n\n{why}\n")
     if not quiet:
-        say(f"no libp2p, so {WITHOUT}: {summary}")
+        say(f"no libp2p, so {HTTPS_ONLY_TEXT}: {summary}")
     return why
 
 

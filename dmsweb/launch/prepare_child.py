@@ -40,7 +40,7 @@ def main() -> int:
             return _report(report)
     from node.status import counters
 
-    serve(supervisor, begin=counters.allocate)
+    serve(supervisor, begin=counters.reserve_metric_files)
     return 0
 
 

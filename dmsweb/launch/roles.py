@@ -90,13 +90,13 @@ class SiteRole(Role):
             for name in recipes.names("web", NUMBERS.web_processes)
         ]
         worker = functools.partial(recipes.worker_recipe, self.home, environment, node_id)
-        if hosting.wanted():
+        if hosting.is_p2p_enabled():
             self._network_later = worker(recipes.NETWORK, f"--queues={recipes.NETWORK}")
-            if prepared["knows_sites"] or hosting.at_once(self.bind):
+            if prepared["knows_sites"] or hosting.needs_p2p_host_at_start(self.bind):
                 self.home.network_needed.touch()
             self._check_network_packages()
         else:
-            self.network_words = f"off (DMS_P2P): {hosting.WITHOUT}"
+            self.network_words = f"off (DMS_P2P): {hosting.HTTPS_ONLY_TEXT}"
         network = self.needed_now()
         option = f"--exclude-queues={recipes.NETWORK}" if network else "--without-libp2p"
         workers = [
@@ -107,7 +107,7 @@ class SiteRole(Role):
     def _check_network_packages(self) -> None:
         """Note why libp2p is missing, or else tell the site's processes that they can ask for the network worker."""
         why = optional.missing(ROOT)
-        self.network_words = f"{why}: {hosting.WITHOUT}" if why else ""
+        self.network_words = f"{why}: {hosting.HTTPS_ONLY_TEXT}" if why else ""
         if not why and not self.home.network_needed.exists():
             self.home.network_later.touch()
 

@@ -16,13 +16,13 @@ from deployments.pages.listing import deployment_rows, light
 from deployments.rules import states
 from deployments.selectors import visible_to
 from dmsweb.pages.caps import GRANT, capabilities, capabilities_do
-from node.actors.invocation import may
-from node.admin import invoke_told
-from node.hosts.selectors import leader_node
+from node.actors.invocation import can_invoke
+from node.admin import invoke_and_report
+from node.hosts.selectors import get_leader_node
 from node.machine.rules.hardware import HardwareFacts
-from node.pages.panel import in_panel
+from node.pages.panel import render_in_admin
 from node.selectors import nodes_visible_to
-from node.workers.selectors import away_since, node_state
+from node.workers.selectors import compute_node_state, find_absence_start
 
 REVOKE = "/dms/cap/revoke"
 SHOWN = 10
@@ -46,17 +46,17 @@ class GrantingTokenAdmin(TokenAdmin):
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         """Return whether the person may grant capabilities."""
-        return may(get_caller_identity(request), GRANT)
+        return can_invoke(get_caller_identity(request), GRANT)
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> HttpResponse:
         """Show the page of capabilities; its forms grant, check and revoke."""
-        return in_panel(capabilities_do if request.method == "POST" else capabilities, request)
+        return render_in_admin(capabilities_do if request.method == "POST" else capabilities, request)
 
     @admin.action(description="Revoke")
     def revoke(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
         """Revoke the chosen tokens, and with them those that rest on them."""
         for row in rows:
-            invoke_told(request, REVOKE, {"ID": row.pk}, f"The token of {row.owner}", "is revoked")
+            invoke_and_report(request, REVOKE, {"ID": row.pk}, f"The token of {row.owner}", "is revoked")
 
 
 admin.site.unregister(Token)
@@ -67,12 +67,12 @@ def _node_rows(identity: Identity) -> list[dict[str, object]]:
     """Return the site's nodes, each with its state, its hardware, and whether it is the host node."""
     now = timezone.now()
     nodes = list(nodes_visible_to(identity).select_related("onboarding", "identity").order_by("name"))
-    host = leader_node() if nodes else None
+    host = get_leader_node() if nodes else None
     return [
         {
             "node": node,
-            "state": node_state(node, now),
-            "since": away_since(node, now),
+            "state": compute_node_state(node, now),
+            "since": find_absence_start(node, now),
             "facts": HardwareFacts.parse(node.hardware),
             "host": node == host,
         }

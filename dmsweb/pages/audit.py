@@ -24,7 +24,7 @@ from deployments.access.exec.services import ENDED, EXEC
 from deployments.models import Deployment
 from dmsweb.pages.sentences import Find, Span, sentence, session_sentence
 from node.models import Node, Peer
-from node.pages.stored import SEARCH_MAX
+from node.pages.storage_lists import SEARCH_MAX
 
 Address = Callable[..., str]
 ROWS = 50

@@ -30,9 +30,9 @@ from dmsweb.pages.rules import marks
 from node.actors import invocation
 from node.actors.registry import REGISTRY
 from node.models import Invitation
-from node.pages.panel import within
-from node.pages.requests import done_told, invoke
-from node.pages.stored import SEARCH_MAX
+from node.pages.panel import is_admin_request
+from node.pages.requests import flash_success, invoke_as_user
+from node.pages.storage_lists import SEARCH_MAX
 
 ROWS = 25
 PEOPLE_SHOWN = 200
@@ -66,7 +66,7 @@ def capabilities_do(request: HttpRequest) -> HttpResponse:
     try:
         if path not in ACTIONS:
             raise Refusal("invalid_request", f"this page cannot invoke {path[:80]!r}")
-        answer = invoke(request, path, ACTIONS[path](form))
+        answer = invoke_as_user(request, path, ACTIONS[path](form))
     except Refusal as refusal:
         if path in (GRANT, DELEGATE, INSPECT):
             return _page(request, refusal=refusal, refused=path, form=form)
@@ -88,7 +88,7 @@ def capabilities_do(request: HttpRequest) -> HttpResponse:
         if row is not None:
             made = json.dumps(answer["Token"], separators=(",", ":"))
             return _page(request, made=made, made_for=row.owner.name, for_other_sites=True)
-    done_told(request, "Done. The change is in effect.", answer)
+    flash_success(request, "Done. The change is in effect.", answer)
     return redirect("capabilities")
 
 
@@ -114,8 +114,12 @@ def _page(request: HttpRequest, **shown: Any) -> HttpResponse:
         "words": words,
         "root": root,
         "marks": marks(),
-        "do": request.path if within(request) else reverse("capabilities-do"),
-        "gives": GRANT if root and not held else DELEGATE if invocation.may(identity, DELEGATE) else "",
+        "do": request.path if is_admin_request(request) else reverse("capabilities-do"),
+        "gives": GRANT
+        if root and not held
+        else DELEGATE
+        if invocation.can_invoke(identity, DELEGATE)
+        else "",
         "held": held,
         "depths": DEPTHS,
         "faults": _faults(refusal) if refusal else {},
@@ -146,7 +150,7 @@ def _page(request: HttpRequest, **shown: Any) -> HttpResponse:
 
 
 def _anchors(request: HttpRequest, identity: Identity, root: bool, now: datetime) -> dict[str, Any]:
-    if not invocation.may(identity, LIST):
+    if not invocation.can_invoke(identity, LIST):
         return {"anchors": dict[str, list[AnchorRow]](), "contexts": [], "context_name": ""}
     names = list_context_names() if root else [CONTEXT]
     chosen = request.GET.get("of", CONTEXT)
@@ -173,7 +177,7 @@ def _answer(request: HttpRequest, identity: Identity) -> dict[str, Any] | None:
         "On": _did(request.GET.get("on", "").strip()),
     }
     try:
-        return invoke(request, CHECK, asked)
+        return invoke_as_user(request, CHECK, asked)
     except Refusal as refusal:
         return {"Refused": refusal}
 

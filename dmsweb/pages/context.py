@@ -13,13 +13,13 @@ from django.utils.functional import SimpleLazyObject
 from capabilities.caller import get_caller_identity
 from capabilities.config.numbers import NUMBERS
 from dmsweb.pages.navigation import navigation
-from node.hosts.rules.lease import own_term
-from node.hosts.selectors import leader_node
+from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.selectors import get_leader_node
 from node.models import Node
-from node.notice.selectors import unread_of
-from node.pages.rules.formats import span
-from node.selectors import own_site_name
-from node.workers.selectors import WITHOUT_WORKER, late_s, node_state
+from node.notice.selectors import list_unread_notices
+from node.pages.rules.formats import format_time_span
+from node.selectors import get_own_site_name
+from node.workers.selectors import WITHOUT_WORKER, compute_node_state, measure_periodic_delay_s
 
 
 def site(request: HttpRequest) -> dict[str, Any]:
@@ -34,7 +34,7 @@ def site(request: HttpRequest) -> dict[str, Any]:
         }
     if identity is None:
         # A request that reached no page, such as one with a wrong host, costs no query and learns no name.
-        return {"layout": "base.html", "site_name": own_site_name() if request.resolver_match else ""}
+        return {"layout": "base.html", "site_name": get_own_site_name() if request.resolver_match else ""}
     shown = bar(request)
     staff = bool(getattr(request.user, "is_staff", False))
     return shown | {
@@ -48,21 +48,23 @@ def site(request: HttpRequest) -> dict[str, Any]:
 def bar(request: HttpRequest) -> dict[str, Any]:
     """Return the node and its state for the sidebar, and the number on the bell."""
     machine = machine_of(request)
-    state = node_state(machine)
-    unread = unread_of(get_caller_identity(request)).count()
+    state = compute_node_state(machine)
+    unread = list_unread_notices(get_caller_identity(request)).count()
     return {
         "bar_node": host_of(request),
         "bar_machine": machine,
         "bar_state": state,
         "no_worker": state in WITHOUT_WORKER,
-        "site_late": span(late) if (late := late_s()) >= NUMBERS.late_shown_s else "",
+        "site_late": format_time_span(late)
+        if (late := measure_periodic_delay_s()) >= NUMBERS.late_shown_s
+        else "",
         "unread_notices": unread,
     }
 
 
 def machine_of(request: HttpRequest) -> Node | None:
     """Return the node of the machine that answers: the leader, or else the host node."""
-    return leader_node() if own_term() else host_of(request)
+    return get_leader_node() if get_own_leader_term() else host_of(request)
 
 
 def host_of(request: HttpRequest) -> Node | None:

@@ -10,7 +10,7 @@ from django.urls import reverse
 
 from capabilities.models import Identity
 from capabilities.services import is_root
-from node.actors.invocation import may
+from node.actors.invocation import can_invoke
 from node.selectors import SEES_PEERS
 
 # Conditions that are no capability. All other values of `Page.needs` are paths of behaviors.
@@ -134,7 +134,7 @@ def navigation(identity: Identity, path: str, *, staff: bool) -> Navigation:
         for page in pages:
             below = tuple(entries(page.below))
             if page.needs not in granted:
-                granted[page.needs] = may(identity, page.needs)
+                granted[page.needs] = can_invoke(identity, page.needs)
             if not granted[page.needs]:
                 continue
             everything.append(Entry(page.title, reverse(page.route), page.icon, page.key, below))

@@ -23,8 +23,8 @@ from deployments.storage.secret.selectors import secrets_visible_to
 from deployments.storage.volume.selectors import volumes_visible_to
 from dmsweb.accounts.models import User
 from dmsweb.pages.navigation import DEPLOYMENTS, navigation
-from node.actors.invocation import may
-from node.pages.stored import SEARCH_MAX
+from node.actors.invocation import can_invoke
+from node.pages.storage_lists import SEARCH_MAX
 from node.selectors import nodes_visible_to, peers_visible_to
 
 SHOWN: Final = 6
@@ -83,7 +83,7 @@ def _things(identity: Identity, words: str) -> Iterator[Found]:
     def whose(owner: Identity) -> str:
         return "" if owner.pk == identity.pk else str(owner)
 
-    if may(identity, DEPLOYMENTS):
+    if can_invoke(identity, DEPLOYMENTS):
         rows = listed_for(identity).select_related("owner").order_by("-created_at")
         hits = [
             Hit(one.name, reverse("deployment", args=[one.pk]), whose(one.owner), one.shown)
@@ -105,13 +105,13 @@ def _things(identity: Identity, words: str) -> Iterator[Found]:
             for one in _best(schedules_listed_for(identity).filter(service=None), words)
         ]
         yield Found("Schedules", "calendar-time", hits, reverse("schedules"))
-    if may(identity, "/dms/node/volume/list"):
+    if can_invoke(identity, "/dms/node/volume/list"):
         hits = [
             Hit(one.name, reverse("volume", args=[one.pk]), f"on {one.node.name}")
             for one in _best(volumes_visible_to(identity), words)
         ]
         yield Found("Volumes", "database", hits, reverse("volumes") + asked)
-    if may(identity, "/dms/node/deployment/secret/list"):
+    if can_invoke(identity, "/dms/node/deployment/secret/list"):
         listed = reverse("secrets")
         hits = [
             Hit(one.name, f"{listed}#secret-{one.pk}") for one in _best(secrets_visible_to(identity), words)
@@ -121,7 +121,7 @@ def _things(identity: Identity, words: str) -> Iterator[Found]:
     yield Found("Machines", "server-2", hits, reverse("nodes"))
     hits = [Hit(str(one), reverse("peer", args=[one.pk])) for one in _best(peers_visible_to(identity), words)]
     yield Found("Other sites", "topology-star-3", hits, reverse("peers") + asked)
-    if may(identity, "/dms/user/list"):
+    if can_invoke(identity, "/dms/user/list"):
         listed = reverse("people")
         hits = [Hit(one.username, listed) for one in _best(User.objects.all(), words, "username")]
         yield Found("People", "user", hits, listed)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from node.actors.registry import REGISTRY
-from node.actors.rules.phrases import Either, Phrase
+from node.actors.rules.phrases import ConditionalPhrase, Phrase
 
 TEXT_MAX: Final = 80
 
@@ -70,7 +70,7 @@ def sentence(path: str, request: Mapping[str, Any], outcome: str, find: Find) ->
     phrase, values = phrase_of(path), {**request, "path": path}
     if path.startswith("/dms/ensemble/"):
         values["id"] = path.split("/")[3]
-    while isinstance(phrase, Either):
+    while isinstance(phrase, ConditionalPhrase):
         phrase = phrase.yes if values.get(phrase.member, phrase.default) else phrase.no
     chosen = _OPTION.sub(lambda found: _chosen(found, values), phrase)
     verb, _, rest = chosen.partition(" ")

@@ -25,9 +25,9 @@ from deployments.selectors import latest_events, listed_for
 from deployments.views import INFO, LIST, NEW
 from dmsweb.pages.context import bar, machine_of
 from node.actors import invocation
-from node.machine.selectors import node_meters
+from node.machine.selectors import build_node_meters
 from node.selectors import node_events_visible_to
-from node.workers.selectors import node_state
+from node.workers.selectors import compute_node_state
 
 SHOWN = 8
 ONBOARD = "/dms/node/onboarding/onboard"
@@ -39,7 +39,7 @@ def overview(request: HttpRequest) -> HttpResponse:
     """Show Home: what is free, the person's deployments, the site's machine and the latest events."""
     identity = get_caller_identity(request)
     node = machine_of(request)
-    may_list = invocation.may(identity, LIST)
+    may_list = invocation.can_invoke(identity, LIST)
     mine = listed_for(identity) if may_list else Deployment.objects.none()
     arrays = arrays_visible_to(identity) if may_list else Array.objects.none()
     newest = array_lines(arrays.order_by(Case(When(ended_at=None, then=0), default=1), "-created_at"), SHOWN)
@@ -49,7 +49,7 @@ def overview(request: HttpRequest) -> HttpResponse:
     if len(unfinished) < SHOWN:
         ended = light(mine.filter(~PAUSED, status__in=states.TERMINAL)).order_by("-created_at")
         unfinished += list(ended[: SHOWN - len(unfinished)])
-    lines = latest_events(identity, SHOWN) if invocation.may(identity, INFO) else []
+    lines = latest_events(identity, SHOWN) if invocation.can_invoke(identity, INFO) else []
     # The same queries read the deployments of the table and those that only an event names.
     others = {line.deployment for line in lines} - set(unfinished)
     rows = deployment_rows([*unfinished, *others])
@@ -58,11 +58,11 @@ def overview(request: HttpRequest) -> HttpResponse:
     if node is not None:
         recent += list(node_events_visible_to(identity).filter(node=node).order_by("-at", "-id")[:SHOWN])
     recent.sort(key=lambda event: event.at, reverse=True)  # type: ignore[attr-defined]
-    meters = node_meters(node) if node else []
-    may_onboard = invocation.may(identity, ONBOARD)
+    meters = build_node_meters(node) if node else []
+    may_onboard = invocation.can_invoke(identity, ONBOARD)
     context = {
         "node": node,
-        "node_state": node_state(node),
+        "node_state": compute_node_state(node),
         "meters": meters,
         "totals": totals_of(
             going_on,
@@ -76,7 +76,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         "lending": build_lending_banner(identity, node) if node else None,
         "may_onboard": may_onboard,
         "may_offer": may_onboard and not meters,
-        "may_deploy": invocation.may(identity, NEW),
+        "may_deploy": invocation.can_invoke(identity, NEW),
     }
     return render(request, "pages/overview.html", context)
 

@@ -14,7 +14,7 @@ from capabilities.rules.single_flight import SingleFlight
 from deployments.access.open.publishing import domains
 from dmsweb.request_threads import in_request_thread
 from node.site.rules import PublicNames
-from node.site.selectors import public_names
+from node.site.selectors import load_public_names
 
 logger = logging.getLogger(__name__)
 Known = TypeVar("Known")
@@ -50,4 +50,4 @@ class Remembered(Generic[Known]):
 # The names of web addresses by domain.
 DOMAINS: Remembered[dict[str, str]] = Remembered(domains, {}, NUMBERS.visit_recheck_s)
 # `dmsweb.site.front` renews this for each request that needs it.
-PUBLIC_NAMES = Remembered(public_names, PublicNames(), NUMBERS.site_address_kept_s)
+PUBLIC_NAMES = Remembered(load_public_names, PublicNames(), NUMBERS.site_address_kept_s)

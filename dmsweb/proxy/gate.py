@@ -34,8 +34,8 @@ from deployments.models import Access
 from dmsweb.accounts.token.services import api_token_with
 from dmsweb.sockets.access import Entrance
 from dmsweb.sockets.watch import watched
-from node.actors.rules.limits import address_key
-from node.pages.live import account_group
+from node.actors.rules.limits import compute_rate_limit_key
+from node.pages.live import format_account_group
 
 logger = logging.getLogger(__name__)
 KEPT_MAX = 10_000
@@ -66,7 +66,7 @@ class Target:
         return (
             (self.visitor,)
             if self.visitor
-            else (("visitors", self.owner), (self.deployment, self.service), address_key(address))
+            else (("visitors", self.owner), (self.deployment, self.service), compute_rate_limit_key(address))
         )
 
 
@@ -129,7 +129,7 @@ class Gate:
             del self._kept[next(iter(self._kept))]
         self._kept[key] = kept
         for user in kept.users:
-            await self._listen(account_group(user))
+            await self._listen(format_account_group(user))
         return kept
 
     def watched(self, key: Key) -> AbstractAsyncContextManager[None]:
@@ -167,7 +167,7 @@ class Gate:
                 await asyncio.sleep(AGAIN_S)
                 continue
             for key, kept in list(self._kept.items()):
-                if event["group"] in map(account_group, kept.users):
+                if event["group"] in map(format_account_group, kept.users):
                     del self._kept[key]
 
 

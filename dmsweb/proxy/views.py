@@ -26,9 +26,9 @@ from deployments.models import Access, Allocation, WebAddress
 from deployments.selectors import deployment_get, lacks_on, visible_to
 from dmsweb.proxy.front import ENTER
 from dmsweb.proxy.rules.hosts import LOCAL, service_host, service_named, split
-from node.actors.invocation import may
-from node.pages.requests import invoke
-from node.site.selectors import apps_domain, own_hosts
+from node.actors.invocation import can_invoke
+from node.pages.requests import invoke_as_user
+from node.site.selectors import get_apps_domain, list_own_hostnames
 
 
 @require_safe
@@ -60,7 +60,7 @@ def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> H
     identity = get_caller_identity(request)
     found = _allocation(request, pk, allocation)
     deployment = found.deployment
-    if not may(identity, PUBLISH) or lacks_on(identity, deployment, PUBLISH):
+    if not can_invoke(identity, PUBLISH) or lacks_on(identity, deployment, PUBLISH):
         raise PermissionDenied("your role does not allow you to publish services")
     path, refused = "/", None
     if request.method == "POST":
@@ -71,12 +71,12 @@ def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> H
         if "domain" in request.POST:
             asked["Domain"] = request.POST["domain"]
         try:
-            path = invoke(request, PUBLISH, asked)["Path"]
+            path = invoke_as_user(request, PUBLISH, asked)["Path"]
         except Refusal as refusal:
             refused = refusal
     address = address_of(found, port)
     _, at_port = split(request.get_host())
-    host = service_host(request.get_host(), address.name, apps_domain())
+    host = service_host(request.get_host(), address.name, get_apps_domain())
     shown = f"{address.domain}{at_port}" if address.domain else host
     context = {
         "allocation": found,
@@ -103,7 +103,7 @@ def tls_allowed(request: HttpRequest) -> HttpResponse:
         is_loopback_host(str(request.META.get("REMOTE_ADDR", "")))
         and "HTTP_X_FORWARDED_FOR" not in request.META
     )
-    label = service_named(name, apps_domain(), own_hosts())
+    label = service_named(name, get_apps_domain(), list_own_hostnames())
     known = Q(domain=split(name)[0]) | Q(name=label or "")
     if not direct or not WebAddress.objects.filter(known).exists():
         return HttpResponse("no service has this name\n", status=404, content_type="text/plain")
@@ -129,13 +129,13 @@ def _enter(
     """Check the right, write it to the audit log, and send the browser to the service with a ticket."""
     if request.headers.get("Sec-Fetch-Dest", "document") != "document":
         raise PermissionDenied("only a person may open a service, and no script or frame of a page")
-    invoke(
+    invoke_as_user(
         request,
         OPEN,
         {"EnsembleID": allocation.deployment_id, "AllocationName": service_of(allocation), "Port": port},
     )
     address = address or address_of(allocation, port)
-    host = host or service_host(request.get_host(), address.name, apps_domain())
+    host = host or service_host(request.get_host(), address.name, get_apps_domain())
     if host is None and address.domain:
         host = f"{address.domain}{split(request.get_host())[1]}"
     if host is None:

@@ -23,10 +23,10 @@ from dmsweb.launch.doctor import containers, host
 from dmsweb.launch.doctor.check import run_checks
 from dmsweb.setup.completeness import passing_lack, static_lack
 from node.peers.rules import hosting
-from node.periodic.lease import living_beat
+from node.periodic.lease import read_beat_lease_holder
 from node.selectors import host_node
-from node.workers.delay import worker_runs
-from node.workers.selectors import WITHOUT_WORKER, node_state
+from node.workers.delay import is_worker_running
+from node.workers.selectors import WITHOUT_WORKER, compute_node_state
 
 TAG = "site"
 
@@ -49,10 +49,12 @@ def site(**_: Any) -> list[CheckMessage]:
 
 
 def _processes() -> Iterator[CheckMessage]:
-    if node_state(host_node()) in WITHOUT_WORKER and not worker_runs(settings.DMS_HOME.path("run")):
+    if compute_node_state(host_node()) in WITHOUT_WORKER and not is_worker_running(
+        settings.DMS_HOME.path("run")
+    ):
         text = "no worker runs, so nothing starts or stops"
         yield checks.Warning(text, f"run {COMMANDS['worker']}", id="dmsweb.W002")
-    elif not living_beat():
+    elif not read_beat_lease_holder():
         text = "no beat runs, so nothing is measured, tried again or cleaned up"
         yield checks.Warning(text, f"run {COMMANDS['beat']}", id="dmsweb.W003")
 
@@ -67,10 +69,12 @@ def machine(**_: Any) -> list[CheckMessage]:
         if not check.ok:
             text = f"{check.name}: {check.detail}; {check.cost}"
             found.append(checks.Warning(text, check.hint, id=f"dmsweb.{number}"))
-    if hosting.wanted() and find_spec("libp2p") is None:
+    if hosting.is_p2p_enabled() and find_spec("libp2p") is None:
         install = f"run pip install -r {optional.LOCK}, which needs gcc, libgmp-dev and python3-dev"
         if INSTALLED or sys.version_info[:2] > optional.NEWEST_PYTHON:
             install = optional.hint()
         hint = f"{install}; or set DMS_P2P=off"
-        found.append(checks.Info(f"libp2p is not installed: {hosting.WITHOUT}", hint, id="dmsweb.I007"))
+        found.append(
+            checks.Info(f"libp2p is not installed: {hosting.HTTPS_ONLY_TEXT}", hint, id="dmsweb.I007")
+        )
     return found

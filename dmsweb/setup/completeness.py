@@ -11,7 +11,7 @@ from capabilities.key import custody
 from capabilities.rules.product import DMS, MANAGE
 from capabilities.rules.refusal import Refusal
 from dmsweb.database import schema
-from node.workers.rules import on_worker_node
+from node.workers.rules import is_on_worker_node
 
 # Plain SQL, because the tables may be those of an earlier release.
 HOST = "SELECT name, hostname, peer_id FROM node_node ORDER BY created_at, id LIMIT 1"
@@ -70,7 +70,7 @@ def static_lack() -> Refusal | None:
 
 def refuse_other_home() -> None:
     """Raise Refusal if the database belongs to a site that has another home, or if the key cannot be unlocked."""
-    host = None if on_worker_node() else _host()
+    host = None if is_on_worker_node() else _host()
     if host is None:
         return
     name, hostname, peer_id = host

@@ -18,10 +18,10 @@ from dmsweb.launch.hosts.election import url_of
 from dmsweb.launch.hosts.kit import Kit, kit_pack, own_address
 from dmsweb.launch.hosts.membership import Membership
 from dmsweb.launch.processes import members
-from node.hosts.rules.lease import own_term
-from node.hosts.services import host_register, leader_announce
+from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.services import announce_new_leader, register_host
 from node.models import Host, Leadership, Node
-from node.workers.rules import on_worker_node
+from node.workers.rules import is_on_worker_node
 
 
 def own_node() -> Node:
@@ -31,7 +31,7 @@ def own_node() -> Node:
 
 def begin() -> None:
     """Make this machine the first of several hosts. Its supervisor then starts the site again, as the leader."""
-    if own_term():
+    if get_own_leader_term():
         return
     if not members.supervised():
         raise Refusal(
@@ -42,7 +42,7 @@ def begin() -> None:
         )
     node = own_node()
     own = _first(node)
-    host_register(node, url=url_of(own), address=own.address, now=timezone.now())
+    register_host(node, url=url_of(own), address=own.address, now=timezone.now())
     membership.write(settings.DMS_HOME, own)
 
 
@@ -68,17 +68,17 @@ def register(node: Node) -> bool:
     own = membership.read(settings.DMS_HOME)
     if own is None or not own.is_host:
         return False
-    host_register(node, url=url_of(own), address=own.address, now=timezone.now())
+    register_host(node, url=url_of(own), address=own.address, now=timezone.now())
     return True
 
 
 def lead_begin() -> Node:
     """Return the node of a supervisor that starts the site. Raises Refusal if the site has a leader, and it is none."""
     node = own_node()
-    if own_term():
+    if get_own_leader_term():
         register(node)
         Node.objects.filter(pk=node.pk).update(release=release())
-        leader_announce(node, timezone.now())
+        announce_new_leader(node, timezone.now())
     elif has_several():
         is_host = Host.objects.filter(node=node).exists()
         if is_host:  # the machine failed between the rows and the file, or its home is an older copy
@@ -92,7 +92,7 @@ def lead_begin() -> Node:
 
 def unelected_refuse() -> None:
     """Refuse a process of the site that no supervisor would stop when another host leads."""
-    if not on_worker_node() and has_several():
+    if not is_on_worker_node() and has_several():
         hint = f"start this host with {DMS} up"
         raise Refusal(
             "not_elected", "a site with several hosts needs their supervisors", status=503, hint=hint

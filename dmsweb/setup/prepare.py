@@ -56,7 +56,7 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
     from dmsweb.setup.steps import admin_ensure, broker_check, key_ensure, local_token_ensure, node_ensure
     from dmsweb.setup.upgrade import beside_supervisor, upgrading
     from dmsweb.setup.upgraded import upgrade_note
-    from node.hosts.rules.lease import own_term
+    from node.hosts.rules.lease import get_own_leader_term
     from node.models import Node
 
     home = settings.DMS_HOME
@@ -71,7 +71,7 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
         key, first_start = key_ensure(progress)
         node = node_ensure(key, socket.gethostname(), os.environ.get("DMS_SITE_NAME", ""))
         # The other machines follow this release, so it must be that of the site that runs.
-        if own_term() or not (beside_supervisor() or membership.read(home) or hosts.has_several()):
+        if get_own_leader_term() or not (beside_supervisor() or membership.read(home) or hosts.has_several()):
             Node.objects.filter(pk=node.pk).update(release=release())
         password = admin_ensure(ADMIN, secrets.token_urlsafe(PASSWORD_BYTES)) if admin else None
         roles_ensure()

@@ -8,8 +8,8 @@ from django.conf import settings
 
 from dmsweb.env import env_text
 from dmsweb.launch.shared import Shared
-from node.peers.services.peers import own_addresses
-from node.site.rules import invitation_warnings
+from node.peers.services.peers import list_own_addresses
+from node.site.rules import list_invitation_warnings
 
 
 def sharing() -> dict[str, Any]:
@@ -24,7 +24,7 @@ def sharing() -> dict[str, Any]:
         "that other machines can reach"
         for name in own
     ]
-    warnings += invitation_warnings(own_addresses())
+    warnings += list_invitation_warnings(list_own_addresses())
     return {
         "database_url": given.database_url,
         "redis_url": given.redis_url,

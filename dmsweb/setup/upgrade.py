@@ -18,8 +18,8 @@ from dmsweb.launch.hosts import membership
 from dmsweb.launch.processes import members, table
 from dmsweb.setup.completeness import refuse_other_home
 from dmsweb.setup.hosts import has_several
-from node.hosts.rules.lease import own_term
-from node.workers.locks import locked
+from node.hosts.rules.lease import get_own_leader_term
+from node.workers.locks import hold_file_lock
 
 COPY = "before-change"
 # The new copy has this name until it is whole. Backups leave such folders out.
@@ -32,13 +32,13 @@ UNFINISHED = ".unfinished"
 def upgrading(progress: Callable[[str], None]) -> Iterator[None]:
     """Be the only one who prepares the site; a second one waits. Raise Refusal before anything has changed."""
     home = settings.DMS_HOME
-    with locked(home.path("run", "prepare.lock")):
+    with hold_file_lock(home.path("run", "prepare.lock")):
         current = schema.is_current()
         if not current:
             schema.refuse_newer()
         refuse_other_home()
         if not current and schema.pending():
-            if not own_term() and (membership.read(home) or has_several()):
+            if not get_own_leader_term() and (membership.read(home) or has_several()):
                 hint = f"stop all hosts but one, and start that one with {DMS} up"
                 raise Refusal(
                     "not_elected", "only the leader may change the site's tables", status=409, hint=hint
@@ -46,7 +46,7 @@ def upgrading(progress: Callable[[str], None]) -> Iterator[None]:
             if _other_release_runs():
                 raise schema.other_release_runs()
             # `./dms upgrade` has made the copy of a service with one host, and goes back to it by itself.
-            if schema.applied()["default"] > 0 and (own_term() or not home.of_service):
+            if schema.applied()["default"] > 0 and (get_own_leader_term() or not home.of_service):
                 _copy(home.path(COPY), progress)
         yield
         home.path(COPY, UNFINISHED).unlink(missing_ok=True)

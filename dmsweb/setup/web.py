@@ -27,7 +27,7 @@ from dmsweb.setup.completeness import passing_lack, static_lack
 from dmsweb.setup.entering import identity_note, site_enter
 from node.logger import services as log_settings
 from node.selectors import host_node
-from node.workers.rules import on_worker_node
+from node.workers.rules import is_on_worker_node
 
 logger = logging.getLogger(__name__)
 FILES = 65_536
@@ -99,7 +99,7 @@ class WebProcess:
             if lack := self._lack or self._unstyled:
                 logger.warning("pages answer 503: %s", lack.detail_with_hint)
             self._record = site_enter("web")
-        log_settings.start()
+        log_settings.start_settings_watch()
 
     def _look_again(self) -> None:
         try:
@@ -133,7 +133,7 @@ def _site_join() -> Refusal | None:
     if lack is None:
         node = host_node()
         os.environ["DMS_NODE_ID"] = str(node.pk)
-        if not on_worker_node():
+        if not is_on_worker_node():
             identity_note(node)
         connections.close_all()
     return lack

@@ -16,7 +16,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.database import schema
 from dmsweb.setup.completeness import refuse_incomplete
 from dmsweb.setup.entering import identity_note, site_enter
-from node.workers.rules import on_worker_node
+from node.workers.rules import is_on_worker_node
 from workers.runtime import lifecycle, queues
 from workers.runtime.heartbeat import RELEASE_VARIABLE
 
@@ -27,7 +27,7 @@ def worker_prepare(app: Celery, options: Mapping[str, Any]) -> None:
     try:
         _pool_check(app, options)
         # A worker node compares releases with each heartbeat instead.
-        if not on_worker_node():
+        if not is_on_worker_node():
             refuse_incomplete()
         node = lifecycle.own_node()
         identity_note(node)

@@ -29,9 +29,9 @@ from dmsweb.launch.shared import Shared
 from dmsweb.setup import hosts
 from dmsweb.setup.steps import broker_check, key_ensure, local_token_ensure, node_row
 from node.actors.registry import Call
-from node.hosts.services import host_remove, leader_refuse
+from node.hosts.services import remove_host, require_not_leader
 from node.machine.services import onboarding
-from node.machine.services.hardware import node_event
+from node.machine.services.hardware import record_node_event
 from node.models import Node
 from node.selectors import host_node
 from node.workers import services as presence
@@ -91,15 +91,15 @@ def find_own_node() -> Node:
 def leave_site() -> str:
     """Offboard this node and mark it as left; return its name. Raises Refusal while work runs here."""
     node = find_own_node()
-    leader_refuse(node)
+    require_not_leader(node)
     now = timezone.now()
     call = Call(invoker=node.identity, node=node, now=now, source="cli")
-    if onboarding.status(node):
-        onboarding.offboard(call)
+    if onboarding.is_onboarded(node):
+        onboarding.offboard_machine(call)
     unwanted_remove(node)  # the worker is stopped next, maybe before it has removed the kept containers
-    host_remove(node)
-    presence.leave(node, now)
-    node_event(node, "presence", "has left the site")
+    remove_host(node)
+    presence.mark_node_offline(node, now)
+    record_node_event(node, "presence", "has left the site")
     return node.name
 
 

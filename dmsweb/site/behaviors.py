@@ -8,7 +8,7 @@ from dmsweb.site.services import settings_change
 from dmsweb.site.values import SETTINGS, Values, from_environment
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
-from node.selectors import own_site_name
+from node.selectors import get_own_site_name
 
 GET, SET = "/dms/site/settings/get", "/dms/site/settings/set"
 
@@ -76,7 +76,7 @@ def _present() -> SiteSettingsResponse:
         for name, one in SETTINGS.items()
     }
     earlier = "" if from_environment("address") else values.row.earlier_address
-    return SiteSettingsResponse(name=own_site_name(), earlier_address=earlier, settings=found)
+    return SiteSettingsResponse(name=get_own_site_name(), earlier_address=earlier, settings=found)
 
 
 @behavior(GET, request=Empty, response=SiteSettingsResponse)

@@ -14,8 +14,8 @@ from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import domain_named
 from dmsweb.accounts.openid.rules.groups import group_rules
-from node.notice.rules.addresses import schemes_check
-from node.peers.rules.addresses import address_check
+from node.notice.rules.addresses import validate_scheme_list
+from node.peers.rules.addresses import validate_site_url
 
 # Django reads "*" and a leading dot in an allowed host as patterns, so neither may pass.
 HOST: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]*[a-z0-9])?(?:\.[a-z0-9](?:[a-z0-9-]*[a-z0-9])?)*")
@@ -38,7 +38,7 @@ def site_address_check(text: str) -> str:
     hint = "write it as in https://dms.example.org or http://192.168.1.20:8765"
     if "://" not in text:
         raise _wrong(f"{text[:100]!r} does not begin with https:// or http://", hint)
-    address = address_check(text, plain=True)
+    address = validate_site_url(text, allow_http=True)
     parts = urlsplit(address)
     if not _is_host(parts.hostname or ""):
         raise _wrong(f"{parts.hostname} is not the name or the address of one machine", hint)
@@ -77,7 +77,7 @@ def issuer_check(text: str) -> str:
     """Return the address of the login provider as it was given, because providers compare it letter by letter."""
     hint = "write it as the provider does, such as https://login.example.org/realms/lab"
     try:
-        parts = urlsplit(address_check(text, plain=True))
+        parts = urlsplit(validate_site_url(text, allow_http=True))
     except Refusal:
         raise _wrong(f"{text[:100]!r} is not the address of a provider", hint) from None
     if not _is_host(parts.hostname or ""):
@@ -118,7 +118,7 @@ CHECKS: Final[dict[str, Callable[[str], str]]] = {
     "mail_user": ascii_check,
     "mail_password": ascii_check,
     "mail_from": mailbox_check,
-    "apprise_schemes": schemes_check,
+    "apprise_schemes": validate_scheme_list,
     "login_issuer": issuer_check,
     "login_groups": groups_check,
     "login_scope": scope_check,

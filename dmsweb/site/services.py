@@ -16,8 +16,8 @@ from dmsweb.site.values import PURPOSE, SETTINGS, Value, Values, from_environmen
 from node.actors.registry import Call
 from node.capability.services import capability_set
 from node.models import Node, SiteSettings
-from node.site.rules import PublicNames, host_of
-from node.site.selectors import stored_settings
+from node.site.rules import PublicNames, extract_address_host
+from node.site.selectors import load_site_settings
 
 SECRET_MAX: Final = 2_000
 
@@ -40,7 +40,7 @@ def settings_change(
     with transaction.atomic():
         # The node's row is the lock: of two changes at once, the second waits for the first.
         Node.objects.select_for_update(of=("self",), no_key=True).get(pk=call.node.pk)
-        row, before = stored_settings(), stored_settings()
+        row, before = load_site_settings(), load_site_settings()
         reasons = [reason for key, value in wanted.items() for reason in _take(row, key, value)]
         _forget_secrets(row, before, wanted)
         if "address" in wanted:
@@ -94,7 +94,7 @@ def _earlier(row: SiteSettings, before: SiteSettings, through: str | None) -> st
     """Return the stored address that has to stay open, because the caller uses it or may do so."""
     others = [one for one in (before.address, before.earlier_address) if one and one != row.address]
     if through is not None:
-        others = [one for one in others if host_of(one) == split(through)[0]]
+        others = [one for one in others if extract_address_host(one) == split(through)[0]]
     return others[0] if others else ""
 
 

@@ -26,10 +26,10 @@ from dmsweb.accounts.openid.adapter import provider_get
 from dmsweb.accounts.openid.rules.discovery import Distrusted, discovered, discovery_address
 from dmsweb.site.values import Values
 from node.models import Peer
-from node.peers.rules.delivery import step_of
-from node.peers.services.peers import own_fingerprint
-from node.selectors import host_node, own_site_name
-from node.site.rules import host_of, only_here
+from node.peers.rules.delivery import classify_connection_error
+from node.peers.services.peers import read_own_tls_fingerprint
+from node.selectors import get_own_site_name, host_node
+from node.site.rules import extract_address_host, find_loopback_only_host
 from workers.transport.https import ERRNO, trust_of
 
 BODY_MAX_BYTES = 4_096
@@ -52,7 +52,7 @@ def _said(fault: BaseException) -> str:
 
 def try_name() -> Finding:
     """Look for a known site with the same name."""
-    name = own_site_name()
+    name = get_own_site_name()
     if Peer.objects.filter(name__iexact=name).exists():
         return Finding(
             "warning", f"Another site is called {name}, too.", "Choose a name that tells them apart."
@@ -71,7 +71,7 @@ def try_address(values: Values) -> Finding:
     try:
         with httpx.Client(
             base_url=address,
-            verify=trust_of(own_fingerprint()),
+            verify=trust_of(read_own_tls_fingerprint()),
             timeout=NUMBERS.settings_test_timeout_s,
             trust_env=False,
         ) as client:
@@ -79,7 +79,7 @@ def try_address(values: Values) -> Finding:
                 return fault
     except httpx.HTTPError as error:
         return Finding("danger", f"The site cannot reach {address}: {_said(error)}.", _remedy(error))
-    if only_here([address]):
+    if find_loopback_only_host([address]):
         remedy = "Give a name or an address that other machines know."
         return Finding("warning", f"This site answers at {address}, but only on this machine.", remedy)
     if address.startswith("http://"):
@@ -117,7 +117,7 @@ def _handle(client: httpx.Client) -> tuple[int, bytes]:
 
 
 def _remedy(error: httpx.HTTPError) -> str:
-    step = step_of(error)
+    step = classify_connection_error(error)
     if step == "resolve":
         return "Check the spelling, or add the name to your DNS."
     if step == "tls":
@@ -146,9 +146,9 @@ def try_domain(values: Values) -> Finding:
         return Finding(
             "warning", f"{text}.", "Give the site an address, so that the test can compare the two."
         )
-    if not found & _resolved(host_of(address).strip("[]")):
+    if not found & _resolved(extract_address_host(address).strip("[]")):
         remedy = f"Let the record for *.{domain} lead to this site or its proxy."
-        return Finding("warning", f"{text}, but {host_of(address)} does not.", remedy)
+        return Finding("warning", f"{text}, but {extract_address_host(address)} does not.", remedy)
     remedy = f"The proxy needs a certificate for *.{domain}, too." if address.startswith("https://") else ""
     return Finding("success", f"{text}, as the site's address does.", remedy)
 
@@ -170,7 +170,7 @@ def try_mail(values: Values, to: str) -> Finding:
     try:
         with mail_server(values) as server:
             if to:
-                name = own_site_name()
+                name = get_own_site_name()
                 body = f"The site {name} can send mail. An administrator asked for this test."
                 server.send_messages([EmailMessage(f"A test from {name}", body, mail_sender(values), [to])])
     except smtplib.SMTPAuthenticationError:

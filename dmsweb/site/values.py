@@ -10,7 +10,7 @@ from django.conf import settings
 from capabilities.key import custody
 from dmsweb.env import env_text
 from node.models import SiteSettings
-from node.site.selectors import stored_settings
+from node.site.selectors import load_site_settings
 
 Value = str | int | bool
 PURPOSE: Final = b"dms:site-setting:1"
@@ -71,7 +71,7 @@ class Values:
     """The settings as they count at the moment when this object is made."""
 
     def __init__(self, row: SiteSettings | None = None) -> None:
-        self.row = row or stored_settings()
+        self.row = row or load_site_settings()
 
     def __getitem__(self, name: str) -> Value:
         """Return the value of a setting; a secret in the clear."""

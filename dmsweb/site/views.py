@@ -22,10 +22,10 @@ from dmsweb.site.trials import Finding
 from node.machine.forms import OnboardForm
 from node.machine.views import ONBOARD
 from node.models import Node
-from node.pages.requests import demand, invoke, response_of
+from node.pages.requests import invoke_as_user, invoke_as_user_typed, require_page_capabilities
 from node.selectors import host_node
-from node.site.rules import only_here
-from node.site.selectors import site_address
+from node.site.rules import find_loopback_only_host
+from node.site.selectors import get_site_address
 
 NOT_SAVED = Finding("danger", "Nothing was saved.", "Correct the marked fields.")
 
@@ -45,13 +45,13 @@ class Card:
 @require_http_methods(["GET", "POST"])
 def site_settings(request: HttpRequest) -> HttpResponse:
     """Show the settings; a POST saves one section and tests it."""
-    demand(request, GET)
+    require_page_capabilities(request, GET)
     cards, present = _cards(request, SECTIONS)
     callback = reverse("openid_connect_callback", args=[PROVIDER])
     context = {
         "cards": cards,
         "earlier": present.earlier_address,
-        "callback": request.build_absolute_uri(f"{site_address()}{callback}"),
+        "callback": request.build_absolute_uri(f"{get_site_address()}{callback}"),
     }
     return render(request, "site/settings.html", context, status=_status(cards))
 
@@ -61,18 +61,18 @@ def site_settings(request: HttpRequest) -> HttpResponse:
 @require_http_methods(["GET", "POST"])
 def first_run(request: HttpRequest) -> HttpResponse:
     """Ask for the site's name and address, and offer the machine. No other page waits for this one."""
-    demand(request, GET, SET)
+    require_page_capabilities(request, GET, SET)
     node = host_node()
     (card,), present = _cards(request, [FirstForm])
     offer = OnboardForm(request.POST if request.POST.get("offers") else None, node=node)
     if not card.form.errors and offer.is_valid():
         try:
-            invoke(request, ONBOARD, offer.payload(), node=node)
+            invoke_as_user(request, ONBOARD, offer.payload(), node=node)
         except Refusal as refusal:
-            offer.refuse(refusal)
+            offer.add_refusal_errors(refusal)
         node = Node.objects.get(pk=node.pk)
-    address, here = site_address(), request.build_absolute_uri("/").removesuffix("/")
-    if not address and not card.finding and not only_here([here]):
+    address, here = get_site_address(), request.build_absolute_uri("/").removesuffix("/")
+    if not address and not card.finding and not find_loopback_only_host([here]):
         card.form.initial["address"] = here
     context = {
         "card": card,
@@ -90,13 +90,13 @@ def _cards(request: HttpRequest, kinds: Sequence[type[Section]]) -> tuple[list[C
     present = _asked(request, GET, {})
     sent: dict[type[Section], Card] = {}
     for kind in (kind for kind in kinds if kind.key == request.POST.get("section")):
-        demand(request, SET)
+        require_page_capabilities(request, SET)
         form = kind(present, request.POST)
         if form.is_valid() and form.changeable:
             try:
                 present = _asked(request, SET, {**form.wanted(), "through": request.get_host()})
             except Refusal as refusal:
-                form.refuse(refusal)
+                form.add_refusal_errors(refusal)
         if form.errors:
             sent[kind] = Card(form, NOT_SAVED)
         else:
@@ -105,7 +105,7 @@ def _cards(request: HttpRequest, kinds: Sequence[type[Section]]) -> tuple[list[C
 
 
 def _asked(request: HttpRequest, path: str, payload: dict[str, object]) -> SiteSettingsResponse:
-    answer = response_of(request, path, payload)
+    answer = invoke_as_user_typed(request, path, payload)
     assert isinstance(answer, SiteSettingsResponse)
     return answer
 

@@ -19,7 +19,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import apply_api_scope, ensure_user_identity
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.api.auth import BearerToken
-from node.peers.exclusions import blocked_words
+from node.peers.exclusions import describe_block
 
 SCHEME = b"bearer "
 
@@ -63,7 +63,7 @@ class SiteEntrance:
 
     def refused(self) -> Refusal | None:
         """Return the refusal for a site that is blocked. A site has no login."""
-        words = blocked_words(self.identity.did)
+        words = describe_block(self.identity.did)
         return Refusal("peer_blocked", words, status=403) if words else None
 
 

@@ -22,7 +22,7 @@ from deployments.remote.services.received_requests import RECEIVED
 from deployments.selectors import visible_to
 from dmsweb.sockets.access import entrance
 from dmsweb.sockets.watch import Watched
-from node.notice.selectors import live_group
+from node.notice.selectors import format_notices_group
 from node.selectors import nodes_visible_to
 
 logger = logging.getLogger(__name__)
@@ -38,7 +38,7 @@ def allowed_groups(identity: Identity, groups: list[str]) -> list[str]:
     for group in groups:
         kind, _, key = group.partition(".")
         wanted.setdefault(kind, set()).add(key)
-    allowed = {f"identity.{identity.pk}", live_group(identity.pk), COSTS}
+    allowed = {f"identity.{identity.pk}", format_notices_group(identity.pk), COSTS}
     if wanted.get("team"):
         allowed |= {f"team.{key}" for key in list_team_ids(identity)}
     deployments = wanted.get("deployment", set()) | wanted.get("stats", set())

@@ -20,7 +20,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.sharing.checks import Check
 from dmsweb.sockets.access import Entrance, SiteEntrance
-from node.pages.live import account_group
+from node.pages.live import format_account_group
 
 logger = logging.getLogger(__name__)
 ACCESS_ENDED = 4401
@@ -43,7 +43,7 @@ async def lapse(look: Look, users: Iterable[int], every_s: float = 0.0) -> Refus
     """Wait until `look` refuses, and return why. `users` are the accounts on which the right rests."""
     await asyncio.sleep(SHORT_S)
     changed = asyncio.Event()
-    hearing = asyncio.create_task(_hear([account_group(user) for user in users if user], changed))
+    hearing = asyncio.create_task(_hear([format_account_group(user) for user in users if user], changed))
     try:
         while True:
             with suppress(TimeoutError):

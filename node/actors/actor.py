@@ -38,28 +38,34 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS, ns_to_datetime
 from capabilities.services import ensure_peer_identity
 from node.actors import nonces
-from node.actors.dispatch import LIMITER, not_authorized, record, run, unknown
-from node.actors.patience import Caller, Patience
+from node.actors.dispatch import (
+    LIMITER,
+    audit_invocation,
+    build_unauthorized_refusal,
+    build_unknown_behavior_refusal,
+    dispatch_invocation,
+)
+from node.actors.refusal_limiter import RefusalLimiter, RemoteCaller
 from node.actors.registry import REGISTRY, Behavior, Call
-from node.actors.rules.envelope import Envelope, Payload, compose
+from node.actors.rules.envelope import Envelope, Payload, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
-from node.actors.rules.inboxes import REPLY_TO, Replies, routed
-from node.actors.rules.limits import PUBLIC, address_key, rate_limit_exceeded
+from node.actors.rules.inboxes import REPLY_TO, PendingReplies, route_inbox_message
+from node.actors.rules.limits import PUBLIC, build_rate_limit_refusal, compute_rate_limit_key
 from node.actors.rules.mailbox import Mailbox
-from node.cap.shown import Shown
+from node.cap.presented_tokens import PresentedTokenRecorder
 from node.logger.rules import context
 from node.logger.rules.spans import carried
 from node.models import Node
-from node.peers.exclusions import refuse_blocked, refuse_ended
-from node.peers.selectors.names import identity_name
-from node.selectors import site_node
+from node.peers.exclusions import refuse_blocked_sender, refuse_ended_sender
+from node.peers.selectors.names import derive_peer_identity_name
+from node.selectors import get_site_node
 from node.status.counters import INVOCATIONS
 
 IDENTITIES_KEPT = 4096
 
 
 @dataclass(frozen=True, slots=True)
-class Admitted:
+class AuthorizedInvocation:
     """An invocation that is allowed: the invoker, the decision with its tokens, and whether the invoker is a root."""
 
     invoker: Identity
@@ -74,12 +80,12 @@ class Actor:
         self._key = key
         self._clock = clock
         self._nonces = itertools.count(clock())
-        self.handle = Handle.of_key(key.public)
+        self.handle = Handle.from_key(key.public)
         self.did = encode_did_key(key.public)
         self.mailbox = mailbox
-        self.replies = Replies()
+        self.replies = PendingReplies()
         self._identities: LruCache[str, Identity] = LruCache(IDENTITIES_KEPT)
-        self._shown = Shown()
+        self._presented_tokens = PresentedTokenRecorder()
         self._node: tuple[float, Node] | None = None
 
     def compose(
@@ -100,7 +106,7 @@ class Actor:
         """
         nonce = next(self._nonces)
         now_ns = self._clock() + ahead_ns
-        draft = compose(
+        draft = compose_envelope(
             to=to,
             behavior=behavior,
             sender=self.handle,
@@ -129,11 +135,11 @@ class Actor:
         return replace(draft, capabilities=tokens, traceparent=carried()).sign(self._key)
 
     def receive(
-        self, data: bytes | Envelope, *, remote_addr: str = "", patience: Patience | None = None
+        self, data: bytes | Envelope, *, remote_addr: str = "", patience: RefusalLimiter | None = None
     ) -> Envelope | None:
         """Handle one envelope; see `node.actors.invocation.receive`."""
-        caller = Caller(remote_addr, patience)
-        caller.check()
+        caller = RemoteCaller(remote_addr, patience)
+        caller.require_below_limit()
         with caller:
             envelope = data if isinstance(data, Envelope) else Envelope.parse(data)
             self._check_receiver(envelope)
@@ -141,12 +147,12 @@ class Actor:
         try:
             with caller:
                 work = self._admit(envelope, caller)
-            answer = work()
+            response = work()
         except Refusal as refusal:
             if not envelope.reply_to:
                 raise
-            return self._reply(envelope, refusal.to_problem())
-        return self._reply(envelope, answer) if envelope.reply_to else None
+            return self._build_signed_reply(envelope, refusal.to_problem())
+        return self._build_signed_reply(envelope, response) if envelope.reply_to else None
 
     def _check_receiver(self, envelope: Envelope) -> None:
         # The inbox is checked later, once the sender is known.
@@ -159,44 +165,46 @@ class Actor:
             hint="GET /api/v1/actor/handle says how this node is addressed",
         )
 
-    def _admit(self, envelope: Envelope, caller: Caller) -> Callable[[], Payload]:
+    def _admit(self, envelope: Envelope, caller: RemoteCaller) -> Callable[[], Payload]:
         """Check that the sender may invoke the behavior, and return the rest of the work as a function."""
         now_ns = self._clock()
         context = selectors.get_site_context()
-        refuse_ended(envelope, context.ended)
-        refuse_blocked(envelope)
+        refuse_ended_sender(envelope, context.ended)
+        refuse_blocked_sender(envelope)
         if envelope.behavior.startswith(REPLY_TO):
             envelope.check_expiry(now_ns)
-            nonces.accept(envelope, now_ns)
+            nonces.consume_nonce(envelope, now_ns)
             self.replies.deliver(envelope, now_ns)
             return dict
         behavior, payload = envelope.behavior, envelope.payload()
         if not envelope.broadcast and envelope.to.inbox != self.handle.inbox:
-            behavior, payload = routed(envelope.to.inbox, behavior, payload)
+            behavior, payload = route_inbox_message(envelope.to.inbox, behavior, payload)
         # An unknown behavior is refused as unknown even when the message has expired.
         entry = REGISTRY.get(behavior)
         if entry is None:
             # Only roots get suggestions: comparing with all behaviors costs time, which any sender could demand
             # without end.
-            raise unknown(behavior, suggest=_is_root(envelope.sender.id_did, context))
+            raise build_unknown_behavior_refusal(behavior, suggest=_is_root(envelope.sender.id_did, context))
         ahead_s = NUMBERS.envelope_max_ahead_s if entry.max_ahead_s is None else entry.max_ahead_s
         envelope.check_expiry(now_ns, max_ahead_s=ahead_s)
-        topic = self._topic(envelope, entry)
-        if not LIMITER.allow(entry.declared, topic):
-            raise rate_limit_exceeded(
-                "public behaviors and broadcasts", sum(LIMITER.active().values()), NUMBERS.public_limit_allow
+        topic = self._validate_topic(envelope, entry)
+        if not LIMITER.allow(entry.declared_path, topic):
+            raise build_rate_limit_refusal(
+                "public behaviors and broadcasts",
+                sum(LIMITER.count_active().values()),
+                NUMBERS.public_limit_allow,
             )
         admitted = self._authorize(envelope, entry, payload, caller, now_ns, context)
         return partial(self._handle, envelope, entry, payload, admitted, caller, topic)
 
-    def _topic(self, envelope: Envelope, entry: Behavior) -> str:
+    def _validate_topic(self, envelope: Envelope, entry: Behavior) -> str:
         if not envelope.broadcast:
             return ""
         if not entry.topic or entry.topic != envelope.topic:
-            wanted = f"listens on {entry.topic}" if entry.topic else "is not for broadcasts"
+            expectation = f"listens on {entry.topic}" if entry.topic else "is not for broadcasts"
             raise Refusal(
                 "invalid_message",
-                f"invalid message: {entry.path} {wanted}, the message came on {envelope.topic}",
+                f"invalid message: {entry.path} {expectation}, the message came on {envelope.topic}",
                 hint="send it to one node, or on the topic of the behavior",
             )
         if envelope.sender == self.handle:
@@ -208,37 +216,42 @@ class Actor:
         envelope: Envelope,
         entry: Behavior,
         payload: Payload,
-        caller: Caller,
+        caller: RemoteCaller,
         now_ns: int,
         context: CapabilityContext,
-    ) -> Admitted:
+    ) -> AuthorizedInvocation:
         subject = envelope.sender.id_did
         claimed = envelope.sender.did or subject
-        wanted = (entry.path,)
+        paths = (entry.path,)
         if envelope.broadcast:
             decision = context.admit_broadcast(
-                claimed, subject, envelope.topic, wanted, envelope.capabilities, now_ns
+                claimed, subject, envelope.topic, paths, envelope.capabilities, now_ns
             )
         else:
-            decision = context.admit(claimed, subject, self.did, wanted, envelope.capabilities, now_ns)
+            decision = context.admit(claimed, subject, self.did, paths, envelope.capabilities, now_ns)
         if decision.allowed or not envelope.broadcast:
-            self._shown.note(context, claimed, decision)
+            self._presented_tokens.record(context, claimed, decision)
         if decision.allowed and claimed != subject:
-            decision = self._speaks_for(envelope, decision, claimed)
+            decision = self._verify_claimed_did(envelope, decision, claimed)
         elif not decision.allowed and claimed == subject:
             # A root's key, and a key that holds tokens of this site, need no tokens in the envelope.
-            own, topic = selectors.list_held_tokens(subject), envelope.topic if envelope.broadcast else ""
-            held = decide_access(context, subject, entry.path, own, now_ns, topic=topic)
+            held_tokens, topic = (
+                selectors.list_held_tokens(subject),
+                envelope.topic if envelope.broadcast else "",
+            )
+            held = decide_access(context, subject, entry.path, held_tokens, now_ns, topic=topic)
             decision = held if held.allowed else decision
         if not decision.allowed:
-            ended = selectors.describe_revocation(claimed, entry.path)
-            refusal = not_authorized(subject, entry.path, "; ".join(filter(None, (decision.why, ended))))
+            revocation_text = selectors.describe_revocation(claimed, entry.path)
+            refusal = build_unauthorized_refusal(
+                subject, entry.path, "; ".join(filter(None, (decision.why, revocation_text)))
+            )
             if envelope.broadcast:
                 # Anybody can broadcast to every site, each time with a new key. A row for each would push the rest
                 # out of the audit log.
-                INVOCATIONS.labels(entry.declared, AuditEntry.Outcome.REFUSED).inc()
+                INVOCATIONS.labels(entry.declared_path, AuditEntry.Outcome.REFUSED).inc()
                 raise refusal
-            record(
+            audit_invocation(
                 subject,
                 entry.path,
                 AuditEntry.Outcome.REFUSED,
@@ -249,37 +262,43 @@ class Actor:
                 payload=payload,
             )
             raise refusal
-        invoker = self._identity(claimed)
+        invoker = self._get_cached_identity(claimed)
         if invoker.user_id is not None and (name := selectors.find_disabled_username(claimed)):
-            raise not_authorized(subject, entry.path, f"the account {name} is disabled")
-        return Admitted(invoker, decision, _is_root(claimed, context))
+            raise build_unauthorized_refusal(subject, entry.path, f"the account {name} is disabled")
+        return AuthorizedInvocation(invoker, decision, _is_root(claimed, context))
 
-    def _identity(self, did: str) -> Identity:
+    def _get_cached_identity(self, did: str) -> Identity:
         # Rows of identities are never deleted and their DIDs never change.
         identity = self._identities.get(did)
         if identity is None:
-            identity = ensure_peer_identity(did, identity_name)
+            identity = ensure_peer_identity(did, derive_peer_identity_name)
             self._identities.put(did, identity)
         return identity
 
-    def _site_node(self) -> Node:
+    def _get_cached_site_node(self) -> Node:
         # The measured facts in the row are seconds old anyway, and reading it for each message is half of a message's
         # cost.
         now = time.monotonic()
-        kept = self._node
-        if kept is None or now - kept[0] > NUMBERS.node_row_kept_s:
-            kept = self._node = (now, site_node())
-        return kept[1]
+        cached = self._node
+        if cached is None or now - cached[0] > NUMBERS.node_row_kept_s:
+            cached = self._node = (now, get_site_node())
+        return cached[1]
 
-    def _speaks_for(self, envelope: Envelope, decision: AccessDecision, claimed: str) -> AccessDecision:
+    def _verify_claimed_did(
+        self, envelope: Envelope, decision: AccessDecision, claimed: str
+    ) -> AccessDecision:
         """Return `decision` if its token shows that the sender's id acts for the DID that it names.
 
         That DID itself must have issued the token, for a message to this node. A token that it merely granted to
         another party has no audience: if it counted, that party could pose as the issuer.
         """
         # Use the token that decided, not one that the message names: anybody can add a token that nobody signed.
-        used = decision.token
-        if used is not None and used.issuer == claimed and (used.audience == self.did or envelope.broadcast):
+        token = decision.token
+        if (
+            token is not None
+            and token.issuer == claimed
+            and (token.audience == self.did or envelope.broadcast)
+        ):
             return decision
         return AccessDecision(
             False, f"the token does not show that {envelope.sender.id_did} acts for {claimed} at this node"
@@ -290,25 +309,25 @@ class Actor:
         envelope: Envelope,
         entry: Behavior,
         payload: Payload,
-        admitted: Admitted,
-        caller: Caller,
+        admitted: AuthorizedInvocation,
+        caller: RemoteCaller,
         topic: str,
     ) -> Payload:
-        request_id = context.request_id() or uuid.uuid4().hex
+        request_id = context.get_request_id() or uuid.uuid4().hex
 
         def work() -> Payload:
-            with context.bind(request=request_id):
-                return answered()
+            with context.bind_log_ids(request=request_id):
+                return run_handler()
 
-        def answered() -> Payload:
+        def run_handler() -> Payload:
             now_ns = self._clock()
             envelope.check_expiry(now_ns, max_ahead_s=float("inf"))
             # The nonce is used up only now: a message that a full mailbox refused may be sent again unchanged.
             with caller:  # a replay counts as a refusal: anybody can repeat a signed message
-                nonces.accept(envelope, now_ns)
+                nonces.consume_nonce(envelope, now_ns)
             call = Call(
                 invoker=admitted.invoker,
-                node=self._site_node(),
+                node=self._get_cached_site_node(),
                 now=timezone.now(),
                 source="peer",
                 remote_addr=caller.address,
@@ -317,15 +336,17 @@ class Actor:
                 is_root=admitted.root,
                 no_reply=not envelope.reply_to,
             )
-            given = {} if payload is None else payload
+            request_payload = {} if payload is None else payload
             # Only a sender with a right chooses the trace.
             within = "" if entry.path.startswith(PUBLIC) else envelope.traceparent
-            return run(entry, call, given, admitted.decision, topic, within=within).wire()
+            return dispatch_invocation(
+                entry, call, request_payload, admitted.decision, topic, within=within
+            ).wire()
 
         # Anybody can make up keys, so all messages that need no right share one part.
-        anybody = bool(topic) or entry.path.startswith(PUBLIC)
+        is_public = bool(topic) or entry.path.startswith(PUBLIC)
         future = self.mailbox.put(
-            work, (PUBLIC, address_key(caller.address)) if anybody else (admitted.invoker.did,)
+            work, (PUBLIC, compute_rate_limit_key(caller.address)) if is_public else (admitted.invoker.did,)
         )
         # Some messages expire only after hours. No connection waits that long for a handler that is stuck.
         left_s = min((envelope.expires_ns - self._clock()) / NS, NUMBERS.envelope_max_ahead_s)
@@ -342,9 +363,9 @@ class Actor:
                 hint="give the message a later expiry; the behavior may still finish",
             ) from None
 
-    def _reply(self, envelope: Envelope, payload: Payload) -> Envelope:
+    def _build_signed_reply(self, envelope: Envelope, payload: Payload) -> Envelope:
         reply = envelope.reply(payload, nonce=next(self._nonces), source=self.handle)
-        if reply.expired(self._clock()):
+        if reply.is_expired(self._clock()):
             # The reply inherits the expiry of the question. When that is over, the receiver would refuse the reply.
             fresh = self._clock() + int(NUMBERS.envelope_expiry_s * NS)
             reply = Envelope(
@@ -359,13 +380,13 @@ def _is_root(did: str, context: CapabilityContext) -> bool:
 
 
 _lock = threading.Lock()
-_kept: list[Actor] = []
+_actors: list[Actor] = []
 
 
-def local_actor() -> Actor:
+def get_local_actor() -> Actor:
     """Return the actor of this process' node, made on first use."""
     with _lock:
-        if not _kept:
+        if not _actors:
             mailbox = Mailbox(
                 NUMBERS.mailbox_depth,
                 NUMBERS.mailbox_workers,
@@ -373,14 +394,14 @@ def local_actor() -> Actor:
                 after=close_old_connections,
                 closing=connections.close_all,
             )
-            _kept.append(Actor(custody.node_key(), mailbox))
-        return _kept[0]
+            _actors.append(Actor(custody.node_key(), mailbox))
+        return _actors[0]
 
 
-def stop() -> None:
+def stop_local_actor() -> None:
     """Stop the actor of this process. The next use makes another one."""
     with _lock:
-        kept = _kept[:]
-        _kept.clear()
-    for actor in kept:
+        actors = _actors[:]
+        _actors.clear()
+    for actor in actors:
         actor.mailbox.stop()

@@ -28,15 +28,15 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import record_audit_entry
 from node.actors.impact import watch_impact
 from node.actors.registry import REGISTRY, Behavior, Call
-from node.actors.rules.limits import Limiter, Limits
+from node.actors.rules.limits import ConcurrencyLimiter, ConcurrencyLimits
 from node.actors.rules.message import Message, OnNode
-from node.actors.rules.parsing import parse
+from node.actors.rules.parsing import parse_request
 from node.logger.rules.spans import TRACES
 from node.selectors import node_named
 from node.status.counters import INVOCATION_SECONDS, INVOCATIONS
 
 
-def record(
+def audit_invocation(
     actor: str,
     path: str,
     outcome: str,
@@ -57,28 +57,28 @@ def record(
         reason=reason,
         source=call.source if call else source,
         remote_addr=call.remote_addr if call else remote_addr,
-        request=redacted(payload),
+        request=redact_payload(payload),
         token_chain=token_chain,
         changes=changes,
     )
 
 
-def redacted(payload: Any) -> dict[str, Any]:
+def redact_payload(payload: Any) -> dict[str, Any]:
     """Return what the audit log keeps of a request: no secrets, bounded size."""
     if not isinstance(payload, Mapping):
         return {}
-    kept = redact_secrets(payload)
-    text = json.dumps(kept, cls=DjangoJSONEncoder)
+    cleaned = redact_secrets(payload)
+    text = json.dumps(cleaned, cls=DjangoJSONEncoder)
     if len(text) > NUMBERS.audit_request_max_bytes:
-        return {"left_out": f"{len(text)} bytes", "members": sorted(kept)[:50]}
+        return {"left_out": f"{len(text)} bytes", "members": sorted(cleaned)[:50]}
     document: dict[str, Any] = json.loads(text)
     return document
 
 
 logger = logging.getLogger(__name__)
 
-LIMITER = Limiter(
-    Limits(
+LIMITER = ConcurrencyLimiter(
+    ConcurrencyLimits(
         public_allow=NUMBERS.public_limit_allow,
         public_acquire=NUMBERS.public_limit_acquire,
         broadcast_allow=NUMBERS.broadcast_limit_allow,
@@ -88,15 +88,15 @@ LIMITER = Limiter(
 )
 
 
-def find(path: str) -> Behavior:
+def get_behavior(path: str) -> Behavior:
     """Return the behavior of exactly this path; Refusal `unknown_behavior` names the nearest ones."""
     entry = REGISTRY.get(path)
     if entry is None:
-        raise unknown(path)
+        raise build_unknown_behavior_refusal(path)
     return entry
 
 
-def unknown(path: str, *, suggest: bool = True) -> Refusal:
+def build_unknown_behavior_refusal(path: str, *, suggest: bool = True) -> Refusal:
     """Return the refusal for a path without a behavior. `suggest`: compare the path with all behaviors and name
     similar ones."""
     near = difflib.get_close_matches(path[:255], REGISTRY.entries, n=3, cutoff=0.6) if suggest else []
@@ -106,59 +106,61 @@ def unknown(path: str, *, suggest: bool = True) -> Refusal:
     return Refusal("unknown_behavior", f"this node has no behavior {path[:255]}", status=404, hint=hint)
 
 
-def not_authorized(who: str, path: str, why: str) -> Refusal:
+def build_unauthorized_refusal(who: str, path: str, reason: str) -> Refusal:
     """Return the refusal for a missing capability. It names the capability that is needed."""
     return Refusal(
         "not_authorized",
-        f"{who} may not invoke {path}: {why}",
+        f"{who} may not invoke {path}: {reason}",
         status=403,
         hint=f"ask an administrator of this node for the capability {path}",
         capability=path,
     )
 
 
-def run(
+def dispatch_invocation(
     entry: Behavior, call: Call, payload: Any, decision: AccessDecision, topic: str = "", *, within: str = ""
 ) -> Message:
     """Run an authorised invocation within the limits of its class. `within`: the caller's span on another site."""
-    LIMITER.acquire(entry.declared, topic)
+    LIMITER.acquire(entry.declared_path, topic)
     try:
         with TRACES.span(
-            entry.declared,
+            entry.declared_path,
             start=True,
             within=within,
             kind="SERVER",
             request=call.request_id,
             source=call.source,
             site=call.invoker.did if call.source == "peer" else "",
-            deployment=_ensemble_named(entry, call, payload) if TRACES.on else "",
+            deployment=_extract_ensemble_id(entry, call, payload) if TRACES.is_enabled else "",
         ):
-            return perform(entry, call, payload, token_chain=decision.token_keys)
+            return run_and_audit_handler(entry, call, payload, token_chain=decision.token_keys)
     finally:
-        LIMITER.release(entry.declared, topic)
+        LIMITER.release(entry.declared_path, topic)
 
 
-def _ensemble_named(entry: Behavior, call: Call, payload: Any) -> str:
+def _extract_ensemble_id(entry: Behavior, call: Call, payload: Any) -> str:
     """Return the id of the ensemble that the path or the request names; empty if there is none."""
-    named = payload.get("EnsembleID") if isinstance(payload, Mapping) else None
-    found = replace(call, path=entry.path).ensemble_id or named
-    return found if isinstance(found, str) else ""
+    payload_id = payload.get("EnsembleID") if isinstance(payload, Mapping) else None
+    ensemble_id = replace(call, path=entry.path).ensemble_id or payload_id
+    return ensemble_id if isinstance(ensemble_id, str) else ""
 
 
-def perform(entry: Behavior, call: Call, payload: Any, *, token_chain: Iterable[str] = ()) -> Message:
+def run_and_audit_handler(
+    entry: Behavior, call: Call, payload: Any, *, token_chain: Iterable[str] = ()
+) -> Message:
     """Parse, run and record one allowed invocation. Raise Refusal when the request or the handler fails."""
     outcome, reason = AuditEntry.Outcome.ALLOWED, ""
     changes: list[dict[str, Any]] = []
-    begin = time.perf_counter()
+    started = time.perf_counter()
     try:
         with record_changes(entry.changes) as recorder:
-            request = parse(entry.request, payload, entry.path)
+            request = parse_request(entry.request, payload, entry.path)
             if isinstance(request, OnNode) and request.node:
                 call = replace(call, node=node_named(request.node))
             with watch_impact(entry.path, call.invoker, call.impact):
-                answer = entry.handler(replace(call, path=entry.path), request)
+                response = entry.handler(replace(call, path=entry.path), request)
         changes = recorder.document()
-        return answer
+        return response
     except Refusal as refusal:
         outcome, reason = AuditEntry.Outcome.REFUSED, f"{refusal.code}: {refusal.detail}"
         raise
@@ -176,12 +178,12 @@ def perform(entry: Behavior, call: Call, payload: Any, *, token_chain: Iterable[
             request_id=call.request_id,
         ) from error
     finally:
-        INVOCATIONS.labels(entry.declared, outcome).inc()
-        INVOCATION_SECONDS.labels(entry.declared).observe(time.perf_counter() - begin)
+        INVOCATIONS.labels(entry.declared_path, outcome).inc()
+        INVOCATION_SECONDS.labels(entry.declared_path).observe(time.perf_counter() - started)
         if entry.changes:
             logger.info("%s %s", entry.path, outcome, extra={"behavior": entry.path, "source": call.source})
         if entry.changes or outcome != AuditEntry.Outcome.ALLOWED:
-            record(
+            audit_invocation(
                 call.invoker.did,
                 entry.path,
                 outcome,

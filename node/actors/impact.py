@@ -26,7 +26,7 @@ Recheck = Callable[[], list[str]]
 
 
 @dataclass(frozen=True, slots=True)
-class Watch:
+class ImpactWatch:
     """The check of one behavior. `begin` returns None if no work needs anything that the behavior can take.
 
     A behavior that `can_roll_back` writes only rows before its commit, and waits for no other machine.
@@ -37,7 +37,7 @@ class Watch:
 
 
 # By the paths of behaviors. `deployments` fills it when Django starts.
-WATCHES: Final[dict[str, Watch]] = {}
+WATCHES: Final[dict[str, ImpactWatch]] = {}
 
 
 @dataclass(slots=True)
@@ -52,14 +52,14 @@ class Impact:
 def watch_impact(path: str, caller: Identity, impact: Impact | None) -> Iterator[None]:
     """Add the warnings about a block, which does what the behavior `path` does, to `impact`."""
     watch = WATCHES.get(path)
-    if impact is None or watch is None or (recheck := _begin(watch, caller)) is None:
+    if impact is None or watch is None or (recheck := _start_watch(watch, caller)) is None:
         yield
         return
-    asks = impact.ask_first and watch.can_roll_back
-    with transaction.atomic() if asks else nullcontext():
+    needs_confirmation = impact.ask_first and watch.can_roll_back
+    with transaction.atomic() if needs_confirmation else nullcontext():
         yield
-        warnings = _finish(recheck)
-        if warnings and asks:
+        warnings = _collect_warnings(recheck)
+        if warnings and needs_confirmation:
             # Tokens are cached by their ids, which SQLite gives to other tokens after a rollback.
             selectors.clear_context_cache()
             hint = f"to go on, send the request without the header {CONFIRM_HEADER}"
@@ -69,7 +69,7 @@ def watch_impact(path: str, caller: Identity, impact: Impact | None) -> Iterator
     impact.warnings += warnings
 
 
-def _begin(watch: Watch, caller: Identity) -> Recheck | None:
+def _start_watch(watch: ImpactWatch, caller: Identity) -> Recheck | None:
     try:
         return watch.begin(caller)
     except Exception:  # somebody's broken work must not keep an administrator from taking their rights
@@ -77,7 +77,7 @@ def _begin(watch: Watch, caller: Identity) -> Recheck | None:
         return lambda: [UNKNOWN]
 
 
-def _finish(recheck: Recheck) -> list[str]:
+def _collect_warnings(recheck: Recheck) -> list[str]:
     try:
         return recheck()
     except Exception:  # the command has succeeded, and must not look as if it had failed

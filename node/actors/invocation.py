@@ -14,19 +14,24 @@ from django.utils import timezone
 
 from capabilities.models import AuditEntry, Identity
 from capabilities.services import authorize, clear_rights_cache, is_root
-from node.actors.actor import local_actor
-from node.actors.dispatch import find, not_authorized, record, run
+from node.actors.actor import get_local_actor
+from node.actors.dispatch import (
+    audit_invocation,
+    build_unauthorized_refusal,
+    dispatch_invocation,
+    get_behavior,
+)
 from node.actors.impact import Impact
-from node.actors.patience import Patience
+from node.actors.refusal_limiter import RefusalLimiter
 from node.actors.registry import Call
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.message import Message
 from node.logger.rules import context
 from node.models import Node
-from node.selectors import site_node
+from node.selectors import get_site_node
 
 
-def may(identity: Identity, path: str) -> bool:
+def can_invoke(identity: Identity, path: str) -> bool:
     """Say whether `identity` holds the capability for `path`: pages hide what is not allowed."""
     return authorize(identity, path).allowed
 
@@ -44,13 +49,13 @@ def invoke(
     impact: Impact | None = None,
 ) -> Message:
     """Invoke the behavior `path` as `identity` and return its response. Raise Refusal when a check fails."""
-    entry = find(path)
+    entry = get_behavior(path)
     # Remembered rights only serve to draw pages. An invocation reads them again.
     clear_rights_cache(identity)
     decision = authorize(identity, path)
     if not decision.allowed:
-        refusal = not_authorized(identity.name or identity.did, path, decision.why)
-        record(
+        refusal = build_unauthorized_refusal(identity.name or identity.did, path, decision.why)
+        audit_invocation(
             identity.did,
             path,
             AuditEntry.Outcome.REFUSED,
@@ -63,20 +68,20 @@ def invoke(
         raise refusal
     call = Call(
         invoker=identity,
-        node=node or site_node(),
+        node=node or get_site_node(),
         now=timezone.now(),
         source=source,
         remote_addr=remote_addr,
-        request_id=request_id or context.request_id() or uuid.uuid4().hex,
+        request_id=request_id or context.get_request_id() or uuid.uuid4().hex,
         expires_at=expires_at,
         is_root=is_root(identity),
         impact=impact,
     )
-    return run(entry, call, payload, decision)
+    return dispatch_invocation(entry, call, payload, decision)
 
 
 def receive(
-    data: bytes | Envelope, *, remote_addr: str = "", patience: Patience | None = None
+    data: bytes | Envelope, *, remote_addr: str = "", patience: RefusalLimiter | None = None
 ) -> Envelope | None:
     """Handle one signed envelope, as bytes or parsed. Return the signed reply, or None when the sender wants none.
 
@@ -86,4 +91,4 @@ def receive(
     `patience` counts, for `remote_addr`, every refusal before the sender is known to have the right, whether raised
     or sent as a reply. Raise Refusal `too_many_refusals` when there were too many.
     """
-    return local_actor().receive(data, remote_addr=remote_addr, patience=patience)
+    return get_local_actor().receive(data, remote_addr=remote_addr, patience=patience)

@@ -25,13 +25,13 @@ _lock = threading.Lock()
 _next_purge: dict[str, float] = {}
 
 
-def key_of_envelope(envelope: Envelope) -> str:
+def compute_nonce_key(envelope: Envelope) -> str:
     """Return the key under which a nonce is stored: the hash of the sender's id and the nonce."""
-    text = f"{envelope.sender.id_text()}#{envelope.nonce}"
+    text = f"{envelope.sender.encode_id()}#{envelope.nonce}"
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def accept(envelope: Envelope, now_ns: int) -> None:
+def consume_nonce(envelope: Envelope, now_ns: int) -> None:
     """Store the nonce of `envelope`. Raise Refusal `message_replayed` when it is stored already.
 
     A single SQL statement decides, so one of two copies is refused even when they reach two processes at once.
@@ -40,7 +40,7 @@ def accept(envelope: Envelope, now_ns: int) -> None:
     with connections[router.db_for_write(SeenNonce)].cursor() as cursor:
         # A database integer cannot hold a later time, and the latest one is centuries away.
         ends_ns = min(envelope.expires_ns, 2**63 - 1)
-        cursor.execute(INSERT, [key_of_envelope(envelope), ends_ns, FLOOR, ends_ns])
+        cursor.execute(INSERT, [compute_nonce_key(envelope), ends_ns, FLOOR, ends_ns])
         if cursor.rowcount == 1:
             return
     _refuse_below_floor(ends_ns, now_ns)
@@ -66,13 +66,13 @@ def _refuse_below_floor(ends_ns: int, now_ns: int) -> None:
     )
 
 
-def floor_set(until_ns: int) -> None:
+def set_expiry_floor(until_ns: int) -> None:
     """Refuse every message that expires before `until_ns`: after a restore, nobody knows which of them were
     accepted."""
     SeenNonce.objects.update_or_create(key=FLOOR, defaults={"expires_ns": until_ns})
 
 
-def purge(now_ns: int) -> int:
+def purge_expired_nonces(now_ns: int) -> int:
     """Delete the nonces whose envelopes expired at least `nonce_kept_after_s` ago, and return how many."""
     before = now_ns - int(NUMBERS.nonce_kept_after_s * NS)
     return SeenNonce.objects.filter(expires_ns__lt=before).delete()[0]
@@ -85,4 +85,4 @@ def purge_when_due(now_ns: int) -> None:
         if now < _next_purge.get("at", 0.0):
             return
         _next_purge["at"] = now + NUMBERS.nonce_purge_s
-    purge(now_ns)
+    purge_expired_nonces(now_ns)

@@ -82,7 +82,7 @@ class Behavior:
     template: str = ""
 
     @property
-    def declared(self) -> str:
+    def declared_path(self) -> str:
         """The path as declared: with `{id}` where `path` has the id of an ensemble."""
         return self.template or self.path
 
@@ -113,13 +113,13 @@ class Registry:
 
     def get(self, path: str) -> Behavior | None:
         """Return the behavior of this path; for the path of an ensemble, the one that was declared with `{id}`."""
-        found = self.entries.get(path)
-        if found is None and path.startswith(ENSEMBLE):
+        entry = self.entries.get(path)
+        if entry is None and path.startswith(ENSEMBLE):
             ensemble, slash, rest = path.removeprefix(ENSEMBLE).partition("/")
             declared = self.entries.get(f"{ENSEMBLE}{{id}}{slash}{rest}")
             if declared is not None and ensemble.isalnum() and len(ensemble) <= ENSEMBLE_ID_MAX:
-                found = replace(declared, path=path, template=declared.path)
-        return found
+                entry = replace(declared, path=path, template=declared.path)
+        return entry
 
     def __iter__(self) -> Iterator[Behavior]:
         return iter(sorted(self.entries.values(), key=lambda entry: entry.path))

@@ -14,7 +14,7 @@ from capabilities.services import authorize
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
 from node.allowance.rules import ALLOWANCES
-from node.allowance.services import allowance_give, allowance_withdraw, rows_shown
+from node.allowance.services import give_allowances, list_visible_allowances, withdraw_allowances
 from node.models import Allowance
 
 GIVE = "/dms/allowance/give"
@@ -46,9 +46,9 @@ class AllowanceRequest(OnNode):
         description="Further allowances, each as NAME or as NAME PATH. If one is invalid, nothing changes.",
     )
 
-    def named(self) -> list[tuple[str, str]]:
+    def list_names_and_paths(self) -> list[tuple[str, str]]:
         """Return name and path of each allowance."""
-        return [(self.allowance, self.path), *(one.partition(" ")[::2] for one in self.more)]
+        return [(self.allowance, self.path), *(allowance.partition(" ")[::2] for allowance in self.more)]
 
 
 class AllowanceItem(Message):
@@ -74,16 +74,16 @@ class AllowancesResponse(Message):
     )
 
 
-def _answer(call: Call) -> AllowancesResponse:
-    rows = rows_shown(call.node, call.invoker, every=authorize(call.invoker, GIVE).allowed)
+def _build_allowances_response(call: Call) -> AllowancesResponse:
+    rows = list_visible_allowances(call.node, call.invoker, every=authorize(call.invoker, GIVE).allowed)
     return AllowancesResponse(
         node=call.node.name,
         known={name: meaning.lets for name, meaning in ALLOWANCES.items()},
-        allowances=[_item(row) for row in rows],
+        allowances=[_build_allowance_item(row) for row in rows],
     )
 
 
-def _item(row: Allowance) -> AllowanceItem:
+def _build_allowance_item(row: Allowance) -> AllowanceItem:
     return AllowanceItem(
         allowance=row.name,
         path=row.path,
@@ -97,7 +97,7 @@ def _item(row: Allowance) -> AllowanceItem:
 @behavior("/dms/allowance/list", request=OnNode, response=AllowancesResponse)
 def allowances_list(call: Call, request: OnNode) -> AllowancesResponse:
     """List the allowances of this node and whom they are for."""
-    return _answer(call)
+    return _build_allowances_response(call)
 
 
 @behavior(
@@ -107,10 +107,10 @@ def allowances_list(call: Call, request: OnNode) -> AllowancesResponse:
     changes=True,
     audit="allow {Allowance}[ {Path}][, {More}][ on {Node:node}]",
 )
-def allowance_given(call: Call, request: AllowanceRequest) -> AllowancesResponse:
+def handle_allowance_give(call: Call, request: AllowanceRequest) -> AllowancesResponse:
     """Give an allowance to people, teams or everybody."""
-    allowance_give(call, request.named(), request.whom)
-    return _answer(call)
+    give_allowances(call, request.list_names_and_paths(), request.whom)
+    return _build_allowances_response(call)
 
 
 @behavior(
@@ -120,7 +120,7 @@ def allowance_given(call: Call, request: AllowanceRequest) -> AllowancesResponse
     changes=True,
     audit="withdraw the allowance {Allowance}[ {Path}][, {More}][ on {Node:node}]",
 )
-def allowance_withdrawn(call: Call, request: AllowanceRequest) -> AllowancesResponse:
+def handle_allowance_withdraw(call: Call, request: AllowanceRequest) -> AllowancesResponse:
     """Withdraw an allowance. Running workloads go on, but cannot start again."""
-    allowance_withdraw(call, request.named(), request.whom)
-    return _answer(call)
+    withdraw_allowances(call, request.list_names_and_paths(), request.whom)
+    return _build_allowances_response(call)

@@ -39,6 +39,6 @@ class AllowanceForm(BehaviorForm):
         whom = [name.strip() for name in data["whom"].split(",") if name.strip()]
         return {"Allowance": data["allowance"], "Path": data["path"], "For": whom}
 
-    def field_for(self, reason: Reason) -> str | None:
+    def find_field_name(self, reason: Reason) -> str | None:
         """Return the field of the member that a reason names."""
         return _FIELDS.get(reason.path)

@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity, Team
-from node.allowance.rules import EVERYBODY, lets, name_of
+from node.allowance.rules import EVERYBODY, describe_allowance, parse_allowance_name
 
 
 class Allowance(Recorded):
@@ -53,7 +53,7 @@ class Allowance(Recorded):
     @property
     def name(self) -> str:
         """The name of the allowance in `node.allowance.rules.ALLOWANCES`."""
-        return name_of(self.allowance)
+        return parse_allowance_name(self.allowance)
 
     @property
     def path(self) -> str:
@@ -63,7 +63,7 @@ class Allowance(Recorded):
     @property
     def meaning(self) -> str:
         """The option that the allowance permits."""
-        return lets(self.allowance)
+        return describe_allowance(self.allowance)
 
     @property
     def for_everybody(self) -> bool:

@@ -31,55 +31,55 @@ EVERYBODY: Final = "everybody"
 
 
 @dataclass(frozen=True, slots=True)
-class Meaning:
+class AllowanceDescription:
     """The words for an allowance: `lets` says what a workload may do with it, `instead` how to do without it."""
 
     lets: str
     instead: str
 
 
-ALLOWANCES: Final[Mapping[str, Meaning]] = {
-    "privileged": Meaning(
+ALLOWANCES: Final[Mapping[str, AllowanceDescription]] = {
+    "privileged": AllowanceDescription(
         lets="run containers with every right on the machine",
         instead="run the workload without privileges",
     ),
-    "host_namespaces": Meaning(
+    "host_namespaces": AllowanceDescription(
         lets="join the machine's network and other namespaces",
         instead="leave the namespace out, or use one of: bridge, none, private",
     ),
-    DEVICES: Meaning(
+    DEVICES: AllowanceDescription(
         lets="use devices of the machine: all of them, or one",
         instead="leave the device out; ask for GPUs under resources.gpus",
     ),
-    DOCKER_SOCKET: Meaning(
+    DOCKER_SOCKET: AllowanceDescription(
         lets="mount the container engine's socket, which gives the whole machine away",
         instead="leave the engine's socket out",
     ),
-    HOST_PATHS: Meaning(
+    HOST_PATHS: AllowanceDescription(
         lets="mount folders of the machine: all of them, or one",
         instead="use a named volume (src: data), which is in the owner's folder",
     ),
-    "kernel_capabilities": Meaning(
+    "kernel_capabilities": AllowanceDescription(
         lets="add kernel capabilities",
         instead="do not add kernel capabilities; dropping some is allowed",
     ),
-    "security_options": Meaning(
+    "security_options": AllowanceDescription(
         lets="change seccomp, AppArmor and other confinement",
         instead="leave the option out",
     ),
-    DEFAULT_RIGHTS: Meaning(
+    DEFAULT_RIGHTS: AllowanceDescription(
         lets="have Docker's default rights in place of the tight set, as chroot, sudo and ping need them",
         instead="do without raw sockets, chroot, device files and setuid programs",
     ),
 }
 
 
-def name_of(allowance: str) -> str:
+def parse_allowance_name(allowance: str) -> str:
     """Return the name of an allowance without its path."""
     return allowance.partition(" ")[0]
 
 
-def lets(allowance: str) -> str:
+def describe_allowance(allowance: str) -> str:
     """Return what an allowance lets a workload do."""
     name, _, path = allowance.partition(" ")
     if path:
@@ -88,25 +88,25 @@ def lets(allowance: str) -> str:
     return meaning.lets if meaning else "use an allowance that this release does not know"
 
 
-def instead_of(allowance: str) -> str:
+def describe_allowance_alternative(allowance: str) -> str:
     """Return how a workload does without `allowance`, whose name may come from a site with a later release."""
-    meaning = ALLOWANCES.get(name_of(allowance))
+    meaning = ALLOWANCES.get(parse_allowance_name(allowance))
     return meaning.instead if meaning else "leave it out"
 
 
-def for_path(source: str, *, read_only: bool) -> str:
+def build_path_allowance(source: str, *, read_only: bool) -> str:
     """Return the allowance that mounting `source` needs: for this path, or for all paths if `source` is not plain."""
-    path = plain_path(source)
+    path = normalize_allowance_path(source)
     return f"{HOST_PATHS} {path}{READ_ONLY if read_only else ''}" if path else HOST_PATHS
 
 
-def for_device(asked: str) -> str:
+def build_device_allowance(device: str) -> str:
     """Return the allowance for a device as an ensemble asks for it: for its path, or for all devices."""
-    path = plain_path(asked.partition(":")[0])
+    path = normalize_allowance_path(device.partition(":")[0])
     return f"{DEVICES} {path}" if path.startswith(DEVICE_FOLDER) else DEVICES
 
 
-def plain_path(text: str) -> str:
+def normalize_allowance_path(text: str) -> str:
     """Return an absolute path in its shortest form; an empty text if it is not absolute or is ambiguous."""
     if not text.startswith("/") or ".." in text.split("/") or ":" in text or not text.isprintable():
         return ""
@@ -114,73 +114,75 @@ def plain_path(text: str) -> str:
     return path if len(path) <= PATH_MAX else ""
 
 
-def covers(allowances: Collection[str], needed: str) -> bool:
+def has_allowance(allowances: Collection[str], needed: str) -> bool:
     """Say whether one of `allowances` covers the allowance `needed`.
 
     An allowance for a folder does not cover its subfolders: somebody who may write to the folder could put a link there
     and mount its target.
     """
-    if name_of(needed) in allowances or needed in allowances:
+    if parse_allowance_name(needed) in allowances or needed in allowances:
         return True
     if needed.endswith(UNNAMED):
-        return any(name_of(item) == name_of(needed) for item in allowances)
+        return any(
+            parse_allowance_name(allowance) == parse_allowance_name(needed) for allowance in allowances
+        )
     return needed.endswith(READ_ONLY) and needed.removesuffix(READ_ONLY) in allowances
 
 
-def fewest(needed: Iterable[str]) -> list[str]:
+def drop_redundant_allowances(needed: Iterable[str]) -> list[str]:
     """Return the needs once each, without those that another one covers."""
-    distinct = dict.fromkeys(one.removesuffix(UNNAMED) for one in needed)
-    return [one for one in distinct if not _wider(one) & distinct.keys()]
+    distinct = dict.fromkeys(allowance.removesuffix(UNNAMED) for allowance in needed)
+    return [allowance for allowance in distinct if not _list_broader_allowances(allowance) & distinct.keys()]
 
 
-def _wider(needed: str) -> set[str]:
-    return {name_of(needed), needed.removesuffix(READ_ONLY)} - {needed}
+def _list_broader_allowances(needed: str) -> set[str]:
+    return {parse_allowance_name(needed), needed.removesuffix(READ_ONLY)} - {needed}
 
 
-def from_words(words: Sequence[str]) -> list[tuple[str, str]]:
+def parse_allowance_arguments(arguments: Sequence[str]) -> list[tuple[str, str]]:
     """Return name and path of each allowance in the words of a command, where several paths may follow a name."""
-    found: list[tuple[str, str]] = []
-    for word in words:
-        name, path = found[-1] if found else ("", "")
-        if not found or word in ALLOWANCES or not (name in WITH_PATH or word.startswith("/")):
-            found.append((word, ""))
+    allowances: list[tuple[str, str]] = []
+    for argument in arguments:
+        name, path = allowances[-1] if allowances else ("", "")
+        if not allowances or argument in ALLOWANCES or not (name in WITH_PATH or argument.startswith("/")):
+            allowances.append((argument, ""))
         elif path:
             # As a further path, an empty word would mean all paths. Its quotes make it an invalid one.
-            found.append((name, word.strip() or repr(word)))
+            allowances.append((name, argument.strip() or repr(argument)))
         else:
-            found[-1] = (name, word)
-    return found
+            allowances[-1] = (name, argument)
+    return allowances
 
 
-def read(name: str, path: str = "") -> tuple[str, tuple[Reason, ...]]:
+def parse_allowance(name: str, path: str = "") -> tuple[str, tuple[Reason, ...]]:
     """Return the allowance for a name and a path as people type them, and the reasons why they are invalid."""
     name, path = name.strip(), path.strip()
     if name not in ALLOWANCES:
-        said = f"there is no allowance {name[:40]!r}" if name else "no allowance is given"
-        return "", (Reason("allowance", said, "Allowance", hint=f"use one of {', '.join(ALLOWANCES)}"),)
+        message = f"there is no allowance {name[:40]!r}" if name else "no allowance is given"
+        return "", (Reason("allowance", message, "Allowance", hint=f"use one of {', '.join(ALLOWANCES)}"),)
     if not path:
         return name, ()
     if name not in WITH_PATH:
-        said = f"the allowance {name} takes no path"
-        return "", (Reason("allowance", said, "Path", hint=f"only {' and '.join(WITH_PATH)} take a path"),)
+        message = f"the allowance {name} takes no path"
+        return "", (Reason("allowance", message, "Path", hint=f"only {' and '.join(WITH_PATH)} take a path"),)
     if name == DEVICES:
-        found = for_device(path)
-        if ":" in path or found == DEVICES:
-            said = f"{path[:80]!r} is no device"
-            return "", (Reason("allowance", said, "Path", hint="give a path such as /dev/dri"),)
-        return found, ()
+        allowance = build_device_allowance(path)
+        if ":" in path or allowance == DEVICES:
+            message = f"{path[:80]!r} is no device"
+            return "", (Reason("allowance", message, "Path", hint="give a path such as /dev/dri"),)
+        return allowance, ()
     read_only = path.endswith(READ_ONLY)
-    plain = plain_path(path.removesuffix(READ_ONLY).removesuffix(READ_WRITE))
+    plain = normalize_allowance_path(path.removesuffix(READ_ONLY).removesuffix(READ_WRITE))
     if not plain:
-        said = f"{path[:80]!r} is not a plain absolute path"
+        message = f"{path[:80]!r} is not a plain absolute path"
         return "", (
-            Reason("allowance", said, "Path", hint="give a path such as /srv/media or /srv/media:ro"),
+            Reason("allowance", message, "Path", hint="give a path such as /srv/media or /srv/media:ro"),
         )
     return f"{HOST_PATHS} {plain}{READ_ONLY if read_only else ''}", ()
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class AllowanceHint:
     """The way to a missing allowance: `by` can give it, with a command that names `whom`.
 
     `node` is the node that the command names; it is empty if the site has only one.
@@ -192,16 +194,16 @@ class Way:
 
     def to(self, *needed: str) -> str:
         """Return the hint for the allowances `needed`: whom to ask, and for which command."""
-        return f"ask {self.by} to run: {self.command(needed)}"
+        return f"ask {self.by} to run: {self.format_command(needed)}"
 
-    def command(self, needed: Iterable[str]) -> str:
+    def format_command(self, needed: Iterable[str]) -> str:
         """Return the command that gives the allowances."""
         words = [DMS, "allow"]
         paths: dict[str, list[str]] = {}
-        for one in fewest(needed):
-            name, *path = one.split(" ", 1)
+        for allowance in drop_redundant_allowances(needed):
+            name, *path = allowance.split(" ", 1)
             paths.setdefault(name, []).extend(path)
-        words += (word for name, some in paths.items() for word in (name, *some))
+        words += (word for name, allowed_paths in paths.items() for word in (name, *allowed_paths))
         for option, value in (("--for", self.whom), ("--node", self.node)):
             words += [option, value] if value else []
         return shlex.join(words)

@@ -11,39 +11,39 @@ from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
 from node.allowance.forms import AllowanceForm
-from node.allowance.services import rows_shown
+from node.allowance.services import list_visible_allowances
 from node.models import Node
-from node.pages.requests import demand, invoke
+from node.pages.requests import invoke_as_user, require_page_capabilities
 
 GIVE, WITHDRAW, LIST = (f"/dms/allowance/{name}" for name in ("give", "withdraw", "list"))
 
 
-def allowances_panel(request: HttpRequest, node: Node, form: AllowanceForm | None) -> dict[str, Any]:
+def build_allowances_panel(request: HttpRequest, node: Node, form: AllowanceForm | None) -> dict[str, Any]:
     """Return what the panel shows: all allowances to people who may give them, to others only their own."""
     identity = get_caller_identity(request)
-    may_give = invocation.may(identity, GIVE)
-    shown = invocation.may(identity, LIST)
+    may_give = invocation.can_invoke(identity, GIVE)
+    shown = invocation.can_invoke(identity, LIST)
     return {
-        "rows": list(rows_shown(node, identity, every=may_give)) if shown else [],
+        "rows": list(list_visible_allowances(node, identity, every=may_give)) if shown else [],
         "shown": shown,
         "may_give": may_give,
-        "may_withdraw": invocation.may(identity, WITHDRAW),
+        "may_withdraw": invocation.can_invoke(identity, WITHDRAW),
         "form": form or AllowanceForm(),
     }
 
 
-def allowance_posted(request: HttpRequest, node: Node) -> AllowanceForm | None:
+def handle_allowance_form(request: HttpRequest, node: Node) -> AllowanceForm | None:
     """Give or withdraw the allowance in a posted form. Return the form with its errors, or None if all went well."""
     path = WITHDRAW if request.POST.get("withdraw") else GIVE
-    demand(request, path)
+    require_page_capabilities(request, path)
     form = AllowanceForm(request.POST)
     if not form.is_valid():
         return form
     try:
-        invoke(request, path, form.payload(), node=node)
+        invoke_as_user(request, path, form.payload(), node=node)
     except Refusal as refusal:
         if path == GIVE:
-            form.refuse(refusal)
+            form.add_refusal_errors(refusal)
             return form
         messages.error(request, f"{refusal.detail}. {refusal.hint}".strip())
         return None

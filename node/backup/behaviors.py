@@ -21,9 +21,16 @@ from node.backup.messages import (
     BackupStatusResponse,
 )
 from node.backup.models import BackupRepository, BackupRun, Snapshot
-from node.backup.runs import Kind, run_request
-from node.backup.selectors import SET, last_run, left_behind, recurrence_of, repository, trouble_of
-from node.backup.settings import repository_remove, repository_set
+from node.backup.runs import Kind, request_backup_run
+from node.backup.selectors import (
+    SET,
+    describe_abandoned_backups,
+    describe_backup_problem,
+    find_backup_repository,
+    find_last_backup_run,
+    parse_backup_schedule,
+)
+from node.backup.settings import configure_backup_repository, forget_backup_repository
 
 STATUS: Final = "/dms/backup/status"
 REMOVE: Final = "/dms/backup/remove"
@@ -32,7 +39,7 @@ PROVE: Final = "/dms/backup/prove"
 RUNS_SHOWN: Final = 10
 
 
-def _item(run: BackupRun) -> BackupRunItem:
+def _build_run_item(run: BackupRun) -> BackupRunItem:
     return BackupRunItem(
         id=run.pk,
         kind=run.kind,
@@ -44,28 +51,32 @@ def _item(run: BackupRun) -> BackupRunItem:
     )
 
 
-def _settings(row: BackupRepository) -> BackupSettings:
-    recurrence = recurrence_of(row)
+def _build_settings_message(row: BackupRepository) -> BackupSettings:
+    recurrence = parse_backup_schedule(row)
     stored = {name: getattr(row, name) for name in BackupSettings.model_fields if name != "words"}
     return BackupSettings(words=recurrence.words if recurrence else "Only on request", **stored)
 
 
-def _status() -> BackupStatusResponse:
-    row, backup, proof = repository(), last_run(Kind.BACKUP), last_run(Kind.PROOF)
+def _build_status_response() -> BackupStatusResponse:
+    row, backup, verification = (
+        find_backup_repository(),
+        find_last_backup_run(Kind.BACKUP),
+        find_last_backup_run(Kind.PROOF),
+    )
     return BackupStatusResponse(
-        settings=_settings(row) if row else None,
-        trouble=trouble_of(row, timezone.now()),
+        settings=_build_settings_message(row) if row else None,
+        trouble=describe_backup_problem(row, timezone.now()),
         saved_at=Snapshot.objects.filter(name="").values_list("created_at", flat=True).first(),
-        last_backup=_item(backup) if backup else None,
-        last_proof=_item(proof) if proof else None,
-        runs=[_item(run) for run in BackupRun.objects.all()[:RUNS_SHOWN]],
+        last_backup=_build_run_item(backup) if backup else None,
+        last_proof=_build_run_item(verification) if verification else None,
+        runs=[_build_run_item(run) for run in BackupRun.objects.all()[:RUNS_SHOWN]],
     )
 
 
 @behavior(STATUS, request=Empty, response=BackupStatusResponse)
 def backup_status(call: Call, request: Empty) -> BackupStatusResponse:
     """Return the place and the times of the site's backups, the last backup and the last proof."""
-    return _status()
+    return _build_status_response()
 
 
 @behavior(
@@ -77,27 +88,30 @@ def backup_status(call: Call, request: Empty) -> BackupStatusResponse:
 )
 def backup_set(call: Call, request: BackupSettingsRequest) -> BackupSettingsResponse:
     """Set up backups, or change their place, times or keep rules."""
-    before, lost = BackupRepository.objects.values_list("restic_id", flat=True).first(), left_behind()
-    key = repository_set(request)
+    before, lost = (
+        BackupRepository.objects.values_list("restic_id", flat=True).first(),
+        describe_abandoned_backups(),
+    )
+    key = configure_backup_repository(request)
     same = BackupRepository.objects.filter(restic_id=before).exists()
-    return BackupSettingsResponse(key=key, left_behind="" if same else lost, **dict(_status()))
+    return BackupSettingsResponse(key=key, left_behind="" if same else lost, **dict(_build_status_response()))
 
 
 @behavior(REMOVE, request=Empty, response=BackupRemoveResponse, changes=True, audit="end the backups")
 def backup_remove(call: Call, request: Empty) -> BackupRemoveResponse:
     """End the backups: the site forgets the repository and its key. The repository keeps its files."""
-    lost = left_behind()
-    repository_remove()
-    return BackupRemoveResponse(left_behind=lost, **dict(_status()))
+    lost = describe_abandoned_backups()
+    forget_backup_repository()
+    return BackupRemoveResponse(left_behind=lost, **dict(_build_status_response()))
 
 
 @behavior(START, request=Empty, response=BackupRunItem, changes=True, audit="back up the site")
 def backup_start(call: Call, request: Empty) -> BackupRunItem:
     """Begin a backup of the site and its volumes, or return the one that has not ended."""
-    return _item(run_request(Kind.BACKUP))
+    return _build_run_item(request_backup_run(Kind.BACKUP))
 
 
 @behavior(PROVE, request=Empty, response=BackupRunItem, changes=True, audit="prove the backups")
 def backup_prove(call: Call, request: Empty) -> BackupRunItem:
     """Begin a proof, which restores backups into a scratch place and compares them."""
-    return _item(run_request(Kind.PROOF))
+    return _build_run_item(request_backup_run(Kind.PROOF))

@@ -121,4 +121,4 @@ class Snapshot(models.Model):
     @property
     def disk_bytes(self) -> int:
         """The room that the restored volume needs; 0 if that is unknown."""
-        return min((one for one in (self.size_bytes, self.used_bytes) if one is not None), default=0)
+        return min((size for size in (self.size_bytes, self.used_bytes) if size is not None), default=0)

@@ -15,84 +15,84 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, can_see_all_deployments
 from node.backup.models import BackupRepository, BackupRun, Snapshot
-from node.backup.rules.location import Location
+from node.backup.rules.location import RepositoryLocation
 from node.models import Volume
-from node.pages.rules.formats import count
+from node.pages.rules.formats import format_count
 from node.periodic.rules import Recurrence
 
 PURPOSE: Final = b"backup repository"
 SET: Final = "/dms/backup/set"
 
 
-def sees_all_backups(identity: Identity) -> bool:
+def can_see_all_backups(identity: Identity) -> bool:
     """Say whether other people's backups are open to somebody. Whoever chooses the repository can read them anyway."""
     return can_see_all_deployments(identity) and authorize(identity, SET).allowed
 
 
-def decides_on(identity: Identity, volume: Volume) -> bool:
+def can_manage_volume_backups(identity: Identity, volume: Volume) -> bool:
     """Say whether the backups of a volume are this identity's business. A share does not make them so."""
-    return volume.owner_id == identity.pk or sees_all_backups(identity)
+    return volume.owner_id == identity.pk or can_see_all_backups(identity)
 
 
-def repository() -> BackupRepository | None:
+def find_backup_repository() -> BackupRepository | None:
     """Return the site's repository; None until an operator has set up backups."""
     return BackupRepository.objects.order_by("pk").first()
 
 
-def repository_get() -> BackupRepository:
+def require_backup_repository() -> BackupRepository:
     """Return the site's repository. Raises Refusal if there is none."""
-    if row := repository():
+    if row := find_backup_repository():
         return row
     hint = f"an administrator sets them up: {DMS} backups set ADDRESS"
     raise Refusal("no_repository", "this site has no backups set up", status=409, hint=hint)
 
 
-def location_of(row: BackupRepository) -> Location:
+def unseal_repository_location(row: BackupRepository) -> RepositoryLocation:
     """Return the repository with its key and credentials. Only the host node can."""
-    return Location(**json.loads(unseal_secret(bytes(row.sealed), PURPOSE)))
+    return RepositoryLocation(**json.loads(unseal_secret(bytes(row.sealed), PURPOSE)))
 
 
-def recurrence_of(row: BackupRepository) -> Recurrence | None:
+def parse_backup_schedule(row: BackupRepository) -> Recurrence | None:
     """Return the times of the backups; None if they come only on request."""
     return Recurrence.parse(row.schedule, row.time_zone) if row.schedule else None
 
 
-def open_runs() -> QuerySet[BackupRun]:
+def list_unfinished_backup_runs() -> QuerySet[BackupRun]:
     """Return the backups and proofs that have not ended."""
     return BackupRun.objects.filter(ended_at=None)
 
 
-def last_run(kind: str) -> BackupRun | None:
+def find_last_backup_run(kind: str) -> BackupRun | None:
     """Return the last backup, or the last proof, that has ended."""
     return BackupRun.objects.filter(kind=kind).exclude(ended_at=None).first()
 
 
-def is_overdue(row: BackupRepository, now: datetime) -> bool:
+def is_backup_overdue(row: BackupRepository, now: datetime) -> bool:
     """Say whether a backup should have ended hours ago: it hangs, or no worker has begun it."""
     late = now - timedelta(seconds=NUMBERS.backup_late_s)
-    unfinished = open_runs().filter(kind=BackupRun.Kind.BACKUP, created_at__lt=late)
+    unfinished = list_unfinished_backup_runs().filter(kind=BackupRun.Kind.BACKUP, created_at__lt=late)
     return bool(row.backup_at and row.backup_at < late) or unfinished.exists()
 
 
-def trouble_of(row: BackupRepository | None, now: datetime) -> str:
+def describe_backup_problem(row: BackupRepository | None, now: datetime) -> str:
     """Return why the backups would not bring the site back as it is; empty if they would."""
     if row is None:
         return "backups are not set up"
     for kind in BackupRun.Kind.values:
-        if (run := last_run(kind)) and run.state == BackupRun.State.FAILED:
+        if (run := find_last_backup_run(kind)) and run.state == BackupRun.State.FAILED:
             return f"the last {kind} failed"
-    if is_overdue(row, now):
+    if is_backup_overdue(row, now):
         return "the backup is overdue"
     return "" if Snapshot.objects.filter(name="").exists() else "there is no backup yet"
 
 
-def left_behind() -> str:
+def describe_abandoned_backups() -> str:
     """Return what people lose if the site leaves its repository; empty if that has no backup of a volume."""
-    rows, row = Snapshot.objects.exclude(name="").order_by(), repository()
+    rows, row = Snapshot.objects.exclude(name="").order_by(), find_backup_repository()
     if row is None or not (backups := rows.count()):
         return ""
-    volumes = count(rows.values("owner", "name").distinct().count(), "volume")
+    volumes = format_count(rows.values("owner", "name").distinct().count(), "volume")
     return (
-        f"people can no longer list or restore {count(backups, 'backup')} of {volumes}, which stay in "
+        f"people can no longer list or restore {format_count(backups, 'backup')} of {volumes}, which stay in "
         f"{row.address}; they are back with the first backup to that address and its key"
     )

@@ -7,32 +7,34 @@ from dataclasses import asdict
 
 from capabilities.key.custody import seal_secret
 from node.backup.models import Snapshot
-from node.backup.rules.location import Location
-from node.backup.rules.snapshots import Saved
-from node.backup.rules.tags import Tags
+from node.backup.rules.location import RepositoryLocation
+from node.backup.rules.snapshots import SavedSnapshot
+from node.backup.rules.tags import SnapshotTags
 from node.backup.selectors import PURPOSE
 from node.models import Node, Volume
 
 
-def sealed(location: Location) -> bytes:
+def seal_repository_location(location: RepositoryLocation) -> bytes:
     """Return a repository's key and credentials as its row holds them."""
     return seal_secret(json.dumps(asdict(location)).encode(), PURPOSE)
 
 
-def site_did() -> str:
+def read_site_did_column() -> str:
     """Return the DID of the site. A backup may come before the migrations, so this reads one column."""
     return Node.objects.order_by("created_at", "pk").values_list("identity__did", flat=True).first() or ""
 
 
-def volume_tags(volume: Volume, *, reason: str, incomplete: bool = False) -> Tags:
+def build_volume_snapshot_tags(volume: Volume, *, reason: str, incomplete: bool = False) -> SnapshotTags:
     """Return the tags for a snapshot of a volume."""
     owner = volume.owner.did if volume.owner else ""
     mark = "yes" if incomplete else ""
-    return Tags(site_did(), str(reason), str(volume.node_id), volume.folder, volume.name, owner, mark)
+    return SnapshotTags(
+        read_site_did_column(), str(reason), str(volume.node_id), volume.folder, volume.name, owner, mark
+    )
 
 
-def snapshot_note(
-    saved: Saved, *, reason: str, volume: Volume | None = None, incomplete: str = ""
+def record_snapshot(
+    saved: SavedSnapshot, *, reason: str, volume: Volume | None = None, incomplete: str = ""
 ) -> Snapshot:
     """Write the row of a new snapshot of a volume, or of the site."""
     row = Snapshot(

@@ -12,36 +12,40 @@ from django.db import transaction
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from node.backup.models import BackupRepository, Snapshot
-from node.backup.rules.keeping import Keep, kept
-from node.backup.rules.snapshots import Stored
-from node.backup.services import site_did
+from node.backup.rules.keep_policy import KeepPolicy, select_snapshots_to_keep
+from node.backup.rules.snapshots import ListedSnapshot
+from node.backup.services import read_site_did_column
 from node.models import Node, Volume
-from node.periodic.rules import zone_named
+from node.periodic.rules import parse_time_zone
 
 # restic 0.14 tells only so much of a new snapshot's id.
-SHORT: Final = 8
+SHORT_ID_LENGTH: Final = 8
 
 
 @transaction.atomic
-def snapshots_compare(listed: Sequence[Stored], *, listed_at: datetime) -> int:
+def sync_snapshot_rows(snapshots: Sequence[ListedSnapshot], *, listed_at: datetime) -> int:
     """Give each snapshot of this site a row. Delete the rows whose snapshot is gone, and return how many.
 
     Rows are missing after a restore, and when a worker was killed right after restic's end.
     """
-    site = site_did()
-    unknown = {one.id[:SHORT]: one for one in listed if one.tags.site == site}
+    site = read_site_did_column()
+    unknown = {
+        snapshot.id[:SHORT_ID_LENGTH]: snapshot for snapshot in snapshots if snapshot.tags.site == site
+    }
     gone = 0
     for row in Snapshot.objects.only("restic_id", "created_at"):
-        if unknown.pop(row.restic_id[:SHORT], None) is None and row.created_at < listed_at:
+        if unknown.pop(row.restic_id[:SHORT_ID_LENGTH], None) is None and row.created_at < listed_at:
             row.delete()
             gone += 1
     Snapshot.objects.bulk_create(
-        _row(one) for one in unknown.values() if one.tags.reason in Snapshot.Reason.values
+        _build_snapshot_row(snapshot)
+        for snapshot in unknown.values()
+        if snapshot.tags.reason in Snapshot.Reason.values
     )
     return gone
 
 
-def _row(stored: Stored) -> Snapshot:
+def _build_snapshot_row(stored: ListedSnapshot) -> Snapshot:
     tags = stored.tags
     row = Snapshot(restic_id=stored.id, root=stored.root, reason=tags.reason, created_at=stored.at)
     if tags.incomplete:
@@ -57,13 +61,15 @@ def _row(stored: Stored) -> Snapshot:
 
 
 @transaction.atomic
-def snapshots_expire(repository: BackupRepository, listed: Sequence[Stored], *, now: datetime) -> list[str]:
+def expire_snapshots(
+    repository: BackupRepository, snapshots: Sequence[ListedSnapshot], *, now: datetime
+) -> list[str]:
     """Delete the rows that the keep rules drop, and return the snapshots that restic must forget.
 
     Among them are unfinished ones, such as the first pass over a volume, which a killed worker has left.
     """
     recent = timedelta(seconds=NUMBERS.backup_recent_s)
-    keep = Keep(repository.keep_daily, repository.keep_weekly, repository.keep_monthly, recent)
+    keep = KeepPolicy(repository.keep_daily, repository.keep_weekly, repository.keep_monthly, recent)
     series: defaultdict[object, list[Snapshot]] = defaultdict(list)
     for row in Snapshot.objects.all():
         # A new volume with the name of a deleted one must not push that one's snapshots out.
@@ -71,12 +77,14 @@ def snapshots_expire(repository: BackupRepository, listed: Sequence[Stored], *, 
     dropped: list[str] = []
     for rows in series.values():
         times, ended = [row.created_at for row in rows], bool(rows[0].name and not rows[0].volume_id)
-        staying = kept(times, keep, now=now, zone=zone_named(repository.time_zone), ended=ended)
+        staying = select_snapshots_to_keep(
+            times, keep, now=now, zone=parse_time_zone(repository.time_zone), ended=ended
+        )
         if not ended:  # incomplete backups never push the last complete one out
             staying.update([row.created_at for row in rows if not row.incomplete][:1])
         for row in (row for row in rows if row.created_at not in staying):
             dropped.append(row.restic_id)
             row.delete()
-    site, before = site_did(), now - timedelta(seconds=NUMBERS.backup_step_s)
-    own = (one for one in listed if one.tags.site == site and one.at < before)
-    return dropped + [one.id for one in own if one.tags.reason not in Snapshot.Reason.values]
+    site, before = read_site_did_column(), now - timedelta(seconds=NUMBERS.backup_step_s)
+    own = (snapshot for snapshot in snapshots if snapshot.tags.site == site and snapshot.at < before)
+    return dropped + [snapshot.id for snapshot in own if snapshot.tags.reason not in Snapshot.Reason.values]

@@ -19,7 +19,12 @@ from node.backup.behaviors import PROVE, REMOVE, START, STATUS
 from node.backup.forms import BackupForm
 from node.backup.messages import BackupStatusResponse
 from node.backup.selectors import SET
-from node.pages.requests import demand, invoke, refusals_told, response_of
+from node.pages.requests import (
+    flash_refusals,
+    invoke_as_user,
+    invoke_as_user_typed,
+    require_page_capabilities,
+)
 from node.selectors import host_node
 
 BUTTONS: Final = {
@@ -35,44 +40,44 @@ BUTTONS: Final = {
 @require_http_methods(["GET", "HEAD", "POST"])
 def backups(request: HttpRequest) -> HttpResponse:
     """Show the last backup and the last proof. A POST presses a button, or saves the settings."""
-    demand(request, STATUS)
+    require_page_capabilities(request, STATUS)
     if button := BUTTONS.get(request.POST.get("do", "")):
-        demand(request, button[0])
-        with refusals_told(request):
-            _warn(request, invoke(request, button[0], {}).get("LeftBehind", ""))
+        require_page_capabilities(request, button[0])
+        with flash_refusals(request):
+            _warn_of_abandoned_backups(request, invoke_as_user(request, button[0], {}).get("LeftBehind", ""))
             messages.success(request, button[1])
         return redirect("backups")
-    shown = _status(request)
+    backup_status = _fetch_status(request)
     if request.method != "POST":
-        return _page(request, shown, BackupForm(shown.settings))
-    demand(request, SET)
-    form = BackupForm(shown.settings, request.POST)
+        return _render_page(request, backup_status, BackupForm(backup_status.settings))
+    require_page_capabilities(request, SET)
+    form = BackupForm(backup_status.settings, request.POST)
     if form.is_valid():
         try:
-            answer = invoke(request, SET, form.payload())
+            response = invoke_as_user(request, SET, form.payload())
         except Refusal as refusal:
-            form.refuse(refusal)
+            form.add_refusal_errors(refusal)
         else:
-            _warn(request, answer["LeftBehind"])
-            if key := answer["Password"]:  # no redirect, because the session must not hold the key
-                return render(request, "backup/key.html", {"key": key, "shown": _status(request)})
+            _warn_of_abandoned_backups(request, response["LeftBehind"])
+            if key := response["Password"]:  # no redirect, because the session must not hold the key
+                return render(request, "backup/key.html", {"key": key, "shown": _fetch_status(request)})
             messages.success(request, "The settings of the backups are saved.")
             return redirect("backups")
-    return _page(request, shown, form)
+    return _render_page(request, backup_status, form)
 
 
-def _warn(request: HttpRequest, left_behind: str) -> None:
+def _warn_of_abandoned_backups(request: HttpRequest, left_behind: str) -> None:
     if left_behind:
         messages.warning(request, f"{capfirst(left_behind)}.")
 
 
-def _status(request: HttpRequest) -> BackupStatusResponse:
-    answer = response_of(request, STATUS, {})
-    assert isinstance(answer, BackupStatusResponse)
-    return answer
+def _fetch_status(request: HttpRequest) -> BackupStatusResponse:
+    response = invoke_as_user_typed(request, STATUS, {})
+    assert isinstance(response, BackupStatusResponse)
+    return response
 
 
-def _page(request: HttpRequest, shown: BackupStatusResponse, form: BackupForm) -> HttpResponse:
+def _render_page(request: HttpRequest, backup_status: BackupStatusResponse, form: BackupForm) -> HttpResponse:
     status = HTTPStatus.UNPROCESSABLE_ENTITY if form.errors else HTTPStatus.OK
-    context = {"shown": shown, "form": form, "node": host_node()}
+    context = {"shown": backup_status, "form": form, "node": host_node()}
     return render(request, "backup/page.html", context, status=status)

@@ -18,13 +18,15 @@ from capabilities.token.rules.access_check import AccessRoute, list_access_route
 from capabilities.token.rules.chains import covered, implies
 from capabilities.token.rules.tokens import Token
 from node.actors.rules.message import Message
-from node.cap.door import barred, sent_by
+from node.cap.site_access import find_access_block, list_known_delegations
 from node.models import Peer
 from node.peers.rules.invitations import POOL
 
 ENSEMBLE = "/dms/ensemble"
-GOES_ON = "Work that runs goes on."
-ENDS = "This ends the agreement: the site stays out whatever tokens it brings, and its jobs here are stopped."
+WORK_CONTINUES = "Work that runs goes on."
+AGREEMENT_ENDS = (
+    "This ends the agreement: the site stays out whatever tokens it brings, and its jobs here are stopped."
+)
 NAMED_MAX = 5
 
 
@@ -51,115 +53,142 @@ class WaysLeft(Message):
     )
 
 
-def ways_left(who: str, taken: Sequence[str], kept: Sequence[str] = ()) -> list[Way]:
-    """Return the ways by which `who` may still invoke something below the paths `taken`, except below `kept`."""
+def list_remaining_access_routes(
+    who: str, removed_paths: Sequence[str], kept: Sequence[str] = ()
+) -> list[Way]:
+    """Return the ways by which `who` may still invoke something below the paths `removed_paths`, except below `kept`."""
     context, now_ns = get_site_context(), time.time_ns()
-    if who == context.did or who in context.ended or barred(who) or covered(tuple(kept), taken):
+    if (
+        who == context.did
+        or who in context.ended
+        or find_access_block(who)
+        or covered(tuple(kept), removed_paths)
+    ):
         return []
-    name, site = _name(who), Peer.objects.filter(did=who).exists()
-    found = list_access_routes(context, who, taken, list_held_tokens(who), sent_by(who), now_ns, kept=kept)
+    name, site = _get_display_name(who), Peer.objects.filter(did=who).exists()
+    access_routes = list_access_routes(
+        context, who, removed_paths, list_held_tokens(who), list_known_delegations(who), now_ns, kept=kept
+    )
     # Only their issuers can revoke the tokens of others. All that a site holds are closed by one command.
-    foreign = [one for one in found if site and one.token and not _is_ours(context, one.token)]
-    ways = [_way(context, who, name, one) for one in found if one not in foreign]
+    foreign = [
+        route for route in access_routes if site and route.token and not _is_ours(context, route.token)
+    ]
+    ways = [_describe_access(context, who, name, route) for route in access_routes if route not in foreign]
     if site:
         if foreign:
-            issuers = _names([one.token.issuer for one in foreign if one.token])
+            issuers = _format_names([route.token.issuer for route in foreign if route.token])
             through = f"{name} holds a token from {issuers}, which counts here."
-            ways.append(_ending(who, through, [path for one in foreign for path in one.paths]))
+            ways.append(
+                _describe_peer_access(who, through, [path for route in foreign for path in route.paths])
+            )
         else:
-            ways += _through_trusted(context, who, name, taken, now_ns)
-        if any(implies(path, POOL) or implies(POOL, path) for path in taken):
-            ways += _under_way(who, name)
+            ways += _list_access_via_trusted(context, who, name, removed_paths, now_ns)
+        if any(implies(path, POOL) or implies(POOL, path) for path in removed_paths):
+            ways += _list_running_work_access(who, name)
     return ways
 
 
-def ways_past_block(who: str) -> list[Way]:
+def list_access_despite_block(who: str) -> list[Way]:
     """Return the ways that a block leaves open to a site: it refuses only the messages in that site's own name."""
-    context, name = get_site_context(), _name(who)
+    context, name = get_site_context(), _get_display_name(who)
     trusted = map_accepted_delegators(context, ("/",), time.time_ns()).get(who, ())
     passed_on = [token for token in list_held_tokens(who) if token.action == "delegate" and token.depth != 1]
     paths = [*trusted, *(path for token in passed_on for path in token.capabilities)]
     through = f"Tokens that {name} gives to other keys and sites still count here."
-    return [_ending(who, through, paths)] if paths else []
+    return [_describe_peer_access(who, through, paths)] if paths else []
 
 
 def _is_ours(context: CapabilityContext, token: Token) -> bool:
-    return bool(_number(token)) or token in context.anchors.require
+    return bool(_get_token_number(token)) or token in context.anchors.require
 
 
-def _way(context: CapabilityContext, who: str, name: str, opening: AccessRoute) -> Way:
+def _describe_access(context: CapabilityContext, who: str, name: str, opening: AccessRoute) -> Way:
     token, paths = opening.token, list(opening.paths)
     if token is None:
-        through, command, effect = f"{name} is a root of this node.", _unroot(who), GOES_ON
-    elif number := _number(token):
+        through, command, effect = (
+            f"{name} is a root of this node.",
+            _format_unroot_command(who),
+            WORK_CONTINUES,
+        )
+    elif number := _get_token_number(token):
         through, command = f"{name} still holds token {number}.", f"{DMS} cap revoke {number}"
-        effect = f"The tokens that rest on it end, too. {GOES_ON}"
+        effect = f"The tokens that rest on it end, too. {WORK_CONTINUES}"
     elif token in context.anchors.require:
-        through, command, effect = f"A require anchor accepts {name}.", _unanchor(token), GOES_ON
+        through, command, effect = (
+            f"A require anchor accepts {name}.",
+            _format_unanchor_command(token),
+            WORK_CONTINUES,
+        )
     else:
-        through = f"{name} holds a token from {_name(token.issuer)}, which counts here."
-        command = _distrust(context, token)
-        effect = f"Everybody who depends on the same trust loses it, too. {GOES_ON}"
+        through = f"{name} holds a token from {_get_display_name(token.issuer)}, which counts here."
+        command = _format_distrust_command(context, token)
+        effect = f"Everybody who depends on the same trust loses it, too. {WORK_CONTINUES}"
     return Way(through=through, capabilities=paths, command=command, effect=effect)
 
 
-def _ending(who: str, through: str, paths: Sequence[str]) -> Way:
-    listed = list(dict.fromkeys(paths))
-    return Way(through=through, capabilities=listed, command=f"{DMS} peers end {who}", effect=ENDS)
+def _describe_peer_access(who: str, through: str, paths: Sequence[str]) -> Way:
+    unique_paths = list(dict.fromkeys(paths))
+    return Way(
+        through=through, capabilities=unique_paths, command=f"{DMS} peers end {who}", effect=AGREEMENT_ENDS
+    )
 
 
-def _through_trusted(
-    context: CapabilityContext, who: str, name: str, taken: Sequence[str], now_ns: int
+def _list_access_via_trusted(
+    context: CapabilityContext, who: str, name: str, removed_paths: Sequence[str], now_ns: int
 ) -> Iterator[Way]:
     """Yield the way that others can open without asking. This site learns of their token only when it is shown."""
-    trusted = map_accepted_delegators(context, taken, now_ns)
+    trusted = map_accepted_delegators(context, removed_paths, now_ns)
     people = Identity.objects.filter(kind=Identity.Kind.USER).values_list("did", flat=True)
     others = sorted(trusted.keys() - {who, *people})
     if others:
-        through = f"A token from {_names(others, 'or')} would let {name} in. It has shown none so far."
-        yield _ending(who, through, [path for did in others for path in trusted[did]])
+        through = f"A token from {_format_names(others, 'or')} would let {name} in. It has shown none so far."
+        yield _describe_peer_access(who, through, [path for did in others for path in trusted[did]])
 
 
-def _under_way(who: str, name: str) -> Iterator[Way]:
+def _list_running_work_access(who: str, name: str) -> Iterator[Way]:
     """Yield the way to ensembles that have begun: each has a token of its own."""
     held = TokenRow.objects.filter(subject=who, revoked_at=None, expires_at__gt=timezone.now())
-    paths = {path for listed in held.values_list("capabilities", flat=True) for path in listed}
-    if begun := sorted(path for path in paths if path.startswith(f"{ENSEMBLE}/")):
+    paths = {path for capabilities in held.values_list("capabilities", flat=True) for path in capabilities}
+    if ensemble_paths := sorted(path for path in paths if path.startswith(f"{ENSEMBLE}/")):
         through = f"Work that runs between this site and {name} goes on, and {name} keeps its access to it."
-        yield _ending(who, through, begun)
+        yield _describe_peer_access(who, through, ensemble_paths)
 
 
-def _distrust(context: CapabilityContext, token: Token) -> str:
+def _format_distrust_command(context: CapabilityContext, token: Token) -> str:
     """Return the command after which this node does not accept a delegation that somebody else issued."""
-    if number := next(filter(None, map(_number, token.iter_chain())), 0):
+    if number := next(filter(None, map(_get_token_number, token.iter_chain())), 0):
         return f"{DMS} cap revoke {number}"
-    commands = [_unroot(did) for did in sorted(context.roots.intersection(token.issuers))]
-    commands += [_unanchor(anchor) for anchor in context.anchors.require if anchor.subject in token.issuers]
+    commands = [_format_unroot_command(did) for did in sorted(context.roots.intersection(token.issuers))]
+    commands += [
+        _format_unanchor_command(anchor)
+        for anchor in context.anchors.require
+        if anchor.subject in token.issuers
+    ]
     return " && ".join(commands)
 
 
-def _unroot(did: str) -> str:
+def _format_unroot_command(did: str) -> str:
     admins = Identity.objects.filter(did=did, user__is_superuser=True)
     account = admins.values_list("user__username", flat=True).first()
     return f"{DMS} user role {shlex.quote(account)} viewer" if account else f"{DMS} cap remove --root {did}"
 
 
-def _unanchor(anchor: Token) -> str:
-    if number := _number(anchor):
+def _format_unanchor_command(anchor: Token) -> str:
+    if number := _get_token_number(anchor):
         return f"{DMS} cap revoke {number}"
     return f"{DMS} cap remove --require {shlex.quote(anchor.key)}"
 
 
-def _number(token: Token) -> int:
+def _get_token_number(token: Token) -> int:
     """Return the number of a token that was issued here, else 0."""
     return select_token_by_key(token.key).values_list("pk", flat=True).first() or 0
 
 
-def _name(did: str) -> str:
+def _get_display_name(did: str) -> str:
     return Identity.objects.filter(did=did).values_list("name", flat=True).first() or did
 
 
-def _names(dids: Sequence[str], word: str = "and") -> str:
-    listed = list(dict.fromkeys(dids))
-    more = [f"{len(listed) - NAMED_MAX} more"] if len(listed) > NAMED_MAX else []
-    return f" {word} ".join([*map(_name, listed[:NAMED_MAX]), *more])
+def _format_names(dids: Sequence[str], conjunction: str = "and") -> str:
+    unique_dids = list(dict.fromkeys(dids))
+    more = [f"{len(unique_dids) - NAMED_MAX} more"] if len(unique_dids) > NAMED_MAX else []
+    return f" {conjunction} ".join([*map(_get_display_name, unique_dids[:NAMED_MAX]), *more])

@@ -13,12 +13,18 @@ from node.actors.rules.shapes import Shaped
 from node.capability import benchmark as benchmarks
 from node.capability.rules.benchmark import Figure
 from node.capability.rules.preferences import POLICIES, Preferences
-from node.capability.services import Located, capability_set, place_of, preferences_set, source_of
-from node.machine.rules.instances import public_id
+from node.capability.services import (
+    Located,
+    capability_set,
+    describe_location_source,
+    place_of,
+    preferences_set,
+)
+from node.machine.rules.instances import to_public_allocation_id
 from node.machine.rules.resources import ResourcesDocument
 from node.machine.services.ledger import ledger
 from node.models import BenchmarkRun, Node, Reservation
-from node.selectors import amount_of, onboarded, reservations_visible_to
+from node.selectors import find_onboarded_resources, read_row_resources, reservations_visible_to
 
 
 class BenchmarkRequest(OnNode):
@@ -121,7 +127,7 @@ class PreferencesSetRequest(OnNode):
     whole: bool = Field(True, alias="Whole", description="Remove the preferences that are not named.")
 
 
-def _run(row: BenchmarkRun | None, node: Node) -> BenchmarkResponse:
+def _build_benchmark_response(row: BenchmarkRun | None, node: Node) -> BenchmarkResponse:
     if row is None:
         return BenchmarkResponse()
     return BenchmarkResponse(
@@ -132,7 +138,7 @@ def _run(row: BenchmarkRun | None, node: Node) -> BenchmarkResponse:
         results=row.results,
         asked_at=row.asked_at.isoformat(),
         ended_at=row.ended_at.isoformat() if row.ended_at else "",
-        current=benchmarks.is_current(row, node),
+        current=benchmarks.is_benchmark_current(row, node),
     )
 
 
@@ -146,32 +152,44 @@ def _run(row: BenchmarkRun | None, node: Node) -> BenchmarkResponse:
 def benchmark(call: Call, request: BenchmarkRequest) -> BenchmarkResponse:
     """Start a benchmark of this machine. The answer comes at once; `/dms/node/benchmark/status` returns the
     figures."""
-    return _run(benchmarks.ask(call.node, by=call.invoker.did, force=request.force), call.node)
+    return _build_benchmark_response(
+        benchmarks.request_benchmark(call.node, by=call.invoker.did, force=request.force), call.node
+    )
 
 
 @behavior("/dms/node/benchmark/status", request=OnNode, response=BenchmarkResponse)
 def benchmark_status(call: Call, request: OnNode) -> BenchmarkResponse:
     """Return the status and the figures of the newest benchmark."""
-    return _run(benchmarks.newest(call.node), call.node)
+    return _build_benchmark_response(benchmarks.find_latest_benchmark(call.node), call.node)
 
 
-def _capability(reader: Identity, node: Node) -> CapabilityResponse:
-    done = benchmarks.newest_done(node)
-    offer = onboarded(node)
-    said = {
+def _build_capability_response(reader: Identity, node: Node) -> CapabilityResponse:
+    last_benchmark = benchmarks.find_latest_finished_benchmark(node)
+    offer = find_onboarded_resources(node)
+    common_fields = {
         "price": node.price,
         "location": place_of(node),
-        "located": source_of(node),
+        "located": describe_location_source(node),
         "executors": sorted(name for name, state in node.executors.items() if state.get("available")),
     }
-    figures = {"at": done.ended_at.isoformat() if done.ended_at else "", **done.results} if done else {}
+    figures = (
+        {
+            "at": last_benchmark.ended_at.isoformat() if last_benchmark.ended_at else "",
+            **last_benchmark.results,
+        }
+        if last_benchmark
+        else {}
+    )
     free = ledger(node).free.document() if offer is not None else None
     locked = reservations_visible_to(reader).filter(node=node, state=Reservation.State.COMMITTED)
     return CapabilityResponse(
-        registered=MachineCapability(resources=offer and offer.document(), benchmark=figures, **said),
-        available=MachineCapability(resources=free, benchmark=figures, **said),
+        registered=MachineCapability(
+            resources=offer and offer.document(), benchmark=figures, **common_fields
+        ),
+        available=MachineCapability(resources=free, benchmark=figures, **common_fields),
         locked={
-            public_id(row.allocation_id): amount_of(row).document() for row in locked.order_by("created_at")
+            to_public_allocation_id(row.allocation_id): read_row_resources(row).document()
+            for row in locked.order_by("created_at")
         },
     )
 
@@ -179,7 +197,7 @@ def _capability(reader: Identity, node: Node) -> CapabilityResponse:
 @behavior("/dms/node/capability/get", request=OnNode, response=CapabilityResponse)
 def capability_get(call: Call, request: OnNode) -> CapabilityResponse:
     """Return what this machine offers, what of it is free, and what is committed."""
-    return _capability(call.invoker, call.node)
+    return _build_capability_response(call.invoker, call.node)
 
 
 @behavior(
@@ -191,20 +209,20 @@ def capability_get(call: Call, request: OnNode) -> CapabilityResponse:
 )
 def capability_change(call: Call, request: CapabilitySetRequest) -> CapabilityResponse:
     """Set the hourly price and the location of this machine."""
-    return _capability(
+    return _build_capability_response(
         call.invoker, capability_set(call, price=request.price, location=request.location, name=request.name)
     )
 
 
-def _preferences(settings: dict[str, Any]) -> PreferencesResponse:
-    known = {name: policy.title for name, policy in POLICIES.items()}
-    return PreferencesResponse(preferences=settings, known=known)
+def _build_preferences_response(settings: dict[str, Any]) -> PreferencesResponse:
+    titles = {name: policy.title for name, policy in POLICIES.items()}
+    return PreferencesResponse(preferences=settings, known=titles)
 
 
 @behavior("/dms/node/preferences/get", request=OnNode, response=PreferencesResponse)
 def preferences_get(call: Call, request: OnNode) -> PreferencesResponse:
     """Return the preferences of this node."""
-    return _preferences(call.node.preferences)
+    return _build_preferences_response(call.node.preferences)
 
 
 @behavior(
@@ -216,4 +234,4 @@ def preferences_get(call: Call, request: OnNode) -> PreferencesResponse:
 )
 def preferences_change(call: Call, request: PreferencesSetRequest) -> PreferencesResponse:
     """Set the preferences of this node. It declines bid requests that do not match them, with a reason."""
-    return _preferences(preferences_set(call, request.preferences, whole=request.whole))
+    return _build_preferences_response(preferences_set(call, request.preferences, replace_all=request.whole))

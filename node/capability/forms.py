@@ -11,9 +11,9 @@ from django import forms
 from capabilities.rules.refusal import Reason
 from capabilities.rules.times import parse_span_seconds
 from node.capability.rules.location import CONTINENTS
-from node.capability.rules.money import Rates, Unclear
+from node.capability.rules.money import InvalidSettingError, Rates
 from node.capability.rules.preferences import CONTRACTS, DAYS, TIGHT, Hours, Span
-from node.capability.services import PLACE, rates_of
+from node.capability.services import PLACE, find_node_rates
 from node.models import Node
 from node.pages.forms import BehaviorForm
 
@@ -174,7 +174,7 @@ class CapabilityForm(BehaviorForm):
     )
 
     def __init__(self, *args: Any, node: Node, **kwargs: Any) -> None:
-        kwargs.setdefault("initial", _initial(node))
+        kwargs.setdefault("initial", _build_initial_values(node))
         super().__init__(*args, **kwargs)
 
     def clean_price(self) -> dict[str, str]:
@@ -182,7 +182,7 @@ class CapabilityForm(BehaviorForm):
         text = self.cleaned_data["price"].strip()
         try:
             return Rates.parse(text).document() if text else {}
-        except Unclear:
+        except InvalidSettingError:
             return {"amount": text}
 
     def clean_owner_share(self) -> float | None:
@@ -205,25 +205,27 @@ class CapabilityForm(BehaviorForm):
 
     def clean_prefer(self) -> dict[str, str]:
         """Return the weights by name; `prefer` itself checks them."""
-        words = [item.split() for item in self.cleaned_data["prefer"].split(",") if item.strip()]
-        if any(len(pair) != 2 for pair in words):
+        pairs = [item.split() for item in self.cleaned_data["prefer"].split(",") if item.strip()]
+        if any(len(pair) != 2 for pair in pairs):
             raise forms.ValidationError("Write a name and a number for each, such as price 8, known 3.")
-        return {name.lower(): weight for name, weight in words}
+        return {name.lower(): weight for name, weight in pairs}
 
     def clean_hours(self) -> list[Span]:
         """Return the lines as periods."""
         return [
-            _span(line.strip().lower()) for line in self.cleaned_data["hours"].splitlines() if line.strip()
+            _parse_time_span(line.strip().lower())
+            for line in self.cleaned_data["hours"].splitlines()
+            if line.strip()
         ]
 
-    def capability(self) -> dict[str, object]:
+    def build_capability_payload(self) -> dict[str, object]:
         """Return the request of /dms/node/capability/set."""
         data = self.cleaned_data
         place = {name: data[name].strip() for name in PLACE if data[name].strip()}
         name = {"Name": data["name"]} if data["name"] else {}
         return {"Price": data["price"], "Location": place} | name
 
-    def preferences(self) -> dict[str, object]:
+    def build_preferences_payload(self) -> dict[str, object]:
         """Return the request of /dms/node/preferences/set. Preferences without a field here keep their value."""
         data = self.cleaned_data
         allow, deny = data["allow"].split(), data["deny"].split()
@@ -233,7 +235,7 @@ class CapabilityForm(BehaviorForm):
             "Preferences": {
                 "executors": [name for name in re.split(r"[\s,]+", data["executors"]) if name],
                 "owner_share": data["owner_share"],
-                "min_price": _money(data["min_price"]),
+                "min_price": _parse_money(data["min_price"]),
                 "owners": {"allow": allow, "deny": deny} if allow or deny else None,
                 CONTRACTS: bool(data["contracts"]) or None,
                 "opening_hours": hours,
@@ -246,7 +248,7 @@ class CapabilityForm(BehaviorForm):
             },
         }
 
-    def field_for(self, reason: Reason) -> str | None:
+    def find_field_name(self, reason: Reason) -> str | None:
         """Return the field of the member with which the path of a reason begins."""
         return next((field for path, field in _FIELDS.items() if reason.path.startswith(path)), None)
 
@@ -264,18 +266,18 @@ class CapabilityForm(BehaviorForm):
             yield {"field": field, "kind": kind}
 
 
-def _initial(node: Node) -> dict[str, object]:
+def _build_initial_values(node: Node) -> dict[str, object]:
     preferences: Mapping[str, Any] = node.preferences
     owners = preferences.get("owners", {})
     hours = preferences.get("opening_hours", {})
     percent, lock_s = preferences.get("owner_share"), preferences.get("lock_bids")
     return {
         "name": node.name,
-        "price": rates.words if (rates := rates_of(node)) else "",
+        "price": rates.words if (rates := find_node_rates(node)) else "",
         **{name: node.location.get(name, "") for name in PLACE},
         "executors": ", ".join(preferences.get("executors", [])),
         "owner_share": f"{percent:g}" if percent else "",
-        "min_price": _shown(preferences.get("min_price", {})),
+        "min_price": _format_price(preferences.get("min_price", {})),
         "contracts": "required" if preferences.get(CONTRACTS) else "",
         "allow": "\n".join(owners.get("allow", [])),
         "deny": "\n".join(owners.get("deny", [])),
@@ -286,25 +288,25 @@ def _initial(node: Node) -> dict[str, object]:
         "ports_own_site": preferences.get("ports_own_site", ""),
         "ports_other_sites": preferences.get("ports_other_sites", ""),
         "zone": hours.get("zone", ""),
-        "hours": "\n".join(hour_lines(hours)),
+        "hours": "\n".join(format_opening_hours(hours)),
     }
 
 
-def hour_lines(hours: Hours) -> list[str]:
+def format_opening_hours(hours: Hours) -> list[str]:
     """Return opening hours as people write them, one period a line."""
     return [f"{','.join(span['days'])} {span['from']}-{span['to']}" for span in hours.get("open", [])]
 
 
-def _shown(price: Mapping[str, str]) -> str:
+def _format_price(price: Mapping[str, str]) -> str:
     return f"{price['amount']} {price['currency']}" if price else ""
 
 
-def _money(text: str) -> dict[str, str]:
+def _parse_money(text: str) -> dict[str, str]:
     amount, _, currency = text.strip().partition(" ")
     return {"amount": amount, "currency": currency.strip().upper()} if amount else {}
 
 
-def _span(line: str) -> Span:
+def _parse_time_span(line: str) -> Span:
     match = _SPAN.fullmatch(line)
     if match is None:
         raise forms.ValidationError(f"{line[:60]!r}: write mon-fri 08:00-18:00.")

@@ -13,10 +13,16 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from node.actors.registry import Call
 from node.capability.rules import preferences
-from node.capability.rules.location import CODES, CONTINENTS, Coordinates, continent_of, coordinates_read
-from node.capability.rules.money import RATES_HINT, Rates, Unclear
-from node.machine.services.hardware import node_event
-from node.machine.signals import freed
+from node.capability.rules.location import (
+    CONTINENT_BY_CODE,
+    CONTINENTS,
+    Coordinates,
+    normalize_continent,
+    parse_coordinates,
+)
+from node.capability.rules.money import RATES_HINT, InvalidSettingError, Rates
+from node.machine.services.hardware import record_node_event
+from node.machine.signals import capacity_freed
 from node.models import Node
 
 UNKNOWN_HINT = (
@@ -34,16 +40,16 @@ Located = TypedDict(
 
 def place_of(node: Node) -> dict[str, str]:
     """Return continent, country and city as the owner has set them, else as observed; empty when neither is known."""
-    found: dict[str, str] = node.location or node.observed.get("place") or {}
-    return {name: part for name, part in found.items() if name != "coordinates"}
+    location: dict[str, str] = node.location or node.observed.get("place") or {}
+    return {name: part for name, part in location.items() if name != "coordinates"}
 
 
-def rates_of(node: Node) -> Rates | None:
+def find_node_rates(node: Node) -> Rates | None:
     """Return what the owner asks for an hour; None if no price is set."""
     return Rates.parse(node.price) if node.price else None
 
 
-def coordinates_of(node: Node) -> Coordinates | None:
+def find_node_coordinates(node: Node) -> Coordinates | None:
     """Return latitude and longitude as the owner has set them, else those of the observed place if the node is said
     to be there.
 
@@ -51,23 +57,25 @@ def coordinates_of(node: Node) -> Coordinates | None:
     """
     if node.site:
         return None
-    found = str(node.location.get("coordinates") or "").split(",")
-    if found == [""] and place_of(node) == node.observed.get("place"):
-        found = node.observed.get("coordinates") or []
+    degrees = str(node.location.get("coordinates") or "").split(",")
+    if degrees == [""] and place_of(node) == node.observed.get("place"):
+        degrees = node.observed.get("coordinates") or []
     try:
-        return coordinates_read(found)
+        return parse_coordinates(degrees)
     except ValueError:
         return None
 
 
-def source_of(node: Node) -> Located:
+def describe_location_source(node: Node) -> Located:
     """Return the source of the location: `from` (configured, observed or unknown), `detail`, a `hint` when unknown,
     and the `coordinates` that bids name."""
-    told = coordinates_of(node)
-    return _source(node) | {"coordinates": list(told)} if told else _source(node)
+    coordinates = find_node_coordinates(node)
+    return (
+        _describe_source(node) | {"coordinates": list(coordinates)} if coordinates else _describe_source(node)
+    )
 
 
-def _source(node: Node) -> Located:
+def _describe_source(node: Node) -> Located:
     if node.location:
         return {"from": "configured", "detail": "set by the owner"}
     if node.observed.get("place"):
@@ -84,18 +92,18 @@ def _source(node: Node) -> Located:
     }
 
 
-def observed_set(node: Node, found: Mapping[str, Any]) -> bool:
+def record_observed_location(node: Node, observation: Mapping[str, Any]) -> bool:
     """Store what was observed (place, coordinates, address, observers, or detail) and return whether it is new.
 
     A new place adds a line to the node's timeline.
     """
-    if node.observed == dict(found):
+    if node.observed == dict(observation):
         return False
-    before, node.observed = node.observed, dict(found)
+    before, node.observed = node.observed, dict(observation)
     Node.objects.filter(pk=node.pk).update(observed=node.observed)
     if before.get("place") != node.observed.get("place"):
         place = ", ".join(node.observed.get("place", {}).values()) or "unknown"
-        node_event(node, "capability", f"location of its public address: {place}", **node.observed)
+        record_node_event(node, "capability", f"location of its public address: {place}", **node.observed)
     return True
 
 
@@ -114,29 +122,29 @@ def capability_set(
     values: dict[str, Any] = {}
     if name is not None and (name := name.strip()) != call.node.name:
         values["name"] = name
-        reasons += _name_faults(name)
+        reasons += _list_name_errors(name)
     if price is not None:
         try:
             values["price"] = Rates.parse(price).document() if price else {}
-        except Unclear as fault:
-            reasons.append(Reason("price", str(fault), "Price", hint=RATES_HINT))
+        except InvalidSettingError as error:
+            reasons.append(Reason("price", str(error), "Price", hint=RATES_HINT))
     if location is not None:
         place = {key: str(location[key]).strip() for key in PLACE if location.get(key)}
         if "continent" in place:
-            place["continent"] = continent_of(place["continent"])
+            place["continent"] = normalize_continent(place["continent"])
         if "coordinates" in place:
             try:
-                found = coordinates_read(place["coordinates"].split(","))
+                coordinates = parse_coordinates(place["coordinates"].split(","))
                 # Rounded, because other sites see them.
-                place["coordinates"] = ",".join(f"{round(degrees, 1):g}" for degrees in found)
+                place["coordinates"] = ",".join(f"{round(degrees, 1):g}" for degrees in coordinates)
             except ValueError:
                 hint = "latitude and longitude in degrees, such as 52.5,13.4"
-                said = "these are not coordinates"
-                reasons.append(Reason("location", said, "Location.coordinates", hint=hint))
+                message = "these are not coordinates"
+                reasons.append(Reason("location", message, "Location.coordinates", hint=hint))
         values["location"] = place
-        reasons += _place_faults(location, values["location"])
+        reasons += _list_location_errors(location, values["location"])
     if reasons:
-        raise _invalid("invalid_capability", reasons)
+        raise _build_validation_refusal("invalid_capability", reasons)
     with transaction.atomic():
         Node.objects.filter(pk=call.node.pk).update(**values)
         if "name" in values:
@@ -146,11 +154,11 @@ def capability_set(
             text = value if key == "name" else ", ".join(str(part) for part in value.values()) or "none"
             if key == "price" and value:
                 text = Rates.parse(value).words
-            node_event(call.node, "capability", f"{key}: {text}", actor=call.invoker.did)
+            record_node_event(call.node, "capability", f"{key}: {text}", actor=call.invoker.did)
     return call.node
 
 
-def _name_faults(name: str) -> list[Reason]:
+def _list_name_errors(name: str) -> list[Reason]:
     if not NAME.fullmatch(name):
         hint = "letters, digits, dots, hyphens and underscores, at most 64"
         return [Reason("name", f"{name[:64]!r} is no name for a machine", "Name", hint=hint)]
@@ -159,43 +167,49 @@ def _name_faults(name: str) -> list[Reason]:
     return []
 
 
-def _place_faults(given: Mapping[str, str], place: Mapping[str, str]) -> list[Reason]:
-    found = [
+def _list_location_errors(submitted: Mapping[str, str], place: Mapping[str, str]) -> list[Reason]:
+    reasons = [
         Reason("location", f"unknown member {key[:40]!r}", "Location", hint=", ".join(PLACE))
-        for key in given
+        for key in submitted
         if key not in PLACE
     ]
     if place and place.get("continent") not in CONTINENTS:
-        known = ", ".join(f"{name} ({code})" for code, name in CODES.items())
-        said = "the continent is missing or unknown"
-        found.append(Reason("location", said, "Location.continent", hint=f"one of: {known}"))
+        continents = ", ".join(f"{name} ({code})" for code, name in CONTINENT_BY_CODE.items())
+        message = "the continent is missing or unknown"
+        reasons.append(Reason("location", message, "Location.continent", hint=f"one of: {continents}"))
     if place.get("city") and not place.get("country"):
-        found.append(Reason("location", "a city needs its country", "Location.country"))
+        reasons.append(Reason("location", "a city needs its country", "Location.country"))
     if place.get("coordinates") and not place.get("city"):
-        found.append(Reason("location", "coordinates need their city", "Location.coordinates"))
-    return found
+        reasons.append(Reason("location", "coordinates need their city", "Location.coordinates"))
+    return reasons
 
 
-def preferences_set(call: Call, settings: Mapping[str, Any], *, whole: bool) -> dict[str, Any]:
-    """Set all preferences (`whole`), or only those in `settings`. An empty one is removed."""
+def preferences_set(call: Call, settings: Mapping[str, Any], *, replace_all: bool) -> dict[str, Any]:
+    """Set all preferences (`replace_all`), or only those in `settings`. An empty one is removed."""
     settings = {preferences.STORED_AS.get(name, name): value for name, value in settings.items()}
-    found, reasons = preferences.read(settings)
+    parsed, reasons = preferences.parse_preferences(settings)
     if reasons:
-        raise _invalid("invalid_preferences", reasons)
+        raise _build_validation_refusal("invalid_preferences", reasons)
     with transaction.atomic():
         node = Node.objects.select_for_update().get(pk=call.node.pk)
-        kept = {} if whole else {key: value for key, value in node.preferences.items() if key not in settings}
-        after = kept | found
+        kept = (
+            {}
+            if replace_all
+            else {key: value for key, value in node.preferences.items() if key not in settings}
+        )
+        after = kept | parsed
         if after != node.preferences:
             Node.objects.filter(pk=node.pk).update(preferences=after)
             text = ", ".join(sorted(after)) or "none"
-            node_event(node, "preferences", f"preferences: {text}", actor=call.invoker.did, after=after)
+            record_node_event(
+                node, "preferences", f"preferences: {text}", actor=call.invoker.did, after=after
+            )
             # The node may now accept deployments that wait in the queue.
-            freed.send(sender=None, node_id=node.pk)
+            capacity_freed.send(sender=None, node_id=node.pk)
     call.node.preferences = after
     return after
 
 
-def _invalid(code: str, reasons: list[Reason]) -> Refusal:
+def _build_validation_refusal(code: str, reasons: list[Reason]) -> Refusal:
     detail = "; ".join(reason.message for reason in reasons)
     return Refusal(code, detail, status=422, hint=reasons[0].hint, reasons=tuple(reasons))

@@ -15,11 +15,11 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
 from node.capability import benchmark
-from node.capability.forms import CapabilityForm, hour_lines
-from node.capability.rules.benchmark import NAMES, shown
-from node.capability.services import place_of, rates_of, source_of
+from node.capability.forms import CapabilityForm, format_opening_hours
+from node.capability.rules.benchmark import FIGURE_LABELS, format_benchmark_figure
+from node.capability.services import describe_location_source, find_node_rates, place_of
 from node.models import BenchmarkRun, Node
-from node.pages.requests import demand, invoke, refusals_told
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 from node.selectors import nodes_visible_to
 
 BENCHMARK = "/dms/node/benchmark"
@@ -27,33 +27,39 @@ CAPABILITY = "/dms/node/capability/set"
 PREFERENCES = "/dms/node/preferences/set"
 
 
-def capability_panel(node: Node, identity: Identity) -> dict[str, Any]:
+def build_capability_panel(node: Node, identity: Identity) -> dict[str, Any]:
     """Return what the panel on the node's page shows. Preferences name people, so only those who may set them see
     them."""
-    done, newest = benchmark.newest_done(node), benchmark.newest(node)
-    may_set = invocation.may(identity, PREFERENCES)
+    last_benchmark, newest = (
+        benchmark.find_latest_finished_benchmark(node),
+        benchmark.find_latest_benchmark(node),
+    )
+    may_set = invocation.can_invoke(identity, PREFERENCES)
     return {
         "place": place_of(node),
-        "located": source_of(node),
-        "price": rates.words if (rates := rates_of(node)) else "",
-        "figures": _figures(done),
-        "measured": done,
+        "located": describe_location_source(node),
+        "price": rates.words if (rates := find_node_rates(node)) else "",
+        "figures": _list_figures(last_benchmark),
+        "measured": last_benchmark,
         "measuring": newest if newest and newest.status in benchmark.OPEN else None,
         "not_measured": newest if newest and newest.status == "failed" else None,
-        "outdated": done is not None and not benchmark.is_current(done, node),
+        "outdated": last_benchmark is not None and not benchmark.is_benchmark_current(last_benchmark, node),
         "preferences": node.preferences if may_set else {},
-        "hours": hour_lines(node.preferences.get("opening_hours", {})),
-        "may_measure": invocation.may(identity, BENCHMARK),
-        "may_set": may_set and invocation.may(identity, CAPABILITY),
+        "hours": format_opening_hours(node.preferences.get("opening_hours", {})),
+        "may_measure": invocation.can_invoke(identity, BENCHMARK),
+        "may_set": may_set and invocation.can_invoke(identity, CAPABILITY),
     }
 
 
-def _figures(done: BenchmarkRun | None) -> list[tuple[str, dict[str, Any]]]:
-    results = done.results if done else {}
-    return [(NAMES.get(name, name), found | {"shown": shown(found)}) for name, found in results.items()]
+def _list_figures(last_benchmark: BenchmarkRun | None) -> list[tuple[str, dict[str, Any]]]:
+    results = last_benchmark.results if last_benchmark else {}
+    return [
+        (FIGURE_LABELS.get(name, name), figure | {"shown": format_benchmark_figure(figure)})
+        for name, figure in results.items()
+    ]
 
 
-def _node(request: HttpRequest, pk: str) -> Node:
+def _get_visible_node(request: HttpRequest, pk: str) -> Node:
     return get_object_or_404(nodes_visible_to(get_caller_identity(request)), pk=pk)
 
 
@@ -61,9 +67,9 @@ def _node(request: HttpRequest, pk: str) -> Node:
 @require_POST
 def node_benchmark(request: HttpRequest, pk: str) -> HttpResponse:
     """Start a benchmark of the machine."""
-    node = _node(request, pk)
-    with refusals_told(request):
-        invoke(request, BENCHMARK, {}, node=node)
+    node = _get_visible_node(request, pk)
+    with flash_refusals(request):
+        invoke_as_user(request, BENCHMARK, {}, node=node)
         messages.success(request, f"{node.name} is being measured. The figures will appear here.")
     return redirect("node", pk=node.pk)
 
@@ -72,16 +78,19 @@ def node_benchmark(request: HttpRequest, pk: str) -> HttpResponse:
 @require_http_methods(["GET", "POST"])
 def node_capability(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the form of price, location and preferences; a POST sets them."""
-    node = _node(request, pk)
-    demand(request, CAPABILITY, PREFERENCES)
+    node = _get_visible_node(request, pk)
+    require_page_capabilities(request, CAPABILITY, PREFERENCES)
     form = CapabilityForm(request.POST if request.method == "POST" else None, node=node)
     if request.method == "POST" and form.is_valid():
         refused = False
-        for path, payload in ((CAPABILITY, form.capability()), (PREFERENCES, form.preferences())):
+        for path, payload in (
+            (CAPABILITY, form.build_capability_payload()),
+            (PREFERENCES, form.build_preferences_payload()),
+        ):
             try:
-                invoke(request, path, payload, node=node)
+                invoke_as_user(request, path, payload, node=node)
             except Refusal as refusal:
-                form.refuse(refusal)
+                form.add_refusal_errors(refusal)
                 refused = True
         if not refused:
             messages.success(request, f"{node.name} uses these settings for its next bids.")

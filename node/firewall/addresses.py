@@ -14,12 +14,14 @@ KEPT_S: Final = 300
 ROUTES: Final = Path("/proc/thread-self/net/route")
 
 
-def is_local(address: IPv4Address) -> bool:
+def is_local_interface_address(address: IPv4Address) -> bool:
     """Say whether an interface of this machine has the address."""
-    return any(one.address == str(address) for listed in psutil.net_if_addrs().values() for one in listed)
+    return any(
+        entry.address == str(address) for entries in psutil.net_if_addrs().values() for entry in entries
+    )
 
 
-def routers() -> set[IPv4Address]:
+def list_gateways() -> set[IPv4Address]:
     """Return the gateways in this machine's table of routes."""
     try:
         lines = ROUTES.read_text().splitlines()[1:]
@@ -28,19 +30,19 @@ def routers() -> set[IPv4Address]:
     return {IPv4Address(socket.ntohl(number)) for line in lines if (number := int(line.split()[2], 16))}
 
 
-def resolved(host: str) -> list[str]:
+def resolve_host_cached(host: str) -> list[str]:
     """Return the IPv4 addresses of a host; none if its name does not resolve. A start seldom waits for the lookup."""
     try:
         return [str(ip_address(host))]
     except ValueError:
         return (
-            list(cache.get_or_set(f"firewall.host.{host}", lambda: _looked_up(host), KEPT_S) or ())
+            list(cache.get_or_set(f"firewall.host.{host}", lambda: _resolve_host(host), KEPT_S) or ())
             if host
             else []
         )
 
 
-def _looked_up(host: str) -> list[str]:
+def _resolve_host(host: str) -> list[str]:
     try:
         return socket.gethostbyname_ex(host)[2]
     except (OSError, UnicodeError):

@@ -13,13 +13,13 @@ from pydantic import Field
 from capabilities.services import authorize
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
-from node.actors.rules.phrases import Either
+from node.actors.rules.phrases import ConditionalPhrase
 from node.firewall.rules.egress import Reach
-from node.firewall.rules.openings import EXAMPLES, written
-from node.firewall.rules.policy import GUESTS, OPENINGS_MAX, OWN, USUAL, Rule, egress_for
+from node.firewall.rules.openings import EXAMPLES, format_opening
+from node.firewall.rules.policy import DEFAULT_REACH, GUESTS, OPENINGS_MAX, OWN, EgressRule, resolve_egress
 from node.firewall.rules.standing import State
-from node.firewall.selectors import rules_of, standing_of
-from node.firewall.services import failure_accept, name_of, rule_change
+from node.firewall.selectors import get_firewall_status, load_firewall_rules
+from node.firewall.services import format_rule_subject, set_firewall_waiver, update_firewall_rule
 
 STATUS: Final = "/dms/firewall/status"
 SET: Final = "/dms/firewall/set"
@@ -94,37 +94,40 @@ class FirewallResponse(Message):
     rules: list[FirewallRuleItem] = Field(alias="Rules")
 
 
-def _answer(call: Call) -> FirewallResponse:
-    standing, rules = standing_of(call.node), rules_of(call.node)
-    every = authorize(call.invoker, SET).allowed
+def _build_firewall_response(call: Call) -> FirewallResponse:
+    status, rules = get_firewall_status(call.node), load_firewall_rules(call.node)
+    can_see_all = authorize(call.invoker, SET).allowed
     return FirewallResponse(
         node=call.node.name,
-        state=standing.state,
-        said=standing.said,
-        effect=standing.effect,
-        hint=standing.hint,
+        state=status.state,
+        said=status.said,
+        effect=status.effect,
+        hint=status.hint,
         accepted_by=call.node.firewall_waived_by,
-        uncovered=list(standing.uncovered),
-        rules=[_item(one, rules) for one in (dict.fromkeys((OWN, *USUAL, *rules)) if every else [OWN])],
+        uncovered=list(status.uncovered),
+        rules=[
+            _build_rule_item(subject, rules)
+            for subject in (dict.fromkeys((OWN, *DEFAULT_REACH, *rules)) if can_see_all else [OWN])
+        ],
     )
 
 
-def _item(subject: str, rules: dict[str, Rule]) -> FirewallRuleItem:
-    rule, egress = rules.get(subject, Rule()), egress_for(subject, rules)
+def _build_rule_item(subject: str, rules: dict[str, EgressRule]) -> FirewallRuleItem:
+    rule, egress = rules.get(subject, EgressRule()), resolve_egress(subject, rules)
     return FirewallRuleItem(
         subject=subject,
-        name=name_of(subject),
+        name=format_rule_subject(subject),
         reach=egress.reach,
         usual=rule.reach is None,
-        allowed=[written(one) for one in rule.openings],
-        inherited=[written(one) for one in egress.openings if one not in rule.openings],
+        allowed=[format_opening(opening) for opening in rule.openings],
+        inherited=[format_opening(opening) for opening in egress.openings if opening not in rule.openings],
     )
 
 
 @behavior(STATUS, request=OnNode, response=FirewallResponse)
 def firewall_status(call: Call, request: OnNode) -> FirewallResponse:
     """Return whether the firewall of this node holds, and how far workloads reach."""
-    return _answer(call)
+    return _build_firewall_response(call)
 
 
 @behavior(
@@ -138,10 +141,10 @@ def firewall_status(call: Call, request: OnNode) -> FirewallResponse:
 def firewall_set(call: Call, request: FirewallRuleRequest) -> FirewallResponse:
     """Change how far the workloads of guests, of one site or of the own people reach."""
     reach = "" if request.reach == AS_USUAL else request.reach
-    rule_change(
+    update_firewall_rule(
         call.node, request.whom, reach=reach, allow=request.allow, withdraw=request.withdraw, by=call.invoker
     )
-    return _answer(call)
+    return _build_firewall_response(call)
 
 
 @behavior(
@@ -149,7 +152,7 @@ def firewall_set(call: Call, request: FirewallRuleRequest) -> FirewallResponse:
     request=FirewallAcceptRequest,
     response=FirewallResponse,
     changes=True,
-    audit=Either(
+    audit=ConditionalPhrase(
         "GuestsReachEverything",
         False,
         "accept that guests reach everything while the firewall does not hold[ on {Node:node}]",
@@ -158,5 +161,5 @@ def firewall_set(call: Call, request: FirewallRuleRequest) -> FirewallResponse:
 )
 def firewall_accept(call: Call, request: FirewallAcceptRequest) -> FirewallResponse:
     """Let guests run and reach everything while the firewall does not hold, or withdraw that."""
-    failure_accept(call.node, accepted=request.accepted, by=call.invoker)
-    return _answer(call)
+    set_firewall_waiver(call.node, accepted=request.accepted, by=call.invoker)
+    return _build_firewall_response(call)

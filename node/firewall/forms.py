@@ -9,13 +9,13 @@ from django import forms
 
 from capabilities.rules.refusal import Reason
 from node.firewall.rules.openings import EXAMPLES
-from node.firewall.rules.policy import WORDS
+from node.firewall.rules.policy import REACH_DESCRIPTIONS
 from node.pages.forms import BehaviorForm
 
 _FIELDS: Final = {"For": "whom", "Reach": "reach", "Allow": "allow"}
 
 
-class RuleForm(BehaviorForm):
+class FirewallRuleForm(BehaviorForm):
     """A subject, its reach, and addresses to allow."""
 
     whom = forms.CharField(max_length=160, label="Work of")
@@ -24,7 +24,7 @@ class RuleForm(BehaviorForm):
         label="Reaches",
         choices=[
             ("", "as it does now"),
-            *((reach.value, words) for reach, words in WORDS.items()),
+            *((reach.value, label) for reach, label in REACH_DESCRIPTIONS.items()),
             ("usual", "as usual"),
         ],
     )
@@ -43,6 +43,6 @@ class RuleForm(BehaviorForm):
             "Allow": re.findall(r"[^,\s]+", data["allow"]),
         }
 
-    def field_for(self, reason: Reason) -> str | None:
+    def find_field_name(self, reason: Reason) -> str | None:
         """Return the field of the member that a reason names."""
         return _FIELDS.get(reason.path)

@@ -6,8 +6,8 @@ from django.db import models
 
 from capabilities.audit.recorder import Recorded
 from node.firewall.rules.egress import Reach
-from node.firewall.rules.openings import read_opening
-from node.firewall.rules.policy import Rule
+from node.firewall.rules.openings import parse_opening
+from node.firewall.rules.policy import EgressRule
 
 
 class FirewallRule(Recorded):
@@ -18,7 +18,7 @@ class FirewallRule(Recorded):
     reach = models.CharField(
         max_length=10,
         blank=True,
-        choices=[(one.value, one.value) for one in Reach],
+        choices=[(choice.value, choice.value) for choice in Reach],
         help_text="Empty: the usual one.",
     )
     allowed = models.JSONField(default=list, blank=True, help_text="Addresses, such as 192.168.1.20:445/tcp.")
@@ -31,6 +31,6 @@ class FirewallRule(Recorded):
         return f"firewall rule for {self.whom}"
 
     @property
-    def rule(self) -> Rule:
+    def rule(self) -> EgressRule:
         """The row as a value."""
-        return Rule(Reach(self.reach) if self.reach else None, tuple(map(read_opening, self.allowed)))
+        return EgressRule(Reach(self.reach) if self.reach else None, tuple(map(parse_opening, self.allowed)))

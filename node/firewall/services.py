@@ -11,62 +11,70 @@ from django.db import transaction
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from node.firewall.rules.egress import Proof
-from node.firewall.rules.openings import EXAMPLES, read_opening, written
-from node.firewall.rules.policy import GUESTS, OPENINGS_MAX, OWN, USUAL
-from node.firewall.rules.standing import Standing, State
-from node.machine.services.hardware import node_event
-from node.machine.signals import freed
+from node.firewall.rules.egress import FirewallVerification
+from node.firewall.rules.openings import EXAMPLES, format_opening, parse_opening
+from node.firewall.rules.policy import DEFAULT_REACH, GUESTS, OPENINGS_MAX, OWN
+from node.firewall.rules.standing import FirewallStatus, State
+from node.machine.services.hardware import record_node_event
+from node.machine.signals import capacity_freed
 from node.models import FirewallRule, Node, Peer
-from node.peers.selectors.names import site_name, told_apart
-from node.wake import node_queue, wake
+from node.peers.selectors.names import disambiguate_site_name, get_site_name
+from node.wake import enqueue_on_commit, format_node_queue
 
-LOOK: Final = "workers.tasks.firewall.look"
+CHECK_TASK: Final = "workers.tasks.firewall.look"
 EVENT: Final = "firewall"
 SUBJECTS: Final = f"write {GUESTS}, {OWN}, or the name or DID of a site ({DMS} peers list)"
-NAMED_MOST: Final = 5
+NAMED_MAX: Final = 5
 
 
-def record(node: Node, proof: Proof) -> None:
+def record_firewall_verification(node: Node, verification: FirewallVerification) -> None:
     """Store the result of a proof. The node's own worker calls this, also if its firewall is switched off."""
     if not settings.FIREWALL:
-        now = Standing(State.OFF)
-    elif proof.holds:
-        now = Standing(State.HOLDS, uncovered=tuple(sorted(proof.uncovered)))
+        current = FirewallStatus(State.OFF)
+    elif verification.holds:
+        current = FirewallStatus(State.HOLDS, uncovered=tuple(sorted(verification.uncovered)))
     else:
-        now = Standing(State.FAILS, proof.detail, proof.hint, tuple(sorted(proof.uncovered)))
-    node.firewall = now.document()
+        current = FirewallStatus(
+            State.FAILS, verification.detail, verification.hint, tuple(sorted(verification.uncovered))
+        )
+    node.firewall = current.document()
     stored = Node.objects.filter(pk=node.pk).values_list("firewall", flat=True)
     if stored.first() == node.firewall:
         return
     with transaction.atomic():
-        before = Standing.parse(stored.select_for_update(no_key=True).get(), accepted=False)
+        before = FirewallStatus.parse(stored.select_for_update(no_key=True).get(), accepted=False)
         Node.objects.filter(pk=node.pk).update(firewall=node.firewall)
         # The first good news, and a setting that the owner has made before the first start, are no events.
-        expected = before.state is State.UNPROVED and now.state is not State.FAILS
-        if now.said != before.said and not expected:
-            node_event(node, EVENT, f"{now.said}; {now.hint}" if now.hint else now.said)
-        if new := [key[:8] for key in now.uncovered if key not in before.uncovered]:
-            more = f" and {len(new) - NAMED_MOST} more" if len(new) > NAMED_MOST else ""
-            said = f"the firewall does not cover {', '.join(new[:NAMED_MOST])}{more}, which began without it"
-            node_event(node, EVENT, f"{said}; {DMS} firewall status has the list")
+        expected = before.state is State.UNPROVED and current.state is not State.FAILS
+        if current.said != before.said and not expected:
+            record_node_event(
+                node, EVENT, f"{current.said}; {current.hint}" if current.hint else current.said
+            )
+        if new := [key[:8] for key in current.uncovered if key not in before.uncovered]:
+            more = f" and {len(new) - NAMED_MAX} more" if len(new) > NAMED_MAX else ""
+            message = (
+                f"the firewall does not cover {', '.join(new[:NAMED_MAX])}{more}, which began without it"
+            )
+            record_node_event(node, EVENT, f"{message}; {DMS} firewall status has the list")
         if before.state is State.FAILS:
-            freed.send(sender=None, node_id=node.pk)
+            capacity_freed.send(sender=None, node_id=node.pk)
 
 
-def failure_accept(node: Node, *, accepted: bool, by: Identity) -> None:
+def set_firewall_waiver(node: Node, *, accepted: bool, by: Identity) -> None:
     """Let work run without the firewall while that does not hold, or withdraw this."""
     with transaction.atomic():
         locked = Node.objects.select_for_update(no_key=True).get(pk=node.pk)
         if bool(locked.firewall_waived_by) != accepted:
             locked.firewall_waived_by = str(by)[:160] if accepted else ""
             locked.save(update_fields=["firewall_waived_by"])
-            said = "accepts" if accepted else "no longer accepts"
-            _changed(node, f"{by} {said} that guests reach everything while the firewall does not hold", by)
+            decision = "accepts" if accepted else "no longer accepts"
+            _announce_change(
+                node, f"{by} {decision} that guests reach everything while the firewall does not hold", by
+            )
         node.firewall_waived_by = locked.firewall_waived_by
 
 
-def rule_change(
+def update_firewall_rule(
     node: Node,
     whom: str,
     *,
@@ -76,21 +84,23 @@ def rule_change(
     by: Identity,
 ) -> None:
     """Change the rule for a subject. An empty `reach` means the usual one, and None leaves it as it is."""
-    subject = _subject(node, whom.strip())
-    added, removed = _openings(allow, "Allow"), _openings(withdraw, "Withdraw")
+    subject = _resolve_subject(node, whom.strip())
+    added, removed = _normalize_openings(allow, "Allow"), _normalize_openings(withdraw, "Withdraw")
     with transaction.atomic():
         Node.objects.select_for_update(no_key=True).get(pk=node.pk)
         row = FirewallRule.objects.filter(node=node, whom=subject).first()
         row = row or FirewallRule(node=node, whom=subject)
         before = (row.reach, row.allowed)
         if unknown := [text for text in removed if text not in row.allowed]:
-            said = f"{node.name} does not allow {unknown[0]} for {name_of(subject)}"
-            raise _refused("Withdraw", said, f"it allows {', '.join(row.allowed) or 'no address'} for them")
+            message = f"{node.name} does not allow {unknown[0]} for {format_rule_subject(subject)}"
+            raise _build_rule_refusal(
+                "Withdraw", message, f"it allows {', '.join(row.allowed) or 'no address'} for them"
+            )
         row.reach = row.reach if reach is None else reach
         row.allowed = [text for text in dict.fromkeys((*row.allowed, *added)) if text not in removed]
         if len(row.allowed) > OPENINGS_MAX:
-            said = f"{len(row.allowed)} addresses for {name_of(subject)} are more than {OPENINGS_MAX}"
-            raise _refused("Allow", said, "join them into networks, such as 10.1.0.0/16")
+            message = f"{len(row.allowed)} addresses for {format_rule_subject(subject)} are more than {OPENINGS_MAX}"
+            raise _build_rule_refusal("Allow", message, "join them into networks, such as 10.1.0.0/16")
         if (row.reach, row.allowed) == before:
             return
         if row.reach or row.allowed:
@@ -98,47 +108,47 @@ def rule_change(
         else:
             row.delete()
         # Everybody reads the timeline, so only the audit log has the addresses.
-        _changed(node, f"{by} has changed the firewall rule for {name_of(subject)}", by)
+        _announce_change(node, f"{by} has changed the firewall rule for {format_rule_subject(subject)}", by)
 
 
-def name_of(subject: str) -> str:
+def format_rule_subject(subject: str) -> str:
     """Return a subject of rules as people name it."""
-    if subject in USUAL:
+    if subject in DEFAULT_REACH:
         return subject
-    name = site_name(subject)
-    return told_apart(name, subject) if name in USUAL else name
+    name = get_site_name(subject)
+    return disambiguate_site_name(name, subject) if name in DEFAULT_REACH else name
 
 
-def _changed(node: Node, text: str, by: Identity) -> None:
-    node_event(node, EVENT, text, actor=by.did)
-    wake(LOOK, str(node.pk), queue=node_queue(node.pk))
-    freed.send(sender=None, node_id=node.pk)
+def _announce_change(node: Node, text: str, by: Identity) -> None:
+    record_node_event(node, EVENT, text, actor=by.did)
+    enqueue_on_commit(CHECK_TASK, str(node.pk), queue=format_node_queue(node.pk))
+    capacity_freed.send(sender=None, node_id=node.pk)
 
 
-def _subject(node: Node, whom: str) -> str:
+def _resolve_subject(node: Node, whom: str) -> str:
     """Return the subject that a text names. The rule of a site that is no longer known can still be removed."""
-    if whom in USUAL or FirewallRule.objects.filter(node=node, whom=whom).exists():
+    if whom in DEFAULT_REACH or FirewallRule.objects.filter(node=node, whom=whom).exists():
         return whom
-    found = list(Peer.objects.filter(**{"did" if whom.startswith("did:") else "name": whom})[:2])
-    if whom and len(found) == 1:
-        return found[0].did
-    said = "several known sites are called" if whom and found else "no known site is called"
-    raise _refused("For", f"{said} {whom!r}", SUBJECTS)
+    peers = list(Peer.objects.filter(**{"did" if whom.startswith("did:") else "name": whom})[:2])
+    if whom and len(peers) == 1:
+        return peers[0].did
+    message = "several known sites are called" if whom and peers else "no known site is called"
+    raise _build_rule_refusal("For", f"{message} {whom!r}", SUBJECTS)
 
 
-def _openings(texts: Sequence[str], member: str) -> list[str]:
-    found, reasons = [], []
+def _normalize_openings(texts: Sequence[str], field: str) -> list[str]:
+    openings, reasons = [], []
     for text in texts:
         try:
-            found.append(written(read_opening(text)))
-        except ValueError as fault:
-            reasons.append(Reason("firewall", str(fault), member, hint=f"write for example {EXAMPLES}"))
+            openings.append(format_opening(parse_opening(text)))
+        except ValueError as error:
+            reasons.append(Reason("firewall", str(error), field, hint=f"write for example {EXAMPLES}"))
     if reasons:
         detail = "; ".join(reason.message for reason in reasons)
         raise Refusal("invalid_rule", detail, status=422, hint=reasons[0].hint, reasons=tuple(reasons))
-    return found
+    return openings
 
 
-def _refused(member: str, said: str, hint: str) -> Refusal:
-    reason = Reason("firewall", said, member, hint=hint)
-    return Refusal("invalid_rule", said, status=422, hint=hint, reasons=(reason,))
+def _build_rule_refusal(field: str, message: str, hint: str) -> Refusal:
+    reason = Reason("firewall", message, field, hint=hint)
+    return Refusal("invalid_rule", message, status=422, hint=hint, reasons=(reason,))

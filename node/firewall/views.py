@@ -12,11 +12,16 @@ from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
 from node.firewall.behaviors import ACCEPT, SET, STATUS, FirewallResponse
-from node.firewall.forms import RuleForm
-from node.firewall.rules.policy import GUESTS, OWN, WORDS
+from node.firewall.forms import FirewallRuleForm
+from node.firewall.rules.policy import GUESTS, OWN, REACH_DESCRIPTIONS
 from node.firewall.rules.standing import COVER
 from node.models import Node, Peer
-from node.pages.requests import demand, invoke, refusals_told, response_of
+from node.pages.requests import (
+    flash_refusals,
+    invoke_as_user,
+    invoke_as_user_typed,
+    require_page_capabilities,
+)
 from node.peers.selectors.names import SiteNames
 from node.selectors import nodes_visible_to
 
@@ -28,60 +33,69 @@ TITLES = {GUESTS: "All guests", OWN: "The people of this site"}
 def node_firewall(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the state and the rules of the firewall. A POST changes a rule, or accepts that it does not hold."""
     identity = get_caller_identity(request)
-    demand(request, STATUS)
+    require_page_capabilities(request, STATUS)
     node = get_object_or_404(nodes_visible_to(identity), pk=pk)
-    wrong = None
-    if request.method == "POST" and (wrong := _posted(request, node)) is None:
+    invalid_form = None
+    if request.method == "POST" and (invalid_form := _handle_post(request, node)) is None:
         return redirect("node-firewall", pk=node.pk)
-    shown = response_of(request, STATUS, {}, node=node)
-    assert isinstance(shown, FirewallResponse)
-    may_set, names = invocation.may(identity, SET), SiteNames()
+    firewall = invoke_as_user_typed(request, STATUS, {}, node=node)
+    assert isinstance(firewall, FirewallResponse)
+    may_set, names = invocation.can_invoke(identity, SET), SiteNames()
     # A site that has left may still have a rule.
-    known = Peer.objects.values_list("did", flat=True) if may_set else ()
-    sites = dict.fromkeys((*known, *(one.subject for one in shown.rules if one.subject not in TITLES)))
+    peer_dids = Peer.objects.values_list("did", flat=True) if may_set else ()
+    sites = dict.fromkeys(
+        (*peer_dids, *(rule.subject for rule in firewall.rules if rule.subject not in TITLES))
+    )
     context = {
         "node": node,
-        "shown": shown,
-        "rules": [(TITLES.get(one.subject, one.name), WORDS[one.reach], one) for one in shown.rules],
+        "shown": firewall,
+        "rules": [
+            (TITLES.get(rule.subject, rule.name), REACH_DESCRIPTIONS[rule.reach], rule)
+            for rule in firewall.rules
+        ],
         "cover": COVER,
         "may_set": may_set,
-        "may_accept": invocation.may(identity, ACCEPT),
+        "may_accept": invocation.can_invoke(identity, ACCEPT),
         "subjects": [*TITLES.items(), *((did, names.name(did)) for did in sites)],
-        "form": wrong or RuleForm(),
+        "form": invalid_form or FirewallRuleForm(),
     }
-    return render(request, "firewall/page.html", context, status=422 if wrong else 200)
+    return render(request, "firewall/page.html", context, status=422 if invalid_form else 200)
 
 
-def _posted(request: HttpRequest, node: Node) -> RuleForm | None:
+def _handle_post(request: HttpRequest, node: Node) -> FirewallRuleForm | None:
     """Do what a form asks. Return the form of a rule with its errors, or None."""
-    asked = request.POST
-    demand(request, ACCEPT if "accept" in asked else SET)
-    if "accept" in asked:
-        _accept(request, node)
+    data = request.POST
+    require_page_capabilities(request, ACCEPT if "accept" in data else SET)
+    if "accept" in data:
+        _handle_waiver_form(request, node)
         return None
-    if "withdraw" in asked:
-        with refusals_told(request):
-            invoke(request, SET, {"For": asked.get("whom", ""), "Withdraw": [asked["withdraw"]]}, node=node)
-            messages.success(request, f"{asked['withdraw']} is no longer allowed.")
+    if "withdraw" in data:
+        with flash_refusals(request):
+            invoke_as_user(
+                request, SET, {"For": data.get("whom", ""), "Withdraw": [data["withdraw"]]}, node=node
+            )
+            messages.success(request, f"{data['withdraw']} is no longer allowed.")
         return None
-    form = RuleForm(asked)
+    form = FirewallRuleForm(data)
     if not form.is_valid():
         return form
     try:
-        invoke(request, SET, form.payload(), node=node)
+        invoke_as_user(request, SET, form.payload(), node=node)
     except Refusal as refusal:
-        form.refuse(refusal)
+        form.add_refusal_errors(refusal)
         return form
     messages.success(request, "The rule is saved.")
     return None
 
 
-def _accept(request: HttpRequest, node: Node) -> None:
+def _handle_waiver_form(request: HttpRequest, node: Node) -> None:
     accepted = request.POST["accept"] == "1"
     if accepted and not request.POST.get("understood"):
         messages.error(request, "Tick the sentence to accept it.")
         return
-    with refusals_told(request):
-        invoke(request, ACCEPT, {"GuestsReachEverything": accepted}, node=node)
-        said = "takes" if accepted else "declines"
-        messages.success(request, f"{node.name} {said} the work of guests while its firewall does not hold.")
+    with flash_refusals(request):
+        invoke_as_user(request, ACCEPT, {"GuestsReachEverything": accepted}, node=node)
+        decision = "takes" if accepted else "declines"
+        messages.success(
+            request, f"{node.name} {decision} the work of guests while its firewall does not hold."
+        )

@@ -58,8 +58,8 @@ class Edge:
 
     def document(self) -> EdgeDocument:
         """Return it as JSON, which has no infinite numbers."""
-        found = cast("EdgeDocument", asdict(self))
-        return found | {"bw_kbps": None if self.bw_kbps == math.inf else self.bw_kbps}
+        document = cast("EdgeDocument", asdict(self))
+        return document | {"bw_kbps": None if self.bw_kbps == math.inf else self.bw_kbps}
 
 
 @dataclass(slots=True)
@@ -76,18 +76,18 @@ class Graph:
             self.edges.pop((edge.target, edge.source), None)
             self.edges[edge.source, edge.target] = edge
 
-    def between(self, one: str, other: str) -> Edge:
+    def resolve_edge(self, source: str, target: str) -> Edge:
         """Return what was measured between two vertices, or else between those that carry them."""
-        for first in self._carriers(one):
-            for second in self._carriers(other):
+        for first in self._iter_self_and_ancestors(source):
+            for second in self._iter_self_and_ancestors(target):
                 if first == second and self.vertices[first].kind != SITE:
-                    return Edge(one, other, 0.0, math.inf)
-                found = self.edges.get((first, second)) or self.edges.get((second, first))
-                if found is not None and (found.rtt_ms is not None or found.error):
-                    return found
-        return Edge(one, other)
+                    return Edge(source, target, 0.0, math.inf)
+                edge = self.edges.get((first, second)) or self.edges.get((second, first))
+                if edge is not None and (edge.rtt_ms is not None or edge.error):
+                    return edge
+        return Edge(source, target)
 
-    def _carriers(self, key: str) -> Iterator[str]:
+    def _iter_self_and_ancestors(self, key: str) -> Iterator[str]:
         vertex = self.vertices.get(key)
         while vertex is not None:
             yield vertex.id

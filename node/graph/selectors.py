@@ -8,7 +8,9 @@ from node.graph.rules import HERE, NODE, SITE, Edge, Graph, Vertex
 from node.models import Node
 
 
-def sites_graph(round_trips: Mapping[str, float | None], names: Mapping[str, str] | None = None) -> Graph:
+def build_sites_graph(
+    round_trips: Mapping[str, float | None], names: Mapping[str, str] | None = None
+) -> Graph:
     """Return this site and others, by DID, with the measured round trips between them."""
     graph = Graph()
     names = names or {}
@@ -19,7 +21,7 @@ def sites_graph(round_trips: Mapping[str, float | None], names: Mapping[str, str
     return graph
 
 
-def node_vertices(nodes: Iterable[Node]) -> list[Vertex]:
+def build_node_vertices(nodes: Iterable[Node]) -> list[Vertex]:
     """Return nodes of this and other sites, each on its site."""
     return [
         Vertex(str(node.pk), NODE, node.name, "lost" if node.lost_at else "", node.site) for node in nodes

@@ -8,10 +8,10 @@ from pydantic import Field
 
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
-from node.hosts.selectors import hosts, is_present, risks_by_host
-from node.hosts.services import lead_hand_over
+from node.hosts.selectors import compute_risks_by_host, is_host_present, list_hosts
+from node.hosts.services import hand_over_leadership
 from node.models import Leadership
-from node.workers.selectors import node_state
+from node.workers.selectors import compute_node_state
 
 
 class HostsRequest(Message):
@@ -63,19 +63,19 @@ def hosts_list(call: Call, request: HostsRequest) -> HostsResponse:
     leadership = Leadership.objects.first()
     if leadership is None:
         return HostsResponse(hosts=[])
-    listed = hosts()
-    risks = risks_by_host(listed, call.now)
+    site_hosts = list_hosts()
+    risks = compute_risks_by_host(site_hosts, call.now)
     items = [
         HostItem(
             name=host.node.name,
             node_id=str(host.pk),
             url=host.url,
-            state=node_state(host.node, call.now),
-            present=is_present(host, call.now),
+            state=compute_node_state(host.node, call.now),
+            present=is_host_present(host, call.now),
             leads=host.node.peer_id == leadership.holder and leadership.term > 0,
             risks=[HostRisk(text=risk.text, hint=risk.hint) for risk in risks[host.node.name]],
         )
-        for host in listed
+        for host in site_hosts
     ]
     return HostsResponse(hosts=items, since=leadership.since)
 
@@ -89,5 +89,5 @@ def hosts_list(call: Call, request: HostsRequest) -> HostsResponse:
 )
 def hosts_lead(call: Call, request: HandOverRequest) -> HandOverResponse:
     """Let another host lead the site. Workloads keep running."""
-    node = lead_hand_over(call, request.to)
+    node = hand_over_leadership(call, request.to)
     return HandOverResponse(name=node.name, url=node.host.url)

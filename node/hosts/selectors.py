@@ -10,13 +10,19 @@ from django.conf import settings
 from django.db import connection
 
 from capabilities.rules.product import DMS
-from node.backup.rules.location import Kind, address_of
-from node.hosts.rules.survival import Database, Dependency, HostFacts, Risk, risks_of
+from node.backup.rules.location import RepositoryKind, parse_repository_address
+from node.hosts.rules.survival import (
+    DatabaseTopology,
+    HostFacts,
+    HostLossRisk,
+    SiteDependency,
+    list_host_loss_risks,
+)
 from node.models import BackupRepository, Host, Leadership, Node
 from node.outside import OUTSIDE
 from node.selectors import host_node
-from node.storage.selectors import storage_place
-from node.workers.selectors import WITHOUT_WORKER, node_state
+from node.storage.selectors import load_storage_location
+from node.workers.selectors import WITHOUT_WORKER, compute_node_state
 
 # Every role may count the standbys, and read the setting.
 REPLICATION = """
@@ -25,70 +31,75 @@ SELECT coalesce(host(inet_server_addr()), ''), (SELECT count(*) FROM pg_stat_rep
 """
 
 
-def leader_node() -> Node:
+def get_leader_node() -> Node:
     """Return the node whose machine acts for the site: the leader, or the only host."""
     leaders = Node.objects.select_related("identity").filter(peer_id__in=Leadership.objects.values("holder"))
     return leaders.first() or host_node()
 
 
-def hosts() -> list[Host]:
+def list_hosts() -> list[Host]:
     """Return the hosts by name; none for a site that has never had a second one."""
     return list(Host.objects.select_related("node__onboarding").order_by("node__name"))
 
 
-def host_urls() -> list[str]:
+def list_host_urls() -> list[str]:
     """Return the address at which the site would answer under each host."""
     return list(Host.objects.order_by("node__created_at").values_list("url", flat=True))
 
 
-def is_present(host: Host, now: datetime) -> bool:
+def is_host_present(host: Host, now: datetime) -> bool:
     """Say whether the host's worker runs."""
-    return node_state(host.node, now) not in WITHOUT_WORKER
+    return compute_node_state(host.node, now) not in WITHOUT_WORKER
 
 
-def risks_by_host(listed: list[Host], now: datetime) -> dict[str, list[Risk]]:
+def compute_risks_by_host(site_hosts: list[Host], now: datetime) -> dict[str, list[HostLossRisk]]:
     """Return, by the name of each host, why the site would not outlive its loss."""
-    if not listed:
+    if not site_hosts:
         return {}
-    facts = [HostFacts(host.node.name, _address(host.address), is_present(host, now)) for host in listed]
-    database, dependencies = _database(), list(_dependencies())
-    return {host.name: risks_of(host, facts, database, dependencies) for host in facts}
+    facts = [
+        HostFacts(host.node.name, _resolve_address(host.address), is_host_present(host, now))
+        for host in site_hosts
+    ]
+    database, dependencies = _read_database_topology(), list(_list_dependencies())
+    return {host.name: list_host_loss_risks(host, facts, database, dependencies) for host in facts}
 
 
-def _database() -> Database:
+def _read_database_topology() -> DatabaseTopology:
     with connection.cursor() as cursor:
         cursor.execute(REPLICATION)
         primary, standbys, synchronous = cursor.fetchone()
-    named = str(connection.settings_dict["HOST"]).split(",")
-    return Database(frozenset(map(_address, named)), primary, standbys, synchronous)
+    hostnames = str(connection.settings_dict["HOST"]).split(",")
+    return DatabaseTopology(frozenset(map(_resolve_address, hostnames)), primary, standbys, synchronous)
 
 
-def _dependencies() -> Iterator[Dependency]:
-    yield _storage()
+def _list_dependencies() -> Iterator[SiteDependency]:
+    yield _build_storage_dependency()
     if not Leadership.objects.exclude(broker="").exists():
-        yield _server("Redis", "leave out REDIS_URL, and set DMS_BROKER_LISTEN", settings.REDIS_URL)
+        yield _build_server_dependency(
+            "Redis", "leave out REDIS_URL, and set DMS_BROKER_LISTEN", settings.REDIS_URL
+        )
     for text in BackupRepository.objects.values_list("address", flat=True):
         what, hint = "the repository of the backups", f"choose another machine with {DMS} backups set"
-        address = address_of(text)
-        if address.kind is Kind.FOLDER:
-            yield Dependency(what, hint, on_own_disk=not OUTSIDE.is_shared_folder(address.path))
+        address = parse_repository_address(text)
+        if address.kind is RepositoryKind.FOLDER:
+            yield SiteDependency(what, hint, on_own_disk=not OUTSIDE.is_shared_folder(address.path))
         else:
-            yield Dependency(what, hint, frozenset({_address(address.host)}))
+            yield SiteDependency(what, hint, frozenset({_resolve_address(address.host)}))
 
 
-def _storage() -> Dependency:
-    what, place = "the storage of uploads, results and logs", storage_place()
+def _build_storage_dependency() -> SiteDependency:
+    what, place = "the storage of uploads, results and logs", load_storage_location()
     hint = f"move it to S3 or a shared folder with {DMS} site storage"
     if place.moving:
-        return Dependency(what, f"wait for the end of its move: {DMS} site storage", on_own_disk=True)
+        return SiteDependency(what, f"wait for the end of its move: {DMS} site storage", on_own_disk=True)
     if place.endpoint:
-        return _server(what, hint, place.endpoint)
-    return Dependency(what, hint, on_own_disk=not (place.path and OUTSIDE.is_shared_folder(place.path)))
+        return _build_server_dependency(what, hint, place.endpoint)
+    return SiteDependency(what, hint, on_own_disk=not (place.path and OUTSIDE.is_shared_folder(place.path)))
 
 
-def _server(what: str, hint: str, url: str) -> Dependency:
-    return Dependency(what, hint, frozenset({_address(urlsplit(url).hostname or "")}))
+def _build_server_dependency(what: str, hint: str, url: str) -> SiteDependency:
+    return SiteDependency(what, hint, frozenset({_resolve_address(urlsplit(url).hostname or "")}))
 
 
-def _address(host: str) -> str:
+def _resolve_address(host: str) -> str:
     return OUTSIDE.address_of(host)

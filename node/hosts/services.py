@@ -11,23 +11,28 @@ from django.db import transaction
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.actors.registry import Call
-from node.hosts.selectors import hosts, is_present
-from node.machine.services.hardware import node_event
+from node.hosts.selectors import is_host_present, list_hosts
+from node.machine.services.hardware import record_node_event
 from node.models import Host, Leadership, Node
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_operators
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 
 SHARED_SECRETS = ("site", "django", "broker")
 
 
-def host_register(node: Node, *, url: str, address: str, now: datetime) -> None:
+def register_host(node: Node, *, url: str, address: str, now: datetime) -> None:
     """Note that this machine is a host. The first one becomes the leader. Raises Refusal if its secrets differ."""
-    own = _fingerprint()
+    fingerprint = _hash_shared_secrets()
     with transaction.atomic():
-        first = {"holder": node.peer_id, "announced": node.peer_id, "since": now, "fingerprint": own}
-        leadership, _ = Leadership.objects.get_or_create(pk=1, defaults=first)
-        if leadership.fingerprint != own:
+        defaults = {
+            "holder": node.peer_id,
+            "announced": node.peer_id,
+            "since": now,
+            "fingerprint": fingerprint,
+        }
+        leadership, _ = Leadership.objects.get_or_create(pk=1, defaults=defaults)
+        if leadership.fingerprint != fingerprint:
             folder = settings.DMS_HOME.path("secrets")
             raise Refusal(
                 "other_secrets",
@@ -38,19 +43,19 @@ def host_register(node: Node, *, url: str, address: str, now: datetime) -> None:
         Host.objects.update_or_create(node=node, defaults={"url": url, "address": address})
 
 
-def _fingerprint() -> str:
+def _hash_shared_secrets() -> str:
     secrets = " ".join(settings.DMS_HOME.secret(name) for name in SHARED_SECRETS)
     return hashlib.sha256(f"dms:hosts:1 {secrets}".encode()).hexdigest()
 
 
-def leader_announce(node: Node, now: datetime) -> None:
+def announce_new_leader(node: Node, now: datetime) -> None:
     """Tell the operators that this node leads, unless it did so before."""
     with transaction.atomic():
         rows = Leadership.objects.filter(holder=node.peer_id).exclude(announced=node.peer_id)
         former = Node.objects.filter(peer_id__in=rows.values("announced")).first()
         if not rows.update(announced=node.peer_id, since=now):
             return
-        node_event(node, "presence", f"leads the site, after {former}")
+        record_node_event(node, "presence", f"leads the site, after {former}")
         notify_operators(
             Kind.NEW_LEADER,
             key=f"{node.pk}:{now.timestamp()}",
@@ -60,11 +65,13 @@ def leader_announce(node: Node, now: datetime) -> None:
         )
 
 
-def lead_hand_over(call: Call, name: str) -> Node:
+def hand_over_leadership(call: Call, name: str) -> Node:
     """Ask the leader to stop, so that the named host leads, or else any other; return that host. Raises Refusal."""
     leadership = Leadership.objects.first()
     holder = leadership.holder if leadership else ""
-    others = [host for host in hosts() if host.node.peer_id != holder and is_present(host, call.now)]
+    others = [
+        host for host in list_hosts() if host.node.peer_id != holder and is_host_present(host, call.now)
+    ]
     chosen = next((host.node for host in others if name in ("", host.node.name)), None)
     if chosen is None:
         names = ", ".join(host.node.name for host in others)
@@ -76,11 +83,11 @@ def lead_hand_over(call: Call, name: str) -> Node:
         )
     with transaction.atomic():
         Leadership.objects.update(successor=chosen.peer_id)
-        node_event(chosen, "presence", "is to lead the site", actor=call.invoker.did)
+        record_node_event(chosen, "presence", "is to lead the site", actor=call.invoker.did)
     return chosen
 
 
-def leader_refuse(node: Node) -> None:
+def require_not_leader(node: Node) -> None:
     """Raise Refusal if the node leads the site."""
     if not Leadership.objects.filter(holder=node.peer_id).exists():
         return
@@ -92,13 +99,13 @@ def leader_refuse(node: Node) -> None:
     )
 
 
-def host_remove(node: Node) -> None:
+def remove_host(node: Node) -> None:
     """Let a node that leaves the site lead no more."""
     if Host.objects.filter(node=node).delete()[0]:
-        changed(f"node.{node.pk}")
+        publish_live_update(f"node.{node.pk}")
 
 
-def hosts_forget() -> None:
+def forget_all_hosts() -> None:
     """Make a restored site one of a single host. The backup has no other host's key."""
     Host.objects.all().delete()
     Leadership.objects.all().delete()

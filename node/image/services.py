@@ -15,12 +15,12 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Supply
 from node.image.models import Image
-from node.image.rules import asked_for
-from node.machine.rules.quantities import show_bytes
-from node.machine.signals import freed
+from node.image.rules import resolve_image_ids
+from node.machine.rules.quantities import format_byte_size
+from node.machine.signals import capacity_freed
 from node.models import Node
-from node.pages.live import changed
-from node.volume.people import keeper_parts
+from node.pages.live import publish_live_update
+from node.volume.person_keys import split_keeper_id
 
 State = Image.State
 
@@ -29,12 +29,12 @@ IMAGES = Supply(
     "images_max_bytes",
     "images_full",
     "shut down a deployment whose image is large",
-    shown=show_bytes,
+    shown=format_byte_size,
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
+class ObservedImage:
     """An image as a worker found it on its engine."""
 
     image_id: str
@@ -49,71 +49,75 @@ class Found:
     deployment_id: str = ""
 
 
-def images_found(node: Node, found: Iterable[Found]) -> None:
+def sync_image_rows(node: Node, observed: Iterable[ObservedImage]) -> None:
     """Store the images that are on the node's engine now, and delete the rows of the others."""
-    before = images_held(node)
+    before = sum_image_bytes(node)
     rows = {row.image_id: row for row in Image.objects.filter(node=node, state=State.HERE)}
-    there = {one.image_id: one for one in found}
+    observed_by_id = {image.image_id: image for image in observed}
     # A list shows a pull or its image, never both: the look at the engine may come before the pull has reported.
-    arrived = {key: one.names for key, one in there.items() if key not in rows}
+    arrived = {key: image.names for key, image in observed_by_id.items() if key not in rows}
     pulls = (
         Image.objects.filter(node=node, state=State.PULLING).values_list("pk", "wanted") if arrived else ()
     )
     ended = []
     for pull, name in pulls:
-        for key in asked_for([name], arrived):
-            if there[key].brought:
+        for key in resolve_image_ids([name], arrived):
+            if observed_by_id[key].brought:
                 ended.append(pull)
             else:  # the pull has yet to note that the site brought it
-                there.pop(key)
+                observed_by_id.pop(key)
                 arrived.pop(key)
     new = []
-    for key, one in there.items():
+    for key, image in observed_by_id.items():
         values = {
-            "names": list(one.names),
-            "label": next(iter(one.names), "")[:512],
-            "brought": one.brought,
-            "pulled_for": one.deployment_id,
-            "size_bytes": one.size_bytes,
-            "counted_bytes": one.counted_bytes,
-            "busy": one.busy,
-            "containers": list(one.containers),
-            "used_at": one.used_at,
+            "names": list(image.names),
+            "label": next(iter(image.names), "")[:512],
+            "brought": image.brought,
+            "pulled_for": image.deployment_id,
+            "size_bytes": image.size_bytes,
+            "counted_bytes": image.counted_bytes,
+            "busy": image.busy,
+            "containers": list(image.containers),
+            "used_at": image.used_at,
         }
         row = rows.get(key)
         if row is None:
             owner = (
-                Identity.objects.filter(did=keeper_parts(one.owner_did)[0]).first() if one.owner_did else None
+                Identity.objects.filter(did=split_keeper_id(image.owner_did)[0]).first()
+                if image.owner_did
+                else None
             )
             new.append(Image(node=node, image_id=key, owner=owner, **values))
         elif any(getattr(row, name) != value for name, value in values.items()):
             Image.objects.filter(pk=row.pk).update(**values)
     with transaction.atomic():
         Image.objects.bulk_create(new, ignore_conflicts=True)
-        Image.objects.filter(pk__in=[row.pk for key, row in rows.items() if key not in there]).delete()
+        Image.objects.filter(
+            pk__in=[row.pk for key, row in rows.items() if key not in observed_by_id]
+        ).delete()
         Image.objects.filter(pk__in=ended).delete()
-        after = images_held(node)
+        after = sum_image_bytes(node)
         if after != before:
-            changed(f"node.{node.pk}")
+            publish_live_update(f"node.{node.pk}")
         if after[0] < before[0] or sum(after) < sum(before):
-            freed.send(sender=None, node_id=node.pk)
+            capacity_freed.send(sender=None, node_id=node.pk)
 
 
-def images_held(node: Node) -> tuple[int, int]:
+def sum_image_bytes(node: Node) -> tuple[int, int]:
     """Return the bytes that the site's images hold on the node: those of images in use, and those of unused ones."""
     rows = Image.objects.filter(node=node, brought=True, state=State.HERE).order_by()
-    found = dict(rows.values_list("busy").annotate(sum=Sum("counted_bytes")))
-    return found.get(True, 0), found.get(False, 0)
+    bytes_by_busy = dict(rows.values_list("busy").annotate(sum=Sum("counted_bytes")))
+    return bytes_by_busy.get(True, 0), bytes_by_busy.get(False, 0)
 
 
-def demand_image_room(node: Node, owner_id: int | None, size_bytes: int) -> None:
+def require_image_capacity(node: Node, owner_id: int | None, size_bytes: int) -> None:
     """Raise Refusal if another image is more than the owner's part. Unused images do not count: they give way."""
     rows = Image.objects.filter(node=node, brought=True, state=State.HERE, busy=True).order_by()
     held = dict(rows.values_list("owner_id").annotate(sum=Sum("counted_bytes")))
     IMAGES.require_capacity(own=held.get(owner_id, 0), used=sum(held.values()), wanted=size_bytes)
 
 
-def image_pull_ask(node: Node, owner: Identity, name: str) -> Image:
+def request_image_pull(node: Node, owner: Identity, name: str) -> Image:
     """Store the wish to pull an image. A pull of the same name that has not ended serves for both people."""
     now = timezone.now()
     row, new = Image.objects.get_or_create(
@@ -127,11 +131,11 @@ def image_pull_ask(node: Node, owner: Identity, name: str) -> Image:
         fields["delete_wanted"] = False
         Image.objects.filter(pk=row.pk).update(**fields)
         row.refresh_from_db()
-    changed(f"node.{node.pk}")
+    publish_live_update(f"node.{node.pk}")
     return row
 
 
-def pulls_open(node: Node) -> list[Image]:
+def list_pending_pulls(node: Node) -> list[Image]:
     """Return the pulls that have not ended, and forget those that failed long ago."""
     rows = Image.objects.filter(node=node, image_id="").select_related("owner")
     old = timezone.now() - timedelta(seconds=NUMBERS.image_failure_kept_s)
@@ -139,25 +143,25 @@ def pulls_open(node: Node) -> list[Image]:
     return list(rows.filter(state=State.PULLING))
 
 
-def pull_told(row: Image, progress: str) -> bool:
+def record_pull_progress(row: Image, progress: str) -> bool:
     """Store the progress of a pull. Return False if somebody has cancelled it."""
-    told = Image.objects.filter(pk=row.pk, delete_wanted=False)
-    told_now = told.update(progress=progress[:500], seen_at=timezone.now())
-    changed(f"node.{row.node_id}")
-    return bool(told_now)
+    rows = Image.objects.filter(pk=row.pk, delete_wanted=False)
+    updated = rows.update(progress=progress[:500], seen_at=timezone.now())
+    publish_live_update(f"node.{row.node_id}")
+    return bool(updated)
 
 
-def pull_ended(row: Image, fault: str = "") -> None:
+def finish_image_pull(row: Image, error: str = "") -> None:
     """Delete the row of a pull that has succeeded or was cancelled, or store why it failed."""
-    if fault:
-        failed = {"state": State.FAILED, "progress": fault[:500], "seen_at": timezone.now()}
+    if error:
+        failed = {"state": State.FAILED, "progress": error[:500], "seen_at": timezone.now()}
         Image.objects.filter(pk=row.pk).update(**failed)
     else:
         Image.objects.filter(pk=row.pk).delete()
-    changed(f"node.{row.node_id}")
+    publish_live_update(f"node.{row.node_id}")
 
 
-def image_delete_ask(row: Image) -> None:
+def request_image_deletion(row: Image) -> None:
     """Mark an image for deletion. Raise Refusal if the site may not delete it."""
     if row.state == State.HERE and not row.brought:
         raise Refusal(
@@ -170,9 +174,9 @@ def image_delete_ask(row: Image) -> None:
         row.delete()  # there is nothing on a machine to delete, or the machine has left the site
     else:
         Image.objects.filter(pk=row.pk).update(delete_wanted=True)
-    changed(f"node.{row.node_id}")
+    publish_live_update(f"node.{row.node_id}")
 
 
-def image_kept(node: Node, image_id: str) -> None:
+def cancel_image_deletion(node: Node, image_id: str) -> None:
     """Take back the mark of an image that cannot be deleted now."""
     Image.objects.filter(node=node, image_id=image_id).update(delete_wanted=False)

@@ -71,16 +71,16 @@ class LoggerStatusResponse(Message):
 )
 def logger_config(call: Call, request: LoggerConfigRequest) -> LoggerConfigResponse:
     """Change the node's log level and where log lines and traces go: all settings or, after a fault, none."""
-    wanted = request.model_dump()
-    wanted["interval_s"] = wanted.pop("interval")
-    logger.change(call.node, wanted, actor=call.invoker.did)
+    changes = request.model_dump()
+    changes["interval_s"] = changes.pop("interval")
+    logger.update_logger_config(call.node, changes, actor=call.invoker.did)
     return LoggerConfigResponse(ok=True)
 
 
 @behavior("/dms/node/logger/status", request=Empty, response=LoggerStatusResponse)
 def logger_status(call: Call, request: Empty) -> LoggerStatusResponse:
     """Return how the node's processes log and where they send log lines and traces."""
-    config, _ = logger.present(call.node)
+    config, _ = logger.load_logger_config(call.node)
     return LoggerStatusResponse(
         level=config.level,
         interval=config.interval_s,

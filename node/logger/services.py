@@ -12,26 +12,26 @@ from django.db import close_old_connections, transaction
 from capabilities.config.numbers import NUMBERS
 from capabilities.key import custody
 from capabilities.rules.refusal import Refusal
-from node.logger.rules.lines import Writer
+from node.logger.rules.lines import LogOrigin
 from node.logger.rules.sender import SENDER
 from node.logger.rules.settings import LEVELS, LoggerConfig
 from node.logger.rules.spans import TRACES
-from node.machine.services.hardware import node_event
+from node.machine.services.hardware import record_node_event
 from node.models import LoggerSettings, Node
 from node.selectors import local_node
-from node.workers.rules import on_worker_node
+from node.workers.rules import is_on_worker_node
 
 logger = logging.getLogger(__name__)
 _started = threading.Lock()
 
 
-def present(node: Node) -> tuple[LoggerConfig, int]:
+def load_logger_config(node: Node) -> tuple[LoggerConfig, int]:
     """Return the node's logging settings and their version. Version 0: none are stored, so the environment sets the
     level."""
     row = LoggerSettings.objects.filter(node=node).first()
     if row is None:
         return LoggerConfig(level=logging.getLevelName(logging.getLogger().level).lower()), 0
-    if row.sealed_api_key and on_worker_node():
+    if row.sealed_api_key and is_on_worker_node():
         # The API key is encrypted under the site's key, which a worker node does not have. So that node uses the
         # level and sends no lines.
         return LoggerConfig(row.level, row.interval_s), row.version
@@ -44,14 +44,14 @@ def present(node: Node) -> tuple[LoggerConfig, int]:
     )
 
 
-def change(node: Node, wanted: Mapping[str, object], *, actor: str) -> LoggerConfig:
+def update_logger_config(node: Node, changes: Mapping[str, object], *, actor: str) -> LoggerConfig:
     """Change all settings or none: in this process at once, in others within seconds. Raise Refusal with every
     fault."""
     with transaction.atomic():
         # The node's row is the lock: of two changes at once, the second waits for the first.
         Node.objects.select_for_update(of=("self",), no_key=True).get(pk=node.pk)
-        before, version = present(node)
-        new = before.changed(wanted)
+        before, version = load_logger_config(node)
+        new = before.with_changes(changes)
         LoggerSettings.objects.update_or_create(
             node=node,
             defaults={
@@ -66,13 +66,13 @@ def change(node: Node, wanted: Mapping[str, object], *, actor: str) -> LoggerCon
             },
         )
         text = f"logs at level {new.level}, sent to {new.target or 'nowhere'}, traces to {new.traces or 'nowhere'}"
-        node_event(node, "logger", text, actor=actor)
-    if Writer.node in {"", node.identity.did}:
-        apply(new)
+        record_node_event(node, "logger", text, actor=actor)
+    if LogOrigin.node in {"", node.identity.did}:
+        apply_logger_config(new)
     return new
 
 
-def apply(config: LoggerConfig) -> None:
+def apply_logger_config(config: LoggerConfig) -> None:
     """Make this process log as `config` says."""
     logging.getLogger().setLevel(LEVELS[config.level])
     SENDER.configure(config)
@@ -90,25 +90,25 @@ class SettingsWatch(threading.Thread):
 
     def run(self) -> None:
         while True:
-            self.once()
+            self.poll_once()
             close_old_connections()
             if self.stop.wait(NUMBERS.logger_look_s):
                 return
 
-    def once(self) -> None:
+    def poll_once(self) -> None:
         """Read the row once. Nothing changes when the database or the node's row is missing."""
         try:
             if self._node is None:
                 self._node = local_node()
-                Writer.node = self._node.identity.did
+                LogOrigin.node = self._node.identity.did
             if LoggerSettings.objects.filter(node=self._node).exclude(version=self.seen).exists():
-                config, self.seen = present(self._node)
-                apply(config)
+                config, self.seen = load_logger_config(self._node)
+                apply_logger_config(config)
         except (DatabaseFault, Refusal) as error:
             logger.debug("the logger's settings cannot be read: %s", error)
 
 
-def start() -> SettingsWatch | None:
+def start_settings_watch() -> SettingsWatch | None:
     """Start the thread that notices changes, once in a process."""
     if not _started.acquire(blocking=False):
         return None

@@ -13,16 +13,16 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from capabilities.caller import get_caller_identity
-from node.actors.rules.shapes import schema_of
+from node.actors.rules.shapes import build_annotation_schema
 from node.capability.rules.benchmark import Figure
-from node.capability.services import Located, place_of, source_of
+from node.capability.services import Located, describe_location_source, place_of
 from node.machine.rules.gpus import GpuDocument
 from node.machine.rules.hardware import GpuUseDocument, HardwareDocument
-from node.machine.rules.instances import public_id
+from node.machine.rules.instances import to_public_allocation_id
 from node.machine.rules.ledger import LedgerDocument
 from node.machine.services.hardware import usage_of
 from node.machine.services.ledger import ledger
-from node.machine.services.ports import port_ranges
+from node.machine.services.ports import resolve_port_ranges
 from node.models import (
     BenchmarkRun,
     ForeignContainer,
@@ -32,9 +32,9 @@ from node.models import (
     Reservation,
     UsageSample,
 )
-from node.pages.lists import Exported, listed, page_of
-from node.pages.shapes import shaped
-from node.pages.verbs import Members, Verb, Verbs
+from node.pages.lists import ExportMixin, build_paginated_response, paginated_action
+from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
+from node.pages.shapes import schema_from_return_type
 from node.selectors import (
     benchmarks_visible_to,
     external_containers_visible_to,
@@ -45,7 +45,7 @@ from node.selectors import (
     reservations_visible_to,
     samples_visible_to,
 )
-from node.workers.selectors import node_state
+from node.workers.selectors import compute_node_state
 
 
 class ExecutorReport(TypedDict, total=False):
@@ -116,23 +116,23 @@ class NodeSerializer(serializers.ModelSerializer[Node]):
     def get_public_ports(self, node: Node) -> dict[str, str]:
         """Return the ranges of public ports that the node offers to people of its own site, and to other sites."""
         return {
-            name: str(port_ranges(node, own=own).named)
+            name: str(resolve_port_ranges(node, own=own).named)
             for name, own in (("own_site", True), ("other_sites", False))
         }
 
     def get_state(self, node: Node) -> str:
         """Return the node's state: ready, draining, drained, not onboarded, offline, node lost or unknown."""
-        return node_state(node)
+        return compute_node_state(node)
 
     def get_place(self, node: Node) -> dict[str, str]:
         """Return continent, country and city as the owner has set them, else as observed."""
         return place_of(node)
 
-    @shaped
+    @schema_from_return_type
     def get_located(self, node: Node) -> Located:
         """Return the source of the place (configured, observed, unknown), how many peers observed it, and how to set
         it."""
-        return source_of(node)
+        return describe_location_source(node)
 
 
 class SampleSerializer(serializers.ModelSerializer[UsageSample]):
@@ -153,7 +153,7 @@ class AllocationId(serializers.CharField):
 
     def to_representation(self, value: str) -> str:
         """Return the id."""
-        return public_id(value)
+        return to_public_allocation_id(value)
 
 
 class ReservationSerializer(serializers.ModelSerializer[Reservation]):
@@ -245,12 +245,12 @@ class NodeViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Node]):
         "": "/dms/node/hardware",
     }
     verbs: ClassVar = {
-        "partial_update": Verb("/dms/node/capability/set"),
-        "onboard": Verb("/dms/node/onboarding/onboard"),
-        "offboard": Verb("/dms/node/onboarding/offboard"),
-        "drain": Verb("/dms/node/drain"),
-        "benchmark": Verb("/dms/node/benchmark"),
-        "destroy": Verb("/dms/node/workers/end"),
+        "partial_update": BehaviorAction("/dms/node/capability/set"),
+        "onboard": BehaviorAction("/dms/node/onboarding/onboard"),
+        "offboard": BehaviorAction("/dms/node/onboarding/offboard"),
+        "drain": BehaviorAction("/dms/node/drain"),
+        "benchmark": BehaviorAction("/dms/node/benchmark"),
+        "destroy": BehaviorAction("/dms/node/workers/end"),
     }
     addressed = ("node",)
     serializer_class = NodeSerializer
@@ -265,13 +265,13 @@ class NodeViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Node]):
         rows = nodes_visible_to(get_caller_identity(self.request)).select_related("onboarding")
         return rows.prefetch_related("allowed")
 
-    @listed(SampleSerializer)
+    @paginated_action(SampleSerializer)
     def samples(self, request: Request, pk: str = "") -> Response:
         """List the node's usage samples, newest first."""
         rows = samples_visible_to(get_caller_identity(request)).filter(node=self.get_object()).order_by("-at")
-        return page_of(self, rows)
+        return build_paginated_response(self, rows)
 
-    @listed(NodeEventSerializer)
+    @paginated_action(NodeEventSerializer)
     def events(self, request: Request, pk: str = "") -> Response:
         """List the node's timeline, newest first."""
         rows = (
@@ -279,9 +279,9 @@ class NodeViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Node]):
             .filter(node=self.get_object())
             .order_by("-at")
         )
-        return page_of(self, rows)
+        return build_paginated_response(self, rows)
 
-    @listed(ForeignContainerSerializer)
+    @paginated_action(ForeignContainerSerializer)
     def foreign(self, request: Request, pk: str = "") -> Response:
         """List the external containers on the node's engines; for administrators of the node."""
         rows = (
@@ -289,15 +289,15 @@ class NodeViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Node]):
             .filter(node=self.get_object())
             .order_by("name", "pk")
         )
-        return page_of(self, rows)
+        return build_paginated_response(self, rows)
 
-    @listed(BenchmarkSerializer)
+    @paginated_action(BenchmarkSerializer)
     def benchmarks(self, request: Request, pk: str = "") -> Response:
         """List the benchmarks of the node, newest first."""
         rows = benchmarks_visible_to(get_caller_identity(request)).filter(node=self.get_object())
-        return page_of(self, rows.order_by("-asked_at", "-pk"))
+        return build_paginated_response(self, rows.order_by("-asked_at", "-pk"))
 
-    @extend_schema(responses={200: schema_of(LedgerDocument)})
+    @extend_schema(responses={200: build_annotation_schema(LedgerDocument)})
     @action(detail=True)
     def ledger(self, request: Request, pk: str = "") -> Response:
         """Return the onboarded, committed, allocated and free resources, and what other programs on the machine
@@ -310,13 +310,13 @@ class NodeViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Node]):
         node: Node = get_object_or_404(self.get_queryset(), pk=node_named(self.key).pk)
         return node
 
-    def row(self) -> Members:
+    def row(self) -> RequestFields:
         """Name the node by its id from here on: the verb may change its name."""
         self.kwargs["pk"] = str(node_named(self.key).pk)
         return super().row()
 
 
-class NodeEventViewSet(Exported, viewsets.ReadOnlyModelViewSet[NodeEvent]):
+class NodeEventViewSet(ExportMixin, viewsets.ReadOnlyModelViewSet[NodeEvent]):
     """The timelines of all nodes together."""
 
     capability: ClassVar = "/dms/node/hardware"
@@ -360,7 +360,7 @@ class ReservationViewSet(viewsets.ReadOnlyModelViewSet[Reservation]):
         key = self.kwargs["allocation_id"]
         lines = self.get_queryset().filter(deployment_id=key.partition("_")[0]).order_by("created_at")
         return (
-            next((line for line in lines if public_id(line.allocation_id) == key), None)
+            next((line for line in lines if to_public_allocation_id(line.allocation_id) == key), None)
             or super().get_object()
         )
 

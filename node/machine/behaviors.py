@@ -16,7 +16,7 @@ from node.machine.rules.gpus import GpuDocument
 from node.machine.rules.resources import Resources, ResourcesDocument
 from node.machine.services import onboarding
 from node.machine.services.gpus import read_gpu_states
-from node.machine.services.hardware import hardware_of, usage_now
+from node.machine.services.hardware import load_hardware_facts, require_machine_usage
 from node.machine.services.ledger import ledger
 
 Number = int | float | str
@@ -75,7 +75,7 @@ class OnboardRequest(OnNode):
     ram: Number | None = Field(default=None, description="Memory; the same as Config's ram.size.")
     disk: Number | None = Field(default=None, description="Disk; the same as Config's disk.size.")
 
-    def resources(self) -> dict[str, Any]:
+    def merge_resources(self) -> dict[str, Any]:
         """Return the original's object; the members cpu, ram and disk take precedence over `Config`."""
         config = self.config.onboarded_resources
         return {
@@ -137,7 +137,7 @@ class HardwareUsageResponse(ResourcesResponse):
     gpus: list[GpuReport] | None = Field(default=None, alias="GPUs")
 
 
-def _answer(amount: Resources) -> ResourcesResponse:
+def _build_resources_response(amount: Resources) -> ResourcesResponse:
     return ResourcesResponse(ok=True, resources=amount.document())
 
 
@@ -151,11 +151,15 @@ def _answer(amount: Resources) -> ResourcesResponse:
 def onboard(call: Call, request: OnboardRequest) -> OnboardResponse:
     """Onboard this machine: offer a part of its resources, or change that part."""
     amount = onboarding.onboard(
-        call, request.resources(), gpus=request.gpus, no_gpu=request.no_gpu, provisional=request.provisional
+        call,
+        request.merge_resources(),
+        gpus=request.gpus,
+        no_gpu=request.no_gpu,
+        provisional=request.provisional,
     )
     if request.interruptible is not None:
-        preferences_set(call, {INTERRUPTIBLE: request.interruptible or None}, whole=False)
-    notes = onboarding.list_gpu_notes(hardware_of(call.node), amount)
+        preferences_set(call, {INTERRUPTIBLE: request.interruptible or None}, replace_all=False)
+    notes = onboarding.list_gpu_notes(load_hardware_facts(call.node), amount)
     return OnboardResponse(
         success=True, config={"onboarded_resources": amount.document()}, notes=notes or None
     )
@@ -170,46 +174,46 @@ def onboard(call: Call, request: OnboardRequest) -> OnboardResponse:
 )
 def offboard(call: Call, request: OnNode) -> OffboardResponse:
     """Offboard this machine. Refused, with a list of the allocations, while work runs."""
-    onboarding.offboard(call)
+    onboarding.offboard_machine(call)
     return OffboardResponse(success=True)
 
 
 @behavior("/dms/node/onboarding/status", request=OnNode, response=OnboardStatusResponse)
 def onboarding_status(call: Call, request: OnNode) -> OnboardStatusResponse:
     """Return whether this machine is onboarded."""
-    return OnboardStatusResponse(onboarded=onboarding.status(call.node))
+    return OnboardStatusResponse(onboarded=onboarding.is_onboarded(call.node))
 
 
 @behavior("/dms/node/resources/allocated", request=OnNode, response=ResourcesResponse)
 def resources_allocated(call: Call, request: OnNode) -> ResourcesResponse:
     """Return the resources of this machine that running allocations use."""
-    return _answer(ledger(call.node).allocated)
+    return _build_resources_response(ledger(call.node).allocated)
 
 
 @behavior("/dms/node/resources/free", request=OnNode, response=ResourcesResponse)
 def resources_free(call: Call, request: OnNode) -> ResourcesResponse:
     """Return the resources that are onboarded and neither committed nor allocated."""
     onboarding.require_onboarded(call.node)
-    return _answer(ledger(call.node).free)
+    return _build_resources_response(ledger(call.node).free)
 
 
 @behavior("/dms/node/resources/onboarded", request=OnNode, response=ResourcesResponse)
 def resources_onboarded(call: Call, request: OnNode) -> ResourcesResponse:
     """Return the resources that this machine offers."""
     onboarding.require_onboarded(call.node)
-    return _answer(ledger(call.node).onboarded)
+    return _build_resources_response(ledger(call.node).onboarded)
 
 
 @behavior("/dms/node/hardware/spec", request=OnNode, response=ResourcesResponse)
 def hardware_spec(call: Call, request: OnNode) -> ResourcesResponse:
     """Return the hardware of this machine."""
-    return _answer(hardware_of(call.node).resources())
+    return _build_resources_response(load_hardware_facts(call.node).to_resources())
 
 
 @behavior("/dms/node/hardware/usage", request=OnNode, response=HardwareUsageResponse)
 def hardware_usage(call: Call, request: OnNode) -> HardwareUsageResponse:
     """Return what all programs on this machine use now."""
-    usage = usage_now(call.node)
+    usage = require_machine_usage(call.node)
     gpus = [
         GpuReport(gpu=state.gpu.document(), status=state.status, reason=state.reason)
         for state in read_gpu_states(call.node, usage.gpus)

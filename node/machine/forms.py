@@ -13,14 +13,14 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from node.capability.rules.preferences import INTERRUPTIBLE, is_interruptible
 from node.machine.rules.gpus import Gpu
-from node.machine.rules.hardware import HardwareFacts, Usage
-from node.machine.rules.quantities import GIB, show_bytes
+from node.machine.rules.hardware import HardwareFacts, MachineUsage
+from node.machine.rules.quantities import GIB, format_byte_size
 from node.machine.services.hardware import usage_of
 from node.machine.services.onboarding import find_base_offer
 from node.models import Node
 from node.pages.forms import BehaviorForm
-from node.pages.rules.formats import cores, gib
-from node.selectors import node_option
+from node.pages.rules.formats import format_core_number, format_gib
+from node.selectors import format_node_option
 
 # How the paths in a refusal's reasons map to fields.
 _FIELDS = (
@@ -49,30 +49,32 @@ class OnboardForm(BehaviorForm):
     units = {"cpu": "cores", "ram": "GiB", "disk": "GiB"}
 
     def __init__(self, *args: Any, node: Node, **kwargs: Any) -> None:
-        self.option = node_option(node)
+        self.option = format_node_option(node)
         self.facts = HardwareFacts.parse(node.hardware)
         usage = usage_of(node)
         # Before the first measurement, all of the machine counts as free.
-        unused = Usage(ram_bytes=self.facts.ram_bytes, disk_free_bytes=self.facts.disk_bytes)
+        unused = MachineUsage(ram_bytes=self.facts.ram_bytes, disk_free_bytes=self.facts.disk_bytes)
         self.base = find_base_offer(
-            getattr(node, "onboarding", None), self.facts, Usage.parse(usage) if usage else unused
+            getattr(node, "onboarding", None), self.facts, MachineUsage.parse(usage) if usage else unused
         )
-        kwargs.setdefault("initial", self._initial() | {INTERRUPTIBLE: is_interruptible(node.preferences)})
+        kwargs.setdefault(
+            "initial", self._build_initial_values() | {INTERRUPTIBLE: is_interruptible(node.preferences)}
+        )
         super().__init__(*args, **kwargs)
-        self.fields["gpus"].choices = [(str(gpu.index), _gpu_label(gpu)) for gpu in self.facts.gpus]  # type: ignore[attr-defined]
+        self.fields["gpus"].choices = [(str(gpu.index), _format_gpu_label(gpu)) for gpu in self.facts.gpus]  # type: ignore[attr-defined]
         self.hints = {
-            "cpu": f"{NUMBERS.onboard_min_cores} to {cores(self.facts.cpu_centicores)} cores",
-            "ram": _range(self.facts.ram_bytes),
-            "disk": _disk_range(node),
+            "cpu": f"{NUMBERS.onboard_min_cores} to {format_core_number(self.facts.cpu_centicores)} cores",
+            "ram": _describe_memory_range(self.facts.ram_bytes),
+            "disk": _describe_disk_range(node),
         }
 
-    def _initial(self) -> dict[str, Any]:
+    def _build_initial_values(self) -> dict[str, Any]:
         offered = self.facts.dedicated_gpus if self.base.gpus is None else self.base.gpus
         identities = {gpu.identity for gpu in offered}
         return {
-            "cpu": cores(self.base.cpu_centicores),
-            "ram": _number(self.base.ram_bytes),
-            "disk": _number(self.base.disk_bytes),
+            "cpu": format_core_number(self.base.cpu_centicores),
+            "ram": _convert_to_gib(self.base.ram_bytes),
+            "disk": _convert_to_gib(self.base.disk_bytes),
             "gpus": [str(gpu.index) for gpu in self.facts.gpus if gpu.identity in identities],
         }
 
@@ -108,7 +110,7 @@ class OnboardForm(BehaviorForm):
         chosen = (gpu for gpu in self.facts.gpus if str(gpu.index) in indexes)
         return ",".join(f"{gpu.index}{sizes.get(gpu.identity, '')}" for gpu in chosen)
 
-    def field_for(self, reason: Reason) -> str | None:
+    def find_field_name(self, reason: Reason) -> str | None:
         """Return the field of the resource that the path or the check of a reason names."""
         where = f"{reason.path} {reason.check}".lower()
         return next((name for word, name in _FIELDS if word in where), None)
@@ -119,24 +121,26 @@ class OnboardForm(BehaviorForm):
             yield {"field": self[name], "unit": unit, "hint": self.hints[name]}
 
 
-def _number(value: int) -> Decimal:
+def _convert_to_gib(value: int) -> Decimal:
     return Decimal(f"{value / GIB:.2f}".rstrip("0").rstrip("."))
 
 
-def _disk_range(node: Node) -> str:
-    least = f"at least {gib(NUMBERS.onboard_min_disk_bytes)} GiB"
+def _describe_disk_range(node: Node) -> str:
+    minimum = f"at least {format_gib(NUMBERS.onboard_min_disk_bytes)} GiB"
     usage = usage_of(node)
-    free = f"the {show_bytes(Usage.parse(usage).disk_free_bytes)} that are" if usage else "what is"
-    return f"{least}, at most {NUMBERS.onboard_max_percent} % of {free} free"
+    free = (
+        f"the {format_byte_size(MachineUsage.parse(usage).disk_free_bytes)} that are" if usage else "what is"
+    )
+    return f"{minimum}, at most {NUMBERS.onboard_max_percent} % of {free} free"
 
 
-def _range(total: int) -> str:
+def _describe_memory_range(total: int) -> str:
     # Rounded inwards, so that both shown limits are accepted.
-    low = show_bytes(-(-total * NUMBERS.onboard_min_percent // 100), up=True)
-    high = show_bytes(total * NUMBERS.onboard_max_percent // 100)
-    return f"{low} to {high} of {show_bytes(total)}"
+    low = format_byte_size(-(-total * NUMBERS.onboard_min_percent // 100), up=True)
+    high = format_byte_size(total * NUMBERS.onboard_max_percent // 100)
+    return f"{low} to {high} of {format_byte_size(total)}"
 
 
-def _gpu_label(gpu: Gpu) -> str:
-    detail = "integrated graphics" if gpu.traits.integrated else f"{gib(gpu.vram_bytes)} GiB"
+def _format_gpu_label(gpu: Gpu) -> str:
+    detail = "integrated graphics" if gpu.traits.integrated else f"{format_gib(gpu.vram_bytes)} GiB"
     return f"GPU {gpu.index}: {gpu.model} ({detail})"

@@ -16,24 +16,32 @@ from node.machine.services.gpus import read_gpu_states
 from node.machine.services.ledger import ledger
 from node.models import ForeignContainer, Node, Reservation, UsageSample
 from node.pages.rules.meters import Meter
-from node.pages.rules.states import word_of
-from node.selectors import amount_of, external_containers_visible_to, latest_sample, reservations_visible_to
+from node.pages.rules.states import get_state_label
+from node.selectors import (
+    external_containers_visible_to,
+    find_latest_usage_sample,
+    read_row_resources,
+    reservations_visible_to,
+)
 
 # How far back a chart may look.
 WINDOWS = {"hour": timedelta(hours=1), "day": timedelta(days=1), "week": timedelta(days=7)}
 CHART_POINTS = 360
 
 
-def node_meters(node: Node) -> list[Meter]:
+def build_node_meters(node: Node) -> list[Meter]:
     """Return one meter a resource; empty when the node offers nothing."""
     if not hasattr(node, "onboarding"):
         return []
-    return meters(
-        ledger(node), HardwareFacts.parse(node.hardware), latest_sample(node), node.onboarding.gpu_faults
+    return build_ledger_meters(
+        ledger(node),
+        HardwareFacts.parse(node.hardware),
+        find_latest_usage_sample(node),
+        node.onboarding.gpu_faults,
     )
 
 
-def meters(
+def build_ledger_meters(
     view: LedgerView,
     facts: HardwareFacts,
     sample: UsageSample | None,
@@ -47,7 +55,7 @@ def meters(
         cpu = round(facts.cpu_centicores * min(100.0, max(0.0, sample.cpu_percent)) / 100)
         used = Resources(cpu, sample.ram_used_bytes, sample.disk_used_bytes)
 
-    def reading(label: str, name: str, unit: str) -> Meter:
+    def build_meter(label: str, name: str, unit: str) -> Meter:
         total, ours, promised = (getattr(part, name) for part in (offered, allocated, committed))
         stored = {kind: getattr(getattr(view, kind), name) for kind in STORED}
         held = sum(stored.values())
@@ -64,14 +72,14 @@ def meters(
         return Meter(label, total, ours, promised, others, unit, exact, **stored)
 
     return [
-        reading("CPU", "cpu_centicores", "cores"),
-        reading("Memory", "ram_bytes", "GiB"),
-        reading("Disk", "disk_bytes", "GiB"),
-        *_gpu_meters(view, map(GpuUse.parse, sample.gpus if sample else ()), gpu_faults),
+        build_meter("CPU", "cpu_centicores", "cores"),
+        build_meter("Memory", "ram_bytes", "GiB"),
+        build_meter("Disk", "disk_bytes", "GiB"),
+        *_build_gpu_meters(view, map(GpuUse.parse, sample.gpus if sample else ()), gpu_faults),
     ]
 
 
-def _gpu_meters(view: LedgerView, uses: Iterable[GpuUse], faults: Mapping[str, str]) -> Iterable[Meter]:
+def _build_gpu_meters(view: LedgerView, uses: Iterable[GpuUse], faults: Mapping[str, str]) -> Iterable[Meter]:
     for state in find_gpu_states(view.onboarded.gpus, uses, view.held_gpus, faults):
         gpu = state.gpu
         ours, promised = (
@@ -81,14 +89,14 @@ def _gpu_meters(view: LedgerView, uses: Iterable[GpuUse], faults: Mapping[str, s
         exact = f"{ours:,} of {gpu.vram_bytes:,} bytes of VRAM allocated, {promised:,} committed"
         label = f"GPU {gpu.index} · {gpu.model}"
         if not state.is_usable:
-            label += f" · {word_of(state.status).lower()}"
+            label += f" · {get_state_label(state.status).lower()}"
         others = (
             min(gpu.vram_bytes, state.use.vram_used_bytes) if state.status is GpuStatus.USED_BY_OWNER else 0
         )
         yield Meter(label, gpu.vram_bytes, ours, promised, others, "GiB", exact)
 
 
-def series(node: Node, now: datetime, window: timedelta) -> dict[str, Any]:
+def build_node_usage_series(node: Node, now: datetime, window: timedelta) -> dict[str, Any]:
     """Return CPU, memory and disk of the last `window` in percent, thinned to what a chart can show."""
     facts = HardwareFacts.parse(node.hardware)
     rows = list(
@@ -120,18 +128,18 @@ GPU_CHARTS: Final[Mapping[str, tuple[str, str, Callable[[GpuUse], float | None]]
 }
 
 
-def gpu_series(node: Node, now: datetime, window: timedelta, figure: str) -> dict[str, Any]:
+def build_gpu_series(node: Node, now: datetime, window: timedelta, figure: str) -> dict[str, Any]:
     """Return one of `GPU_CHARTS` for each GPU in the last `window`, thinned to what a chart can show."""
     rows = list(
         UsageSample.objects.filter(node=node, at__gte=now - window).order_by("at").values_list("at", "gpus")
     )
     read = GPU_CHARTS[figure][2]
     rows = rows[:: max(1, -(-len(rows) // CHART_POINTS))]
-    looks = [{use.gpu.identity: read(use) for use in map(GpuUse.parse, gpus)} for _, gpus in rows]
+    samples = [{use.gpu.identity: read(use) for use in map(GpuUse.parse, gpus)} for _, gpus in rows]
     return {
         "at": [int(at.timestamp()) for at, _ in rows],
         "series": [
-            {"name": f"GPU {gpu.index}", "values": [look.get(gpu.identity) for look in looks]}
+            {"name": f"GPU {gpu.index}", "values": [sample.get(gpu.identity) for sample in samples]}
             for gpu in HardwareFacts.parse(node.hardware).gpus
         ],
     }
@@ -150,24 +158,26 @@ class GpuRow:
 def list_gpu_rows(node: Node, identity: Identity) -> list[GpuRow]:
     """Return the GPUs of the node's machine, as its worker last saw them."""
     offered = (
-        {gpu.identity for gpu in amount_of(node.onboarding).gpus} if hasattr(node, "onboarding") else set()
+        {gpu.identity for gpu in read_row_resources(node.onboarding).gpus}
+        if hasattr(node, "onboarding")
+        else set()
     )
     if not offered and not node.hardware.get("gpus"):
         return []
-    sample = latest_sample(node)
+    sample = find_latest_usage_sample(node)
     lines = list(Reservation.objects.filter(node=node).exclude(gpus=[]).order_by("created_at"))
     visible = set(reservations_visible_to(identity).filter(node=node).values_list("pk", flat=True))
     rows = []
     for state in read_gpu_states(node, map(GpuUse.parse, sample.gpus if sample else ())):
         card = state.gpu.identity
-        held = [line for line in lines if any(gpu.identity == card for gpu in amount_of(line).gpus)]
+        held = [line for line in lines if any(gpu.identity == card for gpu in read_row_resources(line).gpus)]
         seen = [line for line in held if line.pk in visible]
         rows.append(GpuRow(state, card in offered, seen, len(held) - len(seen)))
     return rows
 
 
 @dataclass(frozen=True, slots=True)
-class Others:
+class ExternalUsage:
     """The use of a machine by other programs. `rows`: the external containers, for those who may see them."""
 
     rows: list[ForeignContainer] = field(default_factory=list)
@@ -185,18 +195,18 @@ class Others:
         return max(0, self.used_ram_bytes - self.containers_ram_bytes)
 
 
-def others(node: Node, identity: Identity) -> Others:
+def summarize_external_usage(node: Node, identity: Identity) -> ExternalUsage:
     """Return what else runs on the machine, as its worker last saw it."""
-    known = list(ForeignContainer.objects.filter(node=node).order_by("name"))
-    known.sort(key=lambda row: row.state != "running")
-    running = [row for row in known if row.state == "running"]
-    sample = latest_sample(node)
+    containers = list(ForeignContainer.objects.filter(node=node).order_by("name"))
+    containers.sort(key=lambda row: row.state != "running")
+    running = [row for row in containers if row.state == "running"]
+    sample = find_latest_usage_sample(node)
     visible = external_containers_visible_to(identity).filter(node=node).exists()
     used = None if sample is None else max(0, sample.ram_used_bytes - ledger(node).allocated.ram_bytes)
-    return Others(
-        rows=known if visible else [],
+    return ExternalUsage(
+        rows=containers if visible else [],
         running=len(running),
-        stopped=len(known) - len(running),
+        stopped=len(containers) - len(running),
         containers_ram_bytes=sum(row.ram_used_bytes or 0 for row in running),
         containers_cpu_percent=round(sum(row.cpu_percent or 0.0 for row in running), 1),
         used_ram_bytes=used,

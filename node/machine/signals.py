@@ -10,4 +10,4 @@ from __future__ import annotations
 
 from django.dispatch import Signal
 
-freed = Signal()
+capacity_freed = Signal()

@@ -16,30 +16,30 @@ from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
-from node.allowance.views import allowance_posted, allowances_panel
-from node.capability.views import capability_panel
-from node.firewall.selectors import standing_of
+from node.allowance.views import build_allowances_panel, handle_allowance_form
+from node.capability.views import build_capability_panel
+from node.firewall.selectors import get_firewall_status
 from node.machine.forms import OnboardForm
 from node.machine.rules.hardware import HardwareFacts
 from node.machine.selectors import (
     GPU_CHARTS,
     WINDOWS,
-    gpu_series,
+    build_gpu_series,
+    build_node_meters,
+    build_node_usage_series,
     list_gpu_rows,
-    node_meters,
-    others,
-    series,
+    summarize_external_usage,
 )
 from node.models import Node
-from node.pages.requests import demand, invoke, refusals_told
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 from node.selectors import (
+    format_node_option,
     node_events_visible_to,
-    node_option,
     nodes_visible_to,
     ports_visible_to,
     reservations_visible_to,
 )
-from node.workers.selectors import away_since, node_state
+from node.workers.selectors import compute_node_state, find_absence_start
 
 Row = TypeVar("Row", bound=Model)
 ONBOARD = "/dms/node/onboarding/onboard"
@@ -48,7 +48,7 @@ DRAIN = "/dms/node/drain"
 SHOWN = 100
 
 
-def _nodes(request: HttpRequest) -> QuerySet[Node]:
+def _list_visible_nodes(request: HttpRequest) -> QuerySet[Node]:
     return (
         nodes_visible_to(get_caller_identity(request))
         .select_related("onboarding", "identity")
@@ -56,7 +56,7 @@ def _nodes(request: HttpRequest) -> QuerySet[Node]:
     )
 
 
-def _of(node: Node, rows: QuerySet[Row]) -> QuerySet[Row]:
+def _filter_by_node(node: Node, rows: QuerySet[Row]) -> QuerySet[Row]:
     return rows.filter(node=node)
 
 
@@ -66,31 +66,35 @@ def node_detail(request: HttpRequest, pk: str) -> HttpResponse:
     """Show one node: its hardware, offer, allowances, reservations and timeline. A POST gives or withdraws an
     allowance."""
     identity = get_caller_identity(request)
-    node = get_object_or_404(_nodes(request), pk=pk)
-    wrong = None
-    if request.method == "POST" and (wrong := allowance_posted(request, node)) is None:
+    node = get_object_or_404(_list_visible_nodes(request), pk=pk)
+    invalid_form = None
+    if request.method == "POST" and (invalid_form := handle_allowance_form(request, node)) is None:
         return redirect("node", pk=node.pk)
     context = {
         "node": node,
-        "option": node_option(node),
-        "state": node_state(node),
-        "since": away_since(node),
+        "option": format_node_option(node),
+        "state": compute_node_state(node),
+        "since": find_absence_start(node),
         "facts": HardwareFacts.parse(node.hardware),
         "traits": HardwareFacts.parse(node.hardware).cpu,
-        "meters": node_meters(node),
+        "meters": build_node_meters(node),
         "gpus": list_gpu_rows(node, identity),
         "gpu_charts": [(name, title, unit) for name, (title, unit, _) in GPU_CHARTS.items()],
-        "others": others(node, identity),
-        "capability": capability_panel(node, identity),
-        "standing": standing_of(node),
-        "allowances": allowances_panel(request, node, wrong),
-        "reservations": list(_of(node, reservations_visible_to(identity)).order_by("-created_at")[:SHOWN]),
-        "ports": list(_of(node, ports_visible_to(identity)).order_by("port")[:SHOWN]),
-        "events": list(_of(node, node_events_visible_to(identity)).order_by("-at", "-id")[:SHOWN]),
+        "others": summarize_external_usage(node, identity),
+        "capability": build_capability_panel(node, identity),
+        "standing": get_firewall_status(node),
+        "allowances": build_allowances_panel(request, node, invalid_form),
+        "reservations": list(
+            _filter_by_node(node, reservations_visible_to(identity)).order_by("-created_at")[:SHOWN]
+        ),
+        "ports": list(_filter_by_node(node, ports_visible_to(identity)).order_by("port")[:SHOWN]),
+        "events": list(
+            _filter_by_node(node, node_events_visible_to(identity)).order_by("-at", "-id")[:SHOWN]
+        ),
         "window": request.GET.get("window", "hour"),
         "windows": tuple(WINDOWS),
-    } | _offers(identity)
-    return render(request, "node/detail.html", context, status=422 if wrong else 200)
+    } | _build_permission_flags(identity)
+    return render(request, "node/detail.html", context, status=422 if invalid_form else 200)
 
 
 @require_safe
@@ -100,28 +104,28 @@ def node_samples(request: HttpRequest, pk: str) -> JsonResponse:
 
     With `gpu`, it is a figure of each GPU: load, memory, temperature or power.
     """
-    node = get_object_or_404(_nodes(request), pk=pk)
+    node = get_object_or_404(_list_visible_nodes(request), pk=pk)
     window = WINDOWS.get(request.GET.get("window", ""), WINDOWS["hour"])
     if (figure := request.GET.get("gpu", "")) in GPU_CHARTS:
-        return JsonResponse(gpu_series(node, timezone.now(), window, figure))
-    answer = series(node, timezone.now(), window)
+        return JsonResponse(build_gpu_series(node, timezone.now(), window, figure))
+    response = build_node_usage_series(node, timezone.now(), window)
     if names := request.GET.get("series"):
-        answer["series"] = [line for line in answer["series"] if line["name"] in names.split(",")]
-    return JsonResponse(answer)
+        response["series"] = [line for line in response["series"] if line["name"] in names.split(",")]
+    return JsonResponse(response)
 
 
 @login_required
 @require_http_methods(["GET", "POST"])
 def node_onboard(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the onboarding form; a POST onboards the machine or changes what it offers."""
-    node = get_object_or_404(_nodes(request), pk=pk)
-    demand(request, ONBOARD)
+    node = get_object_or_404(_list_visible_nodes(request), pk=pk)
+    require_page_capabilities(request, ONBOARD)
     form = OnboardForm(request.POST or None, node=node)
     if request.method == "POST" and form.is_valid():
         try:
-            invoke(request, ONBOARD, form.payload(), node=node)
+            invoke_as_user(request, ONBOARD, form.payload(), node=node)
         except Refusal as refusal:
-            form.refuse(refusal)
+            form.add_refusal_errors(refusal)
         else:
             messages.success(request, f"{node.name} now offers these resources.")
             return redirect("node", pk=node.pk)
@@ -133,9 +137,9 @@ def node_onboard(request: HttpRequest, pk: str) -> HttpResponse:
 @require_POST
 def node_offboard(request: HttpRequest, pk: str) -> HttpResponse:
     """Offboard the machine."""
-    node = get_object_or_404(_nodes(request), pk=pk)
-    with refusals_told(request):
-        invoke(request, OFFBOARD, {}, node=node)
+    node = get_object_or_404(_list_visible_nodes(request), pk=pk)
+    with flash_refusals(request):
+        invoke_as_user(request, OFFBOARD, {}, node=node)
         messages.success(request, f"{node.name} no longer offers resources.")
     return redirect("node", pk=node.pk)
 
@@ -144,26 +148,26 @@ def node_offboard(request: HttpRequest, pk: str) -> HttpResponse:
 @require_POST
 def node_drain(request: HttpRequest, pk: str) -> HttpResponse:
     """Start to drain the machine, or let it accept work again."""
-    node = get_object_or_404(_nodes(request), pk=pk)
-    asked = request.POST
+    node = get_object_or_404(_list_visible_nodes(request), pk=pk)
+    data = request.POST
     payload = {
-        "Drain": not asked.get("off"),
-        "Reason": asked.get("reason", ""),
-        "Stop": asked.get("services") == "stop",
-        "Move": asked.get("services") == "move",
-        "NoticeSeconds": asked.get("notice") or None if asked.get("services") == "move" else None,
+        "Drain": not data.get("off"),
+        "Reason": data.get("reason", ""),
+        "Stop": data.get("services") == "stop",
+        "Move": data.get("services") == "move",
+        "NoticeSeconds": data.get("notice") or None if data.get("services") == "move" else None,
     }
-    with refusals_told(request):
-        answer = invoke(request, DRAIN, payload, node=node)
+    with flash_refusals(request):
+        response = invoke_as_user(request, DRAIN, payload, node=node)
         messages.success(
-            request, f"{node.name} {'is being drained' if answer['Draining'] else 'accepts work again'}."
+            request, f"{node.name} {'is being drained' if response['Draining'] else 'accepts work again'}."
         )
     return redirect("node", pk=node.pk)
 
 
-def _offers(identity: Identity) -> dict[str, bool]:
+def _build_permission_flags(identity: Identity) -> dict[str, bool]:
     return {
-        "may_onboard": invocation.may(identity, ONBOARD),
-        "may_offboard": invocation.may(identity, OFFBOARD),
-        "may_drain": invocation.may(identity, DRAIN),
+        "may_onboard": invocation.can_invoke(identity, ONBOARD),
+        "may_offboard": invocation.can_invoke(identity, OFFBOARD),
+        "may_drain": invocation.can_invoke(identity, DRAIN),
     }

@@ -27,22 +27,22 @@ from enum import StrEnum
 from typing import Final, Generic, Protocol, TypeVar
 
 from capabilities.config.numbers import NUMBERS
-from node.network.buckets import Buckets
+from node.network.buckets import KeyedTokenBuckets
 
 Value = TypeVar("Value")
 
 
-def message_id(topic: str, data: bytes) -> bytes:
+def compute_message_id(topic: str, data: bytes) -> bytes:
     """Return the id of a message, a hash of its content. It is known before the message is read or verified."""
     name = topic.encode()
     return hashlib.sha256(len(name).to_bytes(4, "big") + name + data).digest()[:20]
 
 
-class Seen(Generic[Value]):
-    """A cache of values by id. It forgets the oldest ones beyond `most`, and each after `kept_s`."""
+class SeenCache(Generic[Value]):
+    """A cache of values by id. It forgets the oldest ones beyond `max_size`, and each after `kept_s`."""
 
-    def __init__(self, most: int, kept_s: float) -> None:
-        self._most, self._kept_s = most, kept_s
+    def __init__(self, max_size: int, kept_s: float) -> None:
+        self._max_size, self._kept_s = max_size, kept_s
         self._held: OrderedDict[bytes, tuple[float, Value]] = OrderedDict()
 
     def __len__(self) -> int:
@@ -59,7 +59,7 @@ class Seen(Generic[Value]):
             return
         while self._held:
             oldest = next(iter(self._held))
-            if len(self._held) < self._most and now - self._held[oldest][0] <= self._kept_s:
+            if len(self._held) < self._max_size and now - self._held[oldest][0] <= self._kept_s:
                 break
             del self._held[oldest]
         self._held.setdefault(key, (now, value))
@@ -72,7 +72,7 @@ REVOCATION: Final = "/nunet/revocation"
 TOPICS: Final = (HELLO, DEPLOYMENT, STATUS, REVOCATION)
 
 
-class Verdict(StrEnum):
+class GossipVerdict(StrEnum):
     """The decision of a node about a message."""
 
     ACCEPT = "accept"
@@ -81,18 +81,18 @@ class Verdict(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Judged:
+class AdmissionDecision:
     """A verdict with its reason. `check`: the step that decided. `id`: the id of the message, empty where none was
     needed."""
 
-    verdict: Verdict
+    verdict: GossipVerdict
     check: str
     message: str = ""
     id: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
-class Broadcast:
+class BroadcastHeader:
     """The claims of a message about itself, not yet verified. `expires`: in seconds of the judging node's clock."""
 
     author: str
@@ -100,26 +100,26 @@ class Broadcast:
     expires: float
 
 
-class Reader(Protocol):
+class BroadcastReader(Protocol):
     """Reads one format of messages. Each method is called only when all checks before it have passed."""
 
-    def read(self, data: bytes) -> Broadcast:
+    def read(self, data: bytes) -> BroadcastHeader:
         """Return what a message says about itself. Raise ValueError with the reason when it is malformed."""
 
-    def capable(self, data: bytes, said: Broadcast) -> str:
+    def describe_missing_capability(self, data: bytes, header: BroadcastHeader) -> str:
         """Return why the author may not broadcast it, as far as that shows without checking signatures; else an empty
         text."""
 
-    def verified(self, data: bytes, said: Broadcast) -> bool:
+    def has_valid_signature(self, data: bytes, header: BroadcastHeader) -> bool:
         """Say whether the author has signed the message."""
 
-    def unsound(self, data: bytes, said: Broadcast) -> str:
+    def describe_invalid_content(self, data: bytes, header: BroadcastHeader) -> str:
         """Return what in the message cannot be right although its author signed it, else an empty text. This check
         comes last because it may take long."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Limits:
+class AdmissionLimits:
     """How much a node accepts; see `capabilities.config.numbers`."""
 
     message_max_bytes: int = NUMBERS.envelope_max_bytes
@@ -139,76 +139,90 @@ class Limits:
     everybody: float = 4.0
     topics: frozenset[str] = field(default=frozenset(TOPICS))
 
-    def buckets(self, topic: str, times: float = 1.0) -> Buckets:
+    def build_buckets(self, topic: str, times: float = 1.0) -> KeyedTokenBuckets:
         """Return the buckets of a topic, for `times` as much as one neighbour may send."""
         slow = topic == REVOCATION
         burst = self.revocation_burst if slow else self.burst
         per_s = self.revocation_per_s if slow else self.per_s
-        return Buckets(per_s * times, burst * times, self.buckets_max)
+        return KeyedTokenBuckets(per_s * times, burst * times, self.buckets_max)
 
 
-class Admission:
+class GossipAdmission:
     """Judges the messages that neighbours send. Nothing in it grows without bound."""
 
-    def __init__(self, reader: Reader, limits: Limits | None = None) -> None:
-        self.limits = limits = limits or Limits()
+    def __init__(self, reader: BroadcastReader, limits: AdmissionLimits | None = None) -> None:
+        self.limits = limits = limits or AdmissionLimits()
         self._reader = reader
         # Each topic has a bucket, so that a flood on one topic takes nothing from another.
-        self._neighbours = {topic: limits.buckets(topic) for topic in limits.topics}
-        self._all = {topic: limits.buckets(topic, limits.everybody) for topic in limits.topics}
-        self._authors = Buckets(limits.author_per_s, limits.author_burst, limits.buckets_max)
-        self.seen = Seen[Verdict](limits.seen_max, limits.seen_s)
+        self._neighbours = {topic: limits.build_buckets(topic) for topic in limits.topics}
+        self._all = {topic: limits.build_buckets(topic, limits.everybody) for topic in limits.topics}
+        self._authors = KeyedTokenBuckets(limits.author_per_s, limits.author_burst, limits.buckets_max)
+        self.seen = SeenCache[GossipVerdict](limits.seen_max, limits.seen_s)
 
-    def sizes(self) -> Mapping[str, int]:
+    def count_table_entries(self) -> Mapping[str, int]:
         """Return the sizes of the tables."""
         neighbours = sum(len(held) for held in self._neighbours.values())
         return {"seen": len(self.seen), "neighbours": neighbours, "authors": len(self._authors)}
 
-    def judge(self, neighbour: str, topic: str, data: bytes, now: float) -> Judged:
+    def judge_message(self, neighbour: str, topic: str, data: bytes, now: float) -> AdmissionDecision:
         """Return the verdict on a message that a neighbour has sent on a topic."""
         if topic not in self.limits.topics:
-            return Judged(Verdict.REJECT, "topic", f"{topic[:80]} is no topic of this network")
+            return AdmissionDecision(
+                GossipVerdict.REJECT, "topic", f"{topic[:80]} is no topic of this network"
+            )
         if len(data) > self.limits.message_max_bytes:
             text = f"{len(data)} bytes, at most {self.limits.message_max_bytes}"
-            return Judged(Verdict.REJECT, "size", text)
+            return AdmissionDecision(GossipVerdict.REJECT, "size", text)
         held = self._neighbours[topic]
-        if not held.of(neighbour).take(now):
+        if not held.get_bucket(neighbour).take(now):
             text = f"more than {held.per_s:g} a second on {topic} from this neighbour"
             # A neighbour that passes on the revocations of many sites exceeds this without a fault.
-            return Judged(Verdict.IGNORE, "crowd" if topic == REVOCATION else "rate", text)
-        key = message_id(topic, data)
-        known = self.seen.get(key, now)
-        if known is not None:
-            verdict = Verdict.REJECT if known is Verdict.REJECT else Verdict.IGNORE
-            return Judged(verdict, "duplicate", f"received before, with the verdict {known.value}", key)
-        if not self._all[topic].of(topic).take(now):
-            return Judged(Verdict.IGNORE, "crowd", f"too much on {topic} from all neighbours together", key)
-        found = self._first_seen(topic, data, key, now)
+            return AdmissionDecision(GossipVerdict.IGNORE, "crowd" if topic == REVOCATION else "rate", text)
+        key = compute_message_id(topic, data)
+        earlier_verdict = self.seen.get(key, now)
+        if earlier_verdict is not None:
+            verdict = (
+                GossipVerdict.REJECT if earlier_verdict is GossipVerdict.REJECT else GossipVerdict.IGNORE
+            )
+            return AdmissionDecision(
+                verdict, "duplicate", f"received before, with the verdict {earlier_verdict.value}", key
+            )
+        if not self._all[topic].get_bucket(topic).take(now):
+            return AdmissionDecision(
+                GossipVerdict.IGNORE, "crowd", f"too much on {topic} from all neighbours together", key
+            )
+        decision = self._judge_new_message(topic, data, key, now)
         # Ignored messages are not remembered: the same bytes may be accepted later.
-        if found.verdict is not Verdict.IGNORE:
-            self.seen.put(key, found.verdict, now)
-        return found
+        if decision.verdict is not GossipVerdict.IGNORE:
+            self.seen.put(key, decision.verdict, now)
+        return decision
 
-    def _first_seen(self, topic: str, data: bytes, key: bytes, now: float) -> Judged:
+    def _judge_new_message(self, topic: str, data: bytes, key: bytes, now: float) -> AdmissionDecision:
         try:
-            said = self._reader.read(data)
-        except ValueError as fault:
-            return Judged(Verdict.REJECT, "format", str(fault)[:200], key)
-        if said.topic != topic:
-            return Judged(Verdict.REJECT, "topic", f"it is meant for {said.topic[:80]}, not for {topic}", key)
-        if said.expires < now:
-            return Judged(Verdict.IGNORE, "expired", f"it has expired {now - said.expires:.1f} s ago", key)
-        if said.expires > now + self.limits.ahead_max_s:
-            text = f"it expires in {said.expires - now:.0f} s, at most {self.limits.ahead_max_s:g} s are accepted"
-            return Judged(Verdict.IGNORE, "expiry", text, key)
-        if lacks := self._reader.capable(data, said):
-            return Judged(Verdict.IGNORE, "capability", lacks[:200], key)
-        if not self._reader.verified(data, said):
-            return Judged(Verdict.REJECT, "signature", f"not signed by {said.author[:80]}", key)
-        if wrong := self._reader.unsound(data, said):
-            return Judged(Verdict.REJECT, "content", wrong[:200], key)
+            header = self._reader.read(data)
+        except ValueError as error:
+            return AdmissionDecision(GossipVerdict.REJECT, "format", str(error)[:200], key)
+        if header.topic != topic:
+            return AdmissionDecision(
+                GossipVerdict.REJECT, "topic", f"it is meant for {header.topic[:80]}, not for {topic}", key
+            )
+        if header.expires < now:
+            return AdmissionDecision(
+                GossipVerdict.IGNORE, "expired", f"it has expired {now - header.expires:.1f} s ago", key
+            )
+        if header.expires > now + self.limits.ahead_max_s:
+            text = f"it expires in {header.expires - now:.0f} s, at most {self.limits.ahead_max_s:g} s are accepted"
+            return AdmissionDecision(GossipVerdict.IGNORE, "expiry", text, key)
+        if missing := self._reader.describe_missing_capability(data, header):
+            return AdmissionDecision(GossipVerdict.IGNORE, "capability", missing[:200], key)
+        if not self._reader.has_valid_signature(data, header):
+            return AdmissionDecision(
+                GossipVerdict.REJECT, "signature", f"not signed by {header.author[:80]}", key
+            )
+        if problem := self._reader.describe_invalid_content(data, header):
+            return AdmissionDecision(GossipVerdict.REJECT, "content", problem[:200], key)
         # The author's bucket counts only after the signature check, so that nobody can empty it with forged messages.
-        if not self._authors.of((topic, said.author)).take(now):
-            text = f"more than {self.limits.author_per_s:g} a second on {topic} by {said.author[:80]}"
-            return Judged(Verdict.IGNORE, "author_rate", text, key)
-        return Judged(Verdict.ACCEPT, "", id=key)
+        if not self._authors.get_bucket((topic, header.author)).take(now):
+            text = f"more than {self.limits.author_per_s:g} a second on {topic} by {header.author[:80]}"
+            return AdmissionDecision(GossipVerdict.IGNORE, "author_rate", text, key)
+        return AdmissionDecision(GossipVerdict.ACCEPT, "", id=key)

@@ -24,7 +24,7 @@ NAMES_BYTES: Final = 128  # of a claim without its texts
 INCARNATION_MAX: Final = 2**53 - 1
 
 
-class State(StrEnum):
+class MemberState(StrEnum):
     """The state of a member."""
 
     ALIVE = "alive"
@@ -33,18 +33,23 @@ class State(StrEnum):
     LEFT = "left"
 
 
-RANK: Final[Mapping[State, int]] = {State.ALIVE: 0, State.SUSPECTED: 1, State.GONE: 2, State.LEFT: 3}
-THERE: Final = frozenset({State.ALIVE, State.SUSPECTED})
+RANK: Final[Mapping[MemberState, int]] = {
+    MemberState.ALIVE: 0,
+    MemberState.SUSPECTED: 1,
+    MemberState.GONE: 2,
+    MemberState.LEFT: 3,
+}
+PRESENT_STATES: Final = frozenset({MemberState.ALIVE, MemberState.SUSPECTED})
 
 
 @dataclass(frozen=True, slots=True)
-class Claim:
+class MemberClaim:
     """A claim about a member. `by`: who observed it; empty when the member says it itself. `proof`: the member's own
     signature of its id, incarnation, address and whether it leaves; this module does not read it."""
 
     id: str
     incarnation: int
-    state: State = State.ALIVE
+    state: MemberState = MemberState.ALIVE
     address: str = ""
     proof: str = ""
     by: tuple[str, ...] = ()
@@ -63,10 +68,10 @@ class Claim:
 
     def document(self) -> dict[str, Any]:
         """Return the claim as JSON; what is empty is left out."""
-        found: dict[str, Any] = {"id": self.id, "inc": self.incarnation, "state": self.state.value}
-        found |= {"addr": self.address} if self.address else {}
-        found |= {"proof": self.proof} if self.proof else {}
-        return found | ({"by": list(self.by)} if self.by else {})
+        document: dict[str, Any] = {"id": self.id, "inc": self.incarnation, "state": self.state.value}
+        document |= {"addr": self.address} if self.address else {}
+        document |= {"proof": self.proof} if self.proof else {}
+        return document | ({"by": list(self.by)} if self.by else {})
 
     @classmethod
     def parse(cls, body: Any) -> Self:
@@ -80,22 +85,22 @@ class Claim:
         if not isinstance(by, list) or len(by) > OBSERVERS_MAX:
             raise ValueError(f"by is a list of at most {OBSERVERS_MAX} ids")
         return cls(
-            _text(body, "id", ID_MAX, 1),
+            _read_text_field(body, "id", ID_MAX, 1),
             incarnation,
-            State(str(body.get("state"))),
-            _text(body, "addr", ADDRESS_MAX),
-            _text(body, "proof", PROOF_MAX),
-            tuple(sorted({_short(item) for item in by})),
+            MemberState(str(body.get("state"))),
+            _read_text_field(body, "addr", ADDRESS_MAX),
+            _read_text_field(body, "proof", PROOF_MAX),
+            tuple(sorted({_validate_id(item) for item in by})),
         )
 
 
-def merge(one: Claim, other: Claim) -> Claim:
+def merge_claims(claim: MemberClaim, other: MemberClaim) -> MemberClaim:
     """Return the claim that two claims make together. Raise ValueError when they are about different members."""
-    if one.id != other.id:
-        raise ValueError(f"claims about two members: {one.id} and {other.id}")
-    if one == other:
-        return one
-    high, low = (one, other) if one.rank >= other.rank else (other, one)
+    if claim.id != other.id:
+        raise ValueError(f"claims about two members: {claim.id} and {other.id}")
+    if claim == other:
+        return claim
+    high, low = (claim, other) if claim.rank >= other.rank else (other, claim)
     if high.incarnation > low.incarnation:
         return high
     # The address belongs to the incarnation, whatever state is claimed.
@@ -103,39 +108,39 @@ def merge(one: Claim, other: Claim) -> Claim:
     by = high.by
     if high.rank == low.rank:
         by = tuple(sorted({*high.by, *low.by})[:OBSERVERS_MAX])
-    return Claim(high.id, high.incarnation, high.state, address, proof, by)
+    return MemberClaim(high.id, high.incarnation, high.state, address, proof, by)
 
 
-def news(known: Claim | None, told: Claim) -> bool:
-    """Say whether `told` ranks higher than what is known. More observers alone are not news to pass on."""
-    return known is None or told.rank > known.rank
+def is_newer_claim(current: MemberClaim | None, incoming: MemberClaim) -> bool:
+    """Say whether `incoming` ranks higher than what is known. More observers alone are not news to pass on."""
+    return current is None or incoming.rank > current.rank
 
 
-def digest(claim: Claim) -> int:
+def hash_claim(claim: MemberClaim) -> int:
     """Return a hash of 64 bits of what two tables must agree on."""
     text = f"{claim.id}\x00{claim.incarnation}\x00{RANK[claim.state]}".encode()
     return int.from_bytes(hashlib.blake2b(text, digest_size=8).digest(), "big")
 
 
 @functools.lru_cache(maxsize=65_536)
-def bucket(member_id: str, buckets: int) -> int:
+def compute_partition_index(member_id: str, buckets: int) -> int:
     """Return the number of the table's part that a member belongs to."""
     return int.from_bytes(hashlib.blake2b(member_id.encode(), digest_size=4).digest(), "big") % buckets
 
 
-def _text(body: Mapping[str, Any], name: str, longest: int, shortest: int = 0) -> str:
+def _read_text_field(body: Mapping[str, Any], name: str, longest: int, shortest: int = 0) -> str:
     value = body.get(name, "")
-    if not isinstance(value, str) or not shortest <= len(value) <= longest or not _plain(value):
+    if not isinstance(value, str) or not shortest <= len(value) <= longest or not _is_printable_ascii(value):
         raise ValueError(f"{name} is a text of {shortest} to {longest} characters of ASCII")
     return value
 
 
-def _short(value: Any) -> str:
-    if not isinstance(value, str) or not 0 < len(value) <= ID_MAX or not _plain(value):
+def _validate_id(value: Any) -> str:
+    if not isinstance(value, str) or not 0 < len(value) <= ID_MAX or not _is_printable_ascii(value):
         raise ValueError(f"an id is a text of 1 to {ID_MAX} characters of ASCII")
     return value
 
 
-def _plain(value: str) -> bool:
+def _is_printable_ascii(value: str) -> bool:
     """Say whether a text is about as long in JSON, because others have to pass it on."""
     return value.isascii() and value.isprintable()

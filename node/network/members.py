@@ -9,11 +9,11 @@ import math
 from dataclasses import dataclass
 
 from capabilities.config.numbers import NUMBERS
-from node.network.claims import Claim, State
+from node.network.claims import MemberClaim, MemberState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pace:
+class MembershipConfig:
     """How often members probe each other and pass on news; see `capabilities.config.numbers`."""
 
     probe_s: float = NUMBERS.member_probe_s
@@ -45,13 +45,13 @@ class Pace:
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class RosterMember:
     """One member as this node knows it. `since`: when this node began to hold the state. `evidence`: why it holds
     it, in words. `seen`: when a message last came directly from the member. `rtt_s`: round-trip time of the last
     answered probe. `forgiven_s`: for how long of a suspicion this node did not listen itself. `confirmed`: others say
     that the member is gone, which leaves it the time of the shortest suspicion."""
 
-    claim: Claim
+    claim: MemberClaim
     since: float
     evidence: str
     seen: float | None = None
@@ -64,37 +64,45 @@ class Member:
         return self.claim.id
 
 
-def suspicion_s(pace: Pace, members: int, observers: int, health: int = 0) -> float:
+def compute_suspicion_timeout_s(
+    pace: MembershipConfig, members: int, observers: int, health: int = 0
+) -> float:
     """Return how long a suspicion lasts before its member counts as gone.
 
     The time grows with the logarithm of the number of members, as does the time in which the suspicion reaches the
     member and the refutation comes back. It begins long, and longer the worse this node's own `health` is. Each
     further observer shortens it: what others observe too is not this node's fault.
     """
-    least = pace.suspicion_factor * max(1.0, math.log10(max(1, members))) * pace.probe_s
-    most = least * pace.suspicion_max_factor
+    min_s = pace.suspicion_factor * max(1.0, math.log10(max(1, members))) * pace.probe_s
+    max_s = min_s * pace.suspicion_max_factor
     needed = min(pace.confirmations, max(0, members - 2))
     further = min(max(0, observers - 1), needed)
     part = 1.0 if needed == 0 else math.log(further + 1) / math.log(needed + 1)
-    return least + (most * (1 + health) - least) * (1.0 - part)
+    return min_s + (max_s * (1 + health) - min_s) * (1.0 - part)
 
 
-def least_s(pace: Pace, members: int) -> float:
+def compute_min_suspicion_s(pace: MembershipConfig, members: int) -> float:
     """Return the time that every suspected member has to refute, whatever others say."""
-    return suspicion_s(pace, members, members)
+    return compute_suspicion_timeout_s(pace, members, members)
 
 
-def gone_at(member: Member, pace: Pace, members: int, health: int = 0) -> float:
+def compute_suspicion_deadline(
+    member: RosterMember, pace: MembershipConfig, members: int, health: int = 0
+) -> float:
     """Return when a suspected member counts as gone. Time in which this node did not listen itself does not count."""
-    lasts_s = suspicion_s(pace, members, members if member.confirmed else len(member.claim.by), health)
+    lasts_s = compute_suspicion_timeout_s(
+        pace, members, members if member.confirmed else len(member.claim.by), health
+    )
     # A member heard from since the suspicion began gets its full time again.
     since = member.since if member.seen is None else max(member.since, member.seen)
     return since + member.forgiven_s + lasts_s
 
 
-def liveness(member: Member, now: float, pace: Pace, members: int, health: int = 0) -> State:
+def compute_member_state(
+    member: RosterMember, now: float, pace: MembershipConfig, members: int, health: int = 0
+) -> MemberState:
     """Return the state of the member at `now`."""
     state = member.claim.state
-    if state is State.SUSPECTED and now >= gone_at(member, pace, members, health):
-        return State.GONE
+    if state is MemberState.SUSPECTED and now >= compute_suspicion_deadline(member, pace, members, health):
+        return MemberState.GONE
     return state

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, Self
 
-from node.network.claims import ID_MAX, Claim
+from node.network.claims import ID_MAX, MemberClaim
 from node.network.roster import PARTS
 
 TABLE_MAX: Final = 256  # claims in one message of a table
@@ -15,7 +15,7 @@ TABLE_MAX_BYTES: Final = 200_000  # of them together
 SEQUENCE_MAX: Final = 2**53 - 1
 
 
-class Kind(StrEnum):
+class MemberMessageKind(StrEnum):
     """The purpose of a message."""
 
     PING = "ping"  # are you there?
@@ -29,24 +29,24 @@ class Kind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Message:
+class MemberMessage:
     """One message between members. `sequence`: the number of the asker's probe. `claims`: news about any members."""
 
-    kind: Kind
+    kind: MemberMessageKind
     sequence: int = 0
     subject: str = ""
     address: str = ""
-    claims: tuple[Claim, ...] = ()
+    claims: tuple[MemberClaim, ...] = ()
     digests: tuple[int, ...] = ()
 
     def document(self) -> dict[str, Any]:
         """Return the message as JSON, without empty members."""
-        found: dict[str, Any] = {"kind": self.kind.value}
-        found |= {"seq": self.sequence} if self.sequence else {}
-        found |= {"of": self.subject} if self.subject else {}
-        found |= {"addr": self.address} if self.address else {}
-        found |= {"claims": [claim.document() for claim in self.claims]} if self.claims else {}
-        return found | ({"digests": [f"{value:016x}" for value in self.digests]} if self.digests else {})
+        document: dict[str, Any] = {"kind": self.kind.value}
+        document |= {"seq": self.sequence} if self.sequence else {}
+        document |= {"of": self.subject} if self.subject else {}
+        document |= {"addr": self.address} if self.address else {}
+        document |= {"claims": [claim.document() for claim in self.claims]} if self.claims else {}
+        return document | ({"digests": [f"{value:016x}" for value in self.digests]} if self.digests else {})
 
     @classmethod
     def parse(cls, body: Any) -> Self:
@@ -62,27 +62,27 @@ class Message:
         if type(sequence) is not int or not 0 <= sequence <= SEQUENCE_MAX:
             raise ValueError("seq is a whole number from 0 to 2^53 - 1")
         return cls(
-            Kind(str(body.get("kind"))),
+            MemberMessageKind(str(body.get("kind"))),
             sequence,
-            _text(body, "of", ID_MAX),
-            _text(body, "addr", 512),
-            tuple(Claim.parse(item) for item in claims),
-            tuple(_digest(item) for item in digests),
+            _read_text_field(body, "of", ID_MAX),
+            _read_text_field(body, "addr", 512),
+            tuple(MemberClaim.parse(item) for item in claims),
+            tuple(_parse_digest(item) for item in digests),
         )
 
 
 @dataclass(frozen=True, slots=True)
-class Send:
+class OutboundMemberMessage:
     """A message on its way out. `to`: a member's id, empty where only an `address` is known (a join)."""
 
     to: str
-    message: Message
+    message: MemberMessage
     address: str = ""
 
 
-def parted(claims: Iterable[Claim]) -> list[tuple[Claim, ...]]:
+def chunk_claims(claims: Iterable[MemberClaim]) -> list[tuple[MemberClaim, ...]]:
     """Return the claims of a table in parts that each fit into a message, however long their texts are."""
-    parts: list[list[Claim]] = [[]]
+    parts: list[list[MemberClaim]] = [[]]
     size = 0
     for claim in claims:
         size += claim.size
@@ -93,14 +93,14 @@ def parted(claims: Iterable[Claim]) -> list[tuple[Claim, ...]]:
     return [tuple(part) for part in parts]
 
 
-def _text(body: Mapping[str, Any], name: str, longest: int) -> str:
+def _read_text_field(body: Mapping[str, Any], name: str, longest: int) -> str:
     value = body.get(name, "")
     if not isinstance(value, str) or len(value) > longest:
         raise ValueError(f"{name} is a text of at most {longest} characters")
     return value
 
 
-def _digest(value: Any) -> int:
+def _parse_digest(value: Any) -> int:
     if not isinstance(value, str) or len(value) != 16:
         raise ValueError("a digest is 16 hexadecimal digits")
     return int(value, 16)

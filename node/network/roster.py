@@ -12,8 +12,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 from typing import Final
 
-from node.network.claims import THERE, Claim, State, bucket, digest
-from node.network.members import Member
+from node.network.claims import PRESENT_STATES, MemberClaim, MemberState, compute_partition_index, hash_claim
+from node.network.members import RosterMember
 
 PARTS: Final = 64
 # How many members a pick draws, or `make_room` looks at.
@@ -24,11 +24,11 @@ class Roster:
     """Members by id, without this node itself. `there` counts those that are alive or suspected. `changes` counts how
     often a member came, went or changed its state."""
 
-    def __init__(self, members: Iterable[Member] = ()) -> None:
-        self._members: dict[str, Member] = {}
+    def __init__(self, members: Iterable[RosterMember] = ()) -> None:
+        self._members: dict[str, RosterMember] = {}
         self._order: list[str] = []
         self._digests = [0] * PARTS
-        self.there = self.changes = self._hand = 0
+        self.there = self.changes = self._eviction_cursor = 0
         self.away: dict[str, None] = {}
         self.suspected: dict[str, None] = {}
         for member in members:
@@ -37,58 +37,63 @@ class Roster:
     def __len__(self) -> int:
         return len(self._order)
 
-    def __iter__(self) -> Iterator[Member]:
+    def __iter__(self) -> Iterator[RosterMember]:
         return iter(self._members.values())
 
-    def get(self, member_id: str) -> Member | None:
+    def get(self, member_id: str) -> RosterMember | None:
         """Return what is known of a member."""
         return self._members.get(member_id)
 
-    def put(self, member: Member) -> None:
+    def put(self, member: RosterMember) -> None:
         """Write a member, known or new."""
-        known = self.get(member.id)
-        self._count(known, member)
-        if known is None:
+        existing = self.get(member.id)
+        self._update_indexes(existing, member)
+        if existing is None:
             self._order.append(member.id)
         self._members[member.id] = member
 
-    def make_room(self, *, for_certain: bool) -> bool:
-        """Forget one of the next few members: one that is away or else, if `for_certain`, the one heard from longest
+    def evict_member(self, *, force: bool) -> bool:
+        """Forget one of the next few members: one that is away or else, if `force`, the one heard from longest
         ago."""
-        places = [(self._hand + step) % len(self) for step in range(min(TRIES, len(self)))]
-        self._hand = (self._hand + len(places)) % len(self)
-        _, _, at = min((*_worth(self._members[self.at(place)]), place) for place in places)
-        member_id = self.at(at)
-        if not for_certain and member_id not in self.away:
+        places = [(self._eviction_cursor + step) % len(self) for step in range(min(TRIES, len(self)))]
+        self._eviction_cursor = (self._eviction_cursor + len(places)) % len(self)
+        _, _, at = min(
+            (*_rank_for_eviction(self._members[self.get_id_by_index(place)]), place) for place in places
+        )
+        member_id = self.get_id_by_index(at)
+        if not force and member_id not in self.away:
             return False
         self.drop(member_id, at)
         return True
 
     def drop(self, member_id: str, at: int | None = None) -> None:
         """Forget a member; `at`: its place in the order, where it is known."""
-        known = self._members.pop(member_id, None)
-        if known is None:
+        existing = self._members.pop(member_id, None)
+        if existing is None:
             return
-        if known.claim.state in THERE:
-            self._digests[bucket(member_id, PARTS)] ^= digest(known.claim)
+        if existing.claim.state in PRESENT_STATES:
+            self._digests[compute_partition_index(member_id, PARTS)] ^= hash_claim(existing.claim)
             self.there -= 1
         self.away.pop(member_id, None)
         self.suspected.pop(member_id, None)
         self.changes += 1
         del self._order[self._order.index(member_id) if at is None else at]
 
-    def _count(self, known: Member | None, member: Member) -> None:
-        if known is not None and known.claim.rank == member.claim.rank:
+    def _update_indexes(self, existing: RosterMember | None, member: RosterMember) -> None:
+        if existing is not None and existing.claim.rank == member.claim.rank:
             return
-        self.changes += known is None or known.claim.state is not member.claim.state
+        self.changes += existing is None or existing.claim.state is not member.claim.state
         # Members that are away are in no digest, so that a table that has forgotten them agrees with one that has
         # not.
-        was, now = known is not None and known.claim.state in THERE, member.claim.state in THERE
-        change = digest(member.claim) if now else 0
-        change ^= digest(known.claim) if known is not None and was else 0
-        self._digests[bucket(member.id, PARTS)] ^= change
+        was, now = (
+            existing is not None and existing.claim.state in PRESENT_STATES,
+            member.claim.state in PRESENT_STATES,
+        )
+        change = hash_claim(member.claim) if now else 0
+        change ^= hash_claim(existing.claim) if existing is not None and was else 0
+        self._digests[compute_partition_index(member.id, PARTS)] ^= change
         self.there += now - was
-        if member.claim.state is State.SUSPECTED:
+        if member.claim.state is MemberState.SUSPECTED:
             self.suspected[member.id] = None
         else:
             self.suspected.pop(member.id, None)
@@ -97,7 +102,7 @@ class Roster:
         else:
             self.away[member.id] = None
 
-    def at(self, index: int) -> str:
+    def get_id_by_index(self, index: int) -> str:
         """Return the id at a place of the order in which members came; 0 <= index < len."""
         return self._order[index]
 
@@ -105,54 +110,56 @@ class Roster:
         """Return the digest of each part."""
         return tuple(self._digests)
 
-    def digests_with(self, claim: Claim) -> tuple[int, ...]:
+    def compute_digests_including(self, claim: MemberClaim) -> tuple[int, ...]:
         """Return the digests of the table with one more member in it, who is there."""
-        found = list(self._digests)
-        if claim.state in THERE:
-            found[bucket(claim.id, PARTS)] ^= digest(claim)
-        return tuple(found)
+        digests = list(self._digests)
+        if claim.state in PRESENT_STATES:
+            digests[compute_partition_index(claim.id, PARTS)] ^= hash_claim(claim)
+        return tuple(digests)
 
-    def parts(self, numbers: Collection[int]) -> list[Member]:
+    def list_partition_members(self, numbers: Collection[int]) -> list[RosterMember]:
         """Return the members of some parts, including those that are away."""
-        return [member for member in self if bucket(member.id, PARTS) in numbers]
+        return [member for member in self if compute_partition_index(member.id, PARTS) in numbers]
 
     def touch(self, member_id: str, now: float, rtt_s: float | None = None) -> None:
         """Note that a message came directly from a member, and the round-trip time of a probe."""
-        known = self._members.get(member_id)
-        if known is not None:
-            rtt_s = known.rtt_s if rtt_s is None else rtt_s
-            self._members[member_id] = replace(known, seen=now, rtt_s=rtt_s)
+        existing = self._members.get(member_id)
+        if existing is not None:
+            rtt_s = existing.rtt_s if rtt_s is None else rtt_s
+            self._members[member_id] = replace(existing, seen=now, rtt_s=rtt_s)
 
-    def pick(self, count: int, chance: random.Random, fits: Callable[[Member], bool]) -> list[Member]:
+    def pick(
+        self, count: int, rng: random.Random, fits: Callable[[RosterMember], bool]
+    ) -> list[RosterMember]:
         """Return up to `count` different random members that fit."""
-        size, found = len(self), dict[str, Member]()
+        size, picked = len(self), dict[str, RosterMember]()
         for _ in range(TRIES if size > count else 0):
-            if len(found) == count:
+            if len(picked) == count:
                 break
-            member = self.get(self.at(int(chance.random() * size)))
-            if member is not None and member.id not in found and fits(member):
-                found[member.id] = member
-        if len(found) == count or size > TRIES:
-            return list(found.values())
+            member = self.get(self.get_id_by_index(int(rng.random() * size)))
+            if member is not None and member.id not in picked and fits(member):
+                picked[member.id] = member
+        if len(picked) == count or size > TRIES:
+            return list(picked.values())
         # The table is small enough to look at all members.
-        rest = [member for member in self if member.id not in found and fits(member)]
-        chance.shuffle(rest)
-        return [*found.values(), *rest[: count - len(found)]]
+        rest = [member for member in self if member.id not in picked and fits(member)]
+        rng.shuffle(rest)
+        return [*picked.values(), *rest[: count - len(picked)]]
 
 
-def _worth(member: Member) -> tuple[bool, float]:
-    return member.claim.state in THERE, -math.inf if member.seen is None else member.seen
+def _rank_for_eviction(member: RosterMember) -> tuple[bool, float]:
+    return member.claim.state in PRESENT_STATES, -math.inf if member.seen is None else member.seen
 
 
-class Turns:
+class ShuffledRoundRobin:
     """Every index in turn, in an order that looks random and changes each round, without storing it.
 
     The index is `a * n + b` modulo the size, where `a` and the size have no common divisor. So each member comes up
     once a round, and a death is noticed in bounded time.
     """
 
-    def __init__(self, chance: random.Random) -> None:
-        self._chance = chance
+    def __init__(self, rng: random.Random) -> None:
+        self._chance = rng
         self._size = self._step = self._at = self._left = 0
 
     def next(self, size: int) -> int:
@@ -160,14 +167,14 @@ class Turns:
         if self._left == 0 or size != self._size:
             self._size, self._left = size, size
             self._at = int(self._chance.random() * size)
-            self._step = _coprime(size, self._chance)
+            self._step = _choose_coprime(size, self._chance)
         self._left -= 1
         self._at = (self._at + self._step) % size
         return self._at
 
 
-def _coprime(size: int, chance: random.Random) -> int:
-    step = 1 + int(chance.random() * size)
+def _choose_coprime(size: int, rng: random.Random) -> int:
+    step = 1 + int(rng.random() * size)
     while math.gcd(step, size) != 1:
         step += 1
     return step

@@ -12,183 +12,201 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from node.network.claims import THERE, Claim, State, merge, news
-from node.network.members import Member, Pace, least_s, liveness
-from node.network.probing import Health
+from node.network.claims import PRESENT_STATES, MemberClaim, MemberState, is_newer_claim, merge_claims
+from node.network.members import MembershipConfig, RosterMember, compute_member_state, compute_min_suspicion_s
+from node.network.probing import LocalHealth
 from node.network.roster import Roster
 from node.network.rumours import Rumours
 
-Proven = Callable[[Claim], bool]
-Prove = Callable[[Claim], str]
+ClaimVerifier = Callable[[MemberClaim], bool]
+ClaimSigner = Callable[[MemberClaim], str]
 
 
-class Knowledge:
+class MembershipState:
     """The member table, the news to pass on, and this node's claim about itself (`me`)."""
 
     def __init__(
-        self, me: Claim, roster: Roster, pace: Pace, prove: Prove | None = None, proven: Proven | None = None
+        self,
+        me: MemberClaim,
+        roster: Roster,
+        pace: MembershipConfig,
+        sign: ClaimSigner | None = None,
+        verify: ClaimVerifier | None = None,
     ) -> None:
         self.pace, self.roster = pace, roster
-        self.health = Health(pace.health_max)
+        self.health = LocalHealth(pace.health_max)
         self.rumours = Rumours(pace.claim_sends, pace.rumours_max)
-        self._prove, self._proven = prove, proven
-        self.me = self._signed(me)
+        self._sign, self._verify = sign, verify
+        self.me = self._sign_claim(me)
         self.news = 0
 
     @property
-    def members(self) -> int:
+    def member_count(self) -> int:
         """The number of members that are there, including this node."""
         return self.roster.there + 1
 
-    def announce(self, state: State = State.ALIVE, address: str = "") -> None:
+    def announce(self, state: MemberState = MemberState.ALIVE, address: str = "") -> None:
         """Announce, in a higher incarnation, that this node is there or leaves. `address`: its new address."""
         fresh = replace(self.me, incarnation=self.me.incarnation + 1, state=state, proof="")
-        self.me = self._signed(replace(fresh, address=address or self.me.address))
-        self.pass_on(self.me)
+        self.me = self._sign_claim(replace(fresh, address=address or self.me.address))
+        self.spread_claim(self.me)
 
-    def _signed(self, me: Claim) -> Claim:
-        return replace(me, proof=self._prove(me)) if self._prove is not None else me
+    def _sign_claim(self, me: MemberClaim) -> MemberClaim:
+        return replace(me, proof=self._sign(me)) if self._sign is not None else me
 
-    def pass_on(self, claim: Claim) -> None:
+    def spread_claim(self, claim: MemberClaim) -> None:
         """Pass a claim on to others."""
         self.rumours.add(claim)
         self.news += 1
 
-    def believes(self, claim: Claim, known: Claim | None) -> bool:
+    def is_credible(self, claim: MemberClaim, current: MemberClaim | None) -> bool:
         """Say whether a claim may be believed: a new incarnation needs the member's own proof."""
-        if known is not None and claim.incarnation <= known.incarnation:
+        if current is not None and claim.incarnation <= current.incarnation:
             # A member leaves with a new incarnation, so nobody can truthfully say it of a known one.
-            return claim.state is not State.LEFT
-        return self._proven is None or self._proven(claim)
+            return claim.state is not MemberState.LEFT
+        return self._verify is None or self._verify(claim)
 
-    def hear(self, claim: Claim, sender: str, now: float) -> bool:
+    def handle_claim(self, claim: MemberClaim, sender: str, now: float) -> bool:
         """Handle a claim from `sender`, and return whether it was news."""
         if claim.id == self.me.id:
-            return self._of_me(claim)
-        known = self.roster.get(claim.id)
-        if known is None:
-            return self._of_unknown(claim, sender, now)
-        told = claim = _with_own_address(known.claim, claim)
-        if told.state is State.GONE and known.claim.state in THERE and not self._waited(known, now):
-            told = replace(told, state=State.SUSPECTED, by=told.by or (sender,))
-            if not known.confirmed and known.claim.rank == told.rank:
-                known = replace(known, confirmed=True)
-                self.roster.put(known)
-        if not news(known.claim, told):
-            return self._further_observer(known, told)
-        if not self.believes(claim, known.claim):
+            return self._handle_claim_about_self(claim)
+        member = self.roster.get(claim.id)
+        if member is None:
+            return self._handle_new_member_claim(claim, sender, now)
+        new_claim = claim = _restore_signed_address(member.claim, claim)
+        if (
+            new_claim.state is MemberState.GONE
+            and member.claim.state in PRESENT_STATES
+            and not self._has_had_time_to_refute(member, now)
+        ):
+            new_claim = replace(new_claim, state=MemberState.SUSPECTED, by=new_claim.by or (sender,))
+            if not member.confirmed and member.claim.rank == new_claim.rank:
+                member = replace(member, confirmed=True)
+                self.roster.put(member)
+        if not is_newer_claim(member.claim, new_claim):
+            return self._merge_observers(member, new_claim)
+        if not self.is_credible(claim, member.claim):
             return False
-        self._write(known, merge(known.claim, told), self._words(told, sender), now)
-        if told is not claim:
+        self._store_claim(
+            member, merge_claims(member.claim, new_claim), self._describe_evidence(new_claim, sender), now
+        )
+        if new_claim is not claim:
             written = self.roster.get(claim.id)
             assert written is not None
             self.roster.put(replace(written, confirmed=True))
         return True
 
-    def _of_me(self, claim: Claim) -> bool:
+    def _handle_claim_about_self(self, claim: MemberClaim) -> bool:
         """Refute a claim against this node, and outbid claims that it made before a restart."""
-        against = claim.state is not State.ALIVE and claim.incarnation >= self.me.incarnation
+        against = claim.state is not MemberState.ALIVE and claim.incarnation >= self.me.incarnation
         earlier = claim.incarnation > self.me.incarnation
-        if self.me.state is State.LEFT or not (against or earlier):
+        if self.me.state is MemberState.LEFT or not (against or earlier):
             return False
-        if earlier and not self.believes(claim, self.me):
+        if earlier and not self.is_credible(claim, self.me):
             return False
         self.me = replace(self.me, incarnation=max(self.me.incarnation, claim.incarnation))
         self.announce()
         if against:
-            self.health.refuted()
+            self.health.record_refutation()
         return True
 
-    def _of_unknown(self, claim: Claim, sender: str, now: float) -> bool:
-        if claim.state not in THERE or not self.believes(claim, None):
+    def _handle_new_member_claim(self, claim: MemberClaim, sender: str, now: float) -> bool:
+        if claim.state not in PRESENT_STATES or not self.is_credible(claim, None):
             return False
         # Anybody can make up members until the table is full. So a member that came itself may replace another one.
         itself = sender == claim.id
-        if len(self.roster) >= self.pace.members_max and not self.roster.make_room(for_certain=itself):
+        if len(self.roster) >= self.pace.members_max and not self.roster.evict_member(force=itself):
             return False
-        self._write(None, claim, self._words(claim, sender), now)
+        self._store_claim(None, claim, self._describe_evidence(claim, sender), now)
         if itself:
             self.roster.touch(claim.id, now)
         return True
 
-    def _waited(self, known: Member, now: float) -> bool:
+    def _has_had_time_to_refute(self, member: RosterMember, now: float) -> bool:
         """Say whether a suspected member has had its time to refute."""
-        began = known.since if known.seen is None else max(known.since, known.seen)
-        waits_s = least_s(self.pace, self.members) + known.forgiven_s
-        return known.claim.state is State.SUSPECTED and now >= began + waits_s
+        began = member.since if member.seen is None else max(member.since, member.seen)
+        waits_s = compute_min_suspicion_s(self.pace, self.member_count) + member.forgiven_s
+        return member.claim.state is MemberState.SUSPECTED and now >= began + waits_s
 
-    def _further_observer(self, known: Member, told: Claim) -> bool:
-        if told.rank != known.claim.rank:
+    def _merge_observers(self, member: RosterMember, new_claim: MemberClaim) -> bool:
+        if new_claim.rank != member.claim.rank:
             return False
-        merged = merge(known.claim, told)
-        if merged.by == known.claim.by:
+        merged = merge_claims(member.claim, new_claim)
+        if merged.by == member.claim.by:
             return False
-        self.roster.put(replace(known, claim=merged))
-        self.pass_on(merged)
+        self.roster.put(replace(member, claim=merged))
+        self.spread_claim(merged)
         return True
 
     def suspect(self, member_id: str, evidence: str, now: float) -> None:
         """Suspect a member because of this node's own observation."""
-        known = self.roster.get(member_id)
-        if known is None or known.claim.state not in THERE:
+        member = self.roster.get(member_id)
+        if member is None or member.claim.state not in PRESENT_STATES:
             return
-        told = replace(known.claim, state=State.SUSPECTED, by=(self.me.id,))
-        if news(known.claim, told):
-            self._write(known, told, evidence, now)
+        new_claim = replace(member.claim, state=MemberState.SUSPECTED, by=(self.me.id,))
+        if is_newer_claim(member.claim, new_claim):
+            self._store_claim(member, new_claim, evidence, now)
         else:
-            self._further_observer(known, told)
+            self._merge_observers(member, new_claim)
 
-    def expire(self, now: float) -> list[Member]:
+    def expire_suspicions(self, now: float) -> list[RosterMember]:
         """Mark members as gone that did not refute in time, and return them."""
-        found = []
+        expired = []
         for key in list(self.roster.suspected):
-            known = self.roster.get(key)
+            member = self.roster.get(key)
             if (
-                known is None
-                or liveness(known, now, self.pace, self.members, self.health.score) is not State.GONE
+                member is None
+                or compute_member_state(member, now, self.pace, self.member_count, self.health.score)
+                is not MemberState.GONE
             ):
                 continue
-            words = f"suspected for {now - known.since:.1f} s without an answer; {known.evidence}"
-            self._write(known, replace(known.claim, state=State.GONE, by=()), words, now)
-            found.append(known)
-        return found
+            evidence = f"suspected for {now - member.since:.1f} s without an answer; {member.evidence}"
+            self._store_claim(member, replace(member.claim, state=MemberState.GONE, by=()), evidence, now)
+            expired.append(member)
+        return expired
 
-    def forgive(self, seconds: float) -> None:
+    def extend_suspicions(self, seconds: float) -> None:
         """Extend every suspicion by the time in which this node did not listen."""
         for key in list(self.roster.suspected):
-            known = self.roster.get(key)
-            if known is not None:
-                self.roster.put(replace(known, forgiven_s=known.forgiven_s + seconds))
+            member = self.roster.get(key)
+            if member is not None:
+                self.roster.put(replace(member, forgiven_s=member.forgiven_s + seconds))
 
-    def forget(self, now: float) -> None:
+    def forget_departed_members(self, now: float) -> None:
         """Delete members that have been away for `gone_kept_s`."""
         for key in list(self.roster.away):
-            known = self.roster.get(key)
-            if known is not None and now - known.since > self.pace.gone_kept_s:
+            member = self.roster.get(key)
+            if member is not None and now - member.since > self.pace.gone_kept_s:
                 self.roster.drop(key)
 
-    def _write(self, known: Member | None, claim: Claim, evidence: str, now: float) -> None:
-        same = known is not None and known.claim.state is claim.state and claim.state is not State.SUSPECTED
-        since = known.since if known is not None and same else now
-        seen, rtt_s = (known.seen, known.rtt_s) if known is not None else (None, None)
-        self.roster.put(Member(claim, since, evidence, seen, rtt_s))
-        self.pass_on(claim)
+    def _store_claim(
+        self, member: RosterMember | None, claim: MemberClaim, evidence: str, now: float
+    ) -> None:
+        same = (
+            member is not None
+            and member.claim.state is claim.state
+            and claim.state is not MemberState.SUSPECTED
+        )
+        since = member.since if member is not None and same else now
+        seen, rtt_s = (member.seen, member.rtt_s) if member is not None else (None, None)
+        self.roster.put(RosterMember(claim, since, evidence, seen, rtt_s))
+        self.spread_claim(claim)
 
-    def _words(self, claim: Claim, sender: str) -> str:
-        if claim.state is State.ALIVE:
-            word = (
+    def _describe_evidence(self, claim: MemberClaim, sender: str) -> str:
+        if claim.state is MemberState.ALIVE:
+            evidence = (
                 "says itself that it is there" if sender == claim.id else f"{sender} reports that it is there"
             )
-        elif claim.state is State.LEFT:
-            word = "has said that it leaves"
+        elif claim.state is MemberState.LEFT:
+            evidence = "has said that it leaves"
         else:
-            word = f"no answer to {', '.join(claim.by) or sender}, reported by {sender}"
-        return word
+            evidence = f"no answer to {', '.join(claim.by) or sender}, reported by {sender}"
+        return evidence
 
 
-def _with_own_address(known: Claim, claim: Claim) -> Claim:
+def _restore_signed_address(current: MemberClaim, claim: MemberClaim) -> MemberClaim:
     """Return a claim with the address and proof that the member itself has given for this incarnation, if it has."""
-    same = claim.proof == known.proof and claim.address == known.address
-    if same or claim.incarnation != known.incarnation:
+    same = claim.proof == current.proof and claim.address == current.address
+    if same or claim.incarnation != current.incarnation:
         return claim
-    return replace(claim, address=known.address, proof=known.proof)
+    return replace(claim, address=current.address, proof=current.proof)

@@ -12,7 +12,7 @@ from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.notice import channels, deliveries, selectors, services
 from node.notice.models import Channel, Delivery
-from node.notice.rules.kinds import ABOUT, Kind, Way
+from node.notice.rules.kinds import NOTICE_KIND_INFO, Kind, Way
 
 LIST, READ = "/dms/notice/list", "/dms/notice/read"
 CHANNEL, DELIVERY = "/dms/notice/channel", "/dms/notice/delivery"
@@ -146,18 +146,18 @@ class DeliveryListResponse(Message):
     total: int = Field(alias="Total")
 
 
-def _channel(row: Channel, person: Identity) -> ChannelEntry:
+def _build_channel_entry(row: Channel, person: Identity) -> ChannelEntry:
     return ChannelEntry(
         name=row.name,
         way=Way(row.way),
-        shown=channels.mailbox_of(person) if row.way == Way.MAIL else row.shown,
-        kinds=[kind for kind in selectors.kinds_for(person) if row.wants(kind)],
+        shown=channels.get_email_address(person) if row.way == Way.MAIL else row.shown,
+        kinds=[kind for kind in selectors.list_allowed_notice_kinds(person) if row.accepts_kind(kind)],
         on=row.on,
-        lacks=channels.lacks(row),
+        lacks=channels.describe_channel_problem(row),
     )
 
 
-def _delivery(row: Delivery) -> DeliveryEntry:
+def _build_delivery_entry(row: Delivery) -> DeliveryEntry:
     return DeliveryEntry(
         id=row.pk,
         message_id=str(row.uid),
@@ -171,11 +171,11 @@ def _delivery(row: Delivery) -> DeliveryEntry:
     )
 
 
-def _choices(person: Identity, kinds: list[Kind] | None) -> dict[Kind, bool]:
+def _build_kind_choices(person: Identity, kinds: list[Kind] | None) -> dict[Kind, bool]:
     """Return a choice for each kind that the person can get. The others keep their default for a later role."""
     if kinds is None:
         return {}
-    possible = selectors.kinds_for(person)
+    possible = selectors.list_allowed_notice_kinds(person)
     if beyond := [kind for kind in kinds if kind not in possible]:
         raise Refusal(
             "not_authorized",
@@ -189,8 +189,8 @@ def _choices(person: Identity, kinds: list[Kind] | None) -> dict[Kind, bool]:
 @behavior(LIST, request=NoticeListRequest, response=NoticeListResponse)
 def notice_list(call: Call, request: NoticeListRequest) -> NoticeListResponse:
     """List the caller's notices, newest first."""
-    unread = selectors.unread_of(call.invoker)
-    rows = unread if request.unread else selectors.notices_of(call.invoker)
+    unread = selectors.list_unread_notices(call.invoker)
+    rows = unread if request.unread else selectors.list_notices(call.invoker)
     entries = [
         NoticeEntry(
             id=row.pk,
@@ -211,19 +211,23 @@ def notice_list(call: Call, request: NoticeListRequest) -> NoticeListResponse:
 )
 def notice_read(call: Call, request: NoticeReadRequest) -> NoticeReadResponse:
     """Mark notices of the caller as read."""
-    rows = selectors.notices_of(call.invoker)
-    chosen = rows.filter(pk__in=[one for one in request.ids if 0 < one < 2**63]) if request.ids else rows
-    return NoticeReadResponse(marked=services.notices_read(call.invoker, chosen, call.now))
+    rows = selectors.list_notices(call.invoker)
+    chosen = (
+        rows.filter(pk__in=[notice_id for notice_id in request.ids if 0 < notice_id < 2**63])
+        if request.ids
+        else rows
+    )
+    return NoticeReadResponse(marked=services.mark_notices_read(call.invoker, chosen, call.now))
 
 
 @behavior(f"{CHANNEL}/list", request=Empty, response=ChannelListResponse)
 def channel_list(call: Call, request: Empty) -> ChannelListResponse:
     """List the caller's channels with the kinds of notices that each takes."""
     person = call.invoker
-    schemes = channels.schemes_for(person)
+    schemes = channels.list_allowed_apprise_schemes(person)
     return ChannelListResponse(
-        channels=[_channel(row, person) for row in channels.channels_of(person)],
-        kinds={kind: ABOUT[kind].label for kind in selectors.kinds_for(person)},
+        channels=[_build_channel_entry(row, person) for row in channels.list_notice_channels(person)],
+        kinds={kind: NOTICE_KIND_INFO[kind].label for kind in selectors.list_allowed_notice_kinds(person)},
         schemes=["*"] if schemes is None else schemes,
     )
 
@@ -237,9 +241,9 @@ def channel_list(call: Call, request: Empty) -> ChannelListResponse:
 )
 def channel_add(call: Call, request: ChannelAddRequest) -> ChannelSecretResponse:
     """Add a webhook or a service of Apprise to the caller's channels."""
-    choices = _choices(call.invoker, request.kinds)
-    row, secret = channels.channel_add(call.invoker, request.name, request.address, choices)
-    return ChannelSecretResponse(**dict(_channel(row, call.invoker)), secret=secret)
+    choices = _build_kind_choices(call.invoker, request.kinds)
+    row, secret = channels.add_notice_channel(call.invoker, request.name, request.address, choices)
+    return ChannelSecretResponse(**dict(_build_channel_entry(row, call.invoker)), secret=secret)
 
 
 @behavior(
@@ -251,10 +255,10 @@ def channel_add(call: Call, request: ChannelAddRequest) -> ChannelSecretResponse
 )
 def channel_set(call: Call, request: ChannelSetRequest) -> ChannelEntry:
     """Choose the kinds of notices that a channel takes, or switch it on or off."""
-    choices = _choices(call.invoker, request.kinds)
-    row = channels.channel_get(call.invoker, request.name)
-    channels.channel_choose(row, choices, on=request.on)
-    return _channel(row, call.invoker)
+    choices = _build_kind_choices(call.invoker, request.kinds)
+    row = channels.get_notice_channel(call.invoker, request.name)
+    channels.update_channel_choices(row, choices, on=request.on)
+    return _build_channel_entry(row, call.invoker)
 
 
 @behavior(
@@ -266,9 +270,9 @@ def channel_set(call: Call, request: ChannelSetRequest) -> ChannelEntry:
 )
 def channel_renew(call: Call, request: ChannelRequest) -> ChannelSecretResponse:
     """Give a webhook a new signing secret. The former one also signs for a day."""
-    row = channels.channel_get(call.invoker, request.name)
-    secret = channels.channel_renew(row, call.now)
-    return ChannelSecretResponse(**dict(_channel(row, call.invoker)), secret=secret)
+    row = channels.get_notice_channel(call.invoker, request.name)
+    secret = channels.renew_channel_secret(row, call.now)
+    return ChannelSecretResponse(**dict(_build_channel_entry(row, call.invoker)), secret=secret)
 
 
 @behavior(
@@ -280,9 +284,9 @@ def channel_renew(call: Call, request: ChannelRequest) -> ChannelSecretResponse:
 )
 def channel_remove(call: Call, request: ChannelRequest) -> ChannelEntry:
     """Remove a channel with its deliveries, also those that wait."""
-    row = channels.channel_get(call.invoker, request.name)
-    channels.channel_remove(row)
-    return _channel(row, call.invoker)
+    row = channels.get_notice_channel(call.invoker, request.name)
+    channels.remove_notice_channel(row)
+    return _build_channel_entry(row, call.invoker)
 
 
 @behavior(
@@ -294,17 +298,19 @@ def channel_remove(call: Call, request: ChannelRequest) -> ChannelEntry:
 )
 def channel_test(call: Call, request: ChannelRequest) -> DeliveryEntry:
     """Send a test through a channel. The log of deliveries gets its outcome."""
-    return _delivery(deliveries.send_test(channels.channel_get(call.invoker, request.name), call.now))
+    return _build_delivery_entry(
+        deliveries.send_test_notice(channels.get_notice_channel(call.invoker, request.name), call.now)
+    )
 
 
 @behavior(f"{DELIVERY}/list", request=DeliveryListRequest, response=DeliveryListResponse)
 def delivery_list(call: Call, request: DeliveryListRequest) -> DeliveryListResponse:
     """List the deliveries of the caller's notices, newest first."""
-    rows = selectors.deliveries_of(call.invoker)
+    rows = selectors.list_deliveries(call.invoker)
     if request.name:
-        rows = rows.filter(channel=channels.channel_get(call.invoker, request.name))
-    shown = rows[request.offset : request.offset + request.limit]
-    return DeliveryListResponse(deliveries=[_delivery(row) for row in shown], total=rows.count())
+        rows = rows.filter(channel=channels.get_notice_channel(call.invoker, request.name))
+    page = rows[request.offset : request.offset + request.limit]
+    return DeliveryListResponse(deliveries=[_build_delivery_entry(row) for row in page], total=rows.count())
 
 
 @behavior(
@@ -316,4 +322,4 @@ def delivery_list(call: Call, request: DeliveryListRequest) -> DeliveryListRespo
 )
 def delivery_again(call: Call, request: DeliveryRequest) -> DeliveryEntry:
     """Send a delivery again at once, with the same id."""
-    return _delivery(deliveries.delivery_repeat(call.invoker, request.id, call.now))
+    return _build_delivery_entry(deliveries.repeat_delivery(call.invoker, request.id, call.now))

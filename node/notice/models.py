@@ -8,7 +8,7 @@ from django.db import models
 from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
-from node.notice.rules.kinds import ABOUT, About, Kind, Way, wanted
+from node.notice.rules.kinds import NOTICE_KIND_INFO, Kind, NoticeKindInfo, Way, is_kind_enabled
 
 
 class Notice(models.Model):
@@ -40,9 +40,9 @@ class Notice(models.Model):
         return self.title
 
     @property
-    def about(self) -> About:
+    def about(self) -> NoticeKindInfo:
         """How pages show its kind."""
-        return ABOUT[Kind(self.kind)]
+        return NOTICE_KIND_INFO[Kind(self.kind)]
 
 
 class Channel(Recorded):
@@ -52,7 +52,7 @@ class Channel(Recorded):
 
     owner = models.ForeignKey("capabilities.Identity", on_delete=models.CASCADE, related_name="+")
     name = models.CharField(max_length=32)
-    way = models.CharField(max_length=8, choices=[(one.value, one.value) for one in Way])
+    way = models.CharField(max_length=8, choices=[(transport.value, transport.value) for transport in Way])
     shown = models.CharField(
         max_length=300, blank=True, help_text="The part of the address that is no secret."
     )
@@ -72,9 +72,9 @@ class Channel(Recorded):
     def __str__(self) -> str:
         return self.name
 
-    def wants(self, kind: Kind) -> bool:
+    def accepts_kind(self, kind: Kind) -> bool:
         """Say whether the person has chosen this kind for the channel."""
-        return wanted(Way(self.way), self.choices, kind)
+        return is_kind_enabled(Way(self.way), self.choices, kind)
 
 
 class Delivery(models.Model):

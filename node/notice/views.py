@@ -20,10 +20,10 @@ from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from node.notice.behaviors import CHANNEL, DELIVERY, LIST, READ
 from node.notice.forms import ChannelForm
-from node.notice.rules.kinds import ABOUT, Kind, Way
-from node.notice.selectors import deliveries_of, last_deliveries, notices_of, unread_of
-from node.notice.services import notices_read
-from node.pages.requests import demand, invoke, refusals_told
+from node.notice.rules.kinds import NOTICE_KIND_INFO, Kind, Way
+from node.notice.selectors import list_deliveries, list_latest_deliveries, list_notices, list_unread_notices
+from node.notice.services import mark_notices_read
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 
 PAGE_ROWS: Final = 25
 BELL_ROWS: Final = 6
@@ -41,18 +41,22 @@ BUTTONS: Final[dict[str, tuple[str, dict[str, bool], str]]] = {
 def notices(request: HttpRequest) -> HttpResponse:
     """List the person's notices. A POST marks one as read and opens its page, or marks all `until` one."""
     identity = get_caller_identity(request)
-    mine = notices_of(identity)
+    own_notices = list_notices(identity)
     if request.method == "GET":
-        demand(request, LIST)
-        page = Paginator(mine, PAGE_ROWS).get_page(request.GET.get("page"))
-        return render(request, "notices/list.html", {"page": page, "unread": unread_of(identity).count()})
+        require_page_capabilities(request, LIST)
+        page = Paginator(own_notices, PAGE_ROWS).get_page(request.GET.get("page"))
+        return render(
+            request, "notices/list.html", {"page": page, "unread": list_unread_notices(identity).count()}
+        )
     # A behavior would write a line into the audit log for each click.
-    demand(request, READ)
-    if opened := mine.filter(pk=_number(request, "open")).first():
-        notices_read(identity, mine.filter(pk=opened.pk), timezone.now())
+    require_page_capabilities(request, READ)
+    if opened := own_notices.filter(pk=_read_posted_number(request, "open")).first():
+        mark_notices_read(identity, own_notices.filter(pk=opened.pk), timezone.now())
         return redirect(opened.path or "notices")
     # A notice that arrived after the page was drawn stays unread.
-    notices_read(identity, mine.filter(pk__lte=_number(request, "until")), timezone.now())
+    mark_notices_read(
+        identity, own_notices.filter(pk__lte=_read_posted_number(request, "until")), timezone.now()
+    )
     back = request.headers.get("Referer", "")
     return redirect(back if url_has_allowed_host_and_scheme(back, request.get_host()) else "notices")
 
@@ -61,13 +65,16 @@ def notices(request: HttpRequest) -> HttpResponse:
 @login_required
 def bell(request: HttpRequest) -> HttpResponse:
     """Return the newest notices, which a page fetches when its bell is opened."""
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
-    context = {"notices": list(notices_of(identity)[:BELL_ROWS]), "unread": unread_of(identity).exists()}
+    context = {
+        "notices": list(list_notices(identity)[:BELL_ROWS]),
+        "unread": list_unread_notices(identity).exists(),
+    }
     return render(request, "notices/newest.html", context)
 
 
-def _number(request: HttpRequest, name: str) -> int:
+def _read_posted_number(request: HttpRequest, name: str) -> int:
     text = request.POST.get(name, "")
     return int(text[:18]) if text.isdecimal() else 0
 
@@ -78,27 +85,27 @@ def _number(request: HttpRequest, name: str) -> int:
 @require_http_methods(["GET", "POST"])
 def channels(request: HttpRequest) -> HttpResponse:
     """Show what goes where, the channels and the log of deliveries. A POST does what its button says."""
-    demand(request, f"{CHANNEL}/list", f"{DELIVERY}/list")
-    do = request.POST.get("do", "")
-    form, made = ChannelForm(request.POST if do == "add" else None), None
+    require_page_capabilities(request, f"{CHANNEL}/list", f"{DELIVERY}/list")
+    action = request.POST.get("do", "")
+    form, new_channel = ChannelForm(request.POST if action == "add" else None), None
     if request.method == "POST":
-        with refusals_told(request):
-            made = _add(request, form) if do == "add" else _act(request, do)
-        if not made and not form.errors:
+        with flash_refusals(request):
+            new_channel = _add_channel(request, form) if action == "add" else _handle_action(request, action)
+        if not new_channel and not form.errors:
             return redirect("notice-channels")
-    known = invoke(request, f"{CHANNEL}/list", {})
-    kinds = [(kind, ABOUT[Kind(kind)]) for kind in known["Kinds"]]
+    listing = invoke_as_user(request, f"{CHANNEL}/list", {})
+    kinds = [(kind, NOTICE_KIND_INFO[Kind(kind)]) for kind in listing["Kinds"]]
     context = {
-        "channels": known["Channels"],
-        "last": last_deliveries(get_caller_identity(request)),
+        "channels": listing["Channels"],
+        "last": list_latest_deliveries(get_caller_identity(request)),
         "groups": [
-            ("Your work", [one for one in kinds if not one[1].operators]),
-            ("This site", [one for one in kinds if one[1].operators]),
+            ("Your work", [entry for entry in kinds if not entry[1].operators]),
+            ("This site", [entry for entry in kinds if entry[1].operators]),
         ],
-        "schemes": known["Schemes"],
+        "schemes": listing["Schemes"],
         "form": form if form.errors else ChannelForm(),
-        "made": made,
-        "page": Paginator(deliveries_of(get_caller_identity(request)), PAGE_ROWS).get_page(
+        "made": new_channel,
+        "page": Paginator(list_deliveries(get_caller_identity(request)), PAGE_ROWS).get_page(
             request.GET.get("page")
         ),
     }
@@ -106,48 +113,48 @@ def channels(request: HttpRequest) -> HttpResponse:
     return render(request, "notices/channels.html", context, status=status)
 
 
-def _add(request: HttpRequest, form: ChannelForm) -> dict[str, Any] | None:
+def _add_channel(request: HttpRequest, form: ChannelForm) -> dict[str, Any] | None:
     """Add the form's channel. Return it if it has a secret to show."""
     if not form.is_valid():
         return None
     try:
-        made = invoke(request, f"{CHANNEL}/add", form.cleaned_data)
+        new_channel = invoke_as_user(request, f"{CHANNEL}/add", form.cleaned_data)
     except Refusal as refusal:
-        form.refuse(refusal)
+        form.add_refusal_errors(refusal)
         return None
-    if made["Way"] == Way.WEBHOOK:
-        return made
+    if new_channel["Way"] == Way.WEBHOOK:
+        return new_channel
     # Only Apprise can tell whether it understands the address.
-    _press(request, "test", made["Name"])
+    _invoke_button(request, "test", new_channel["Name"])
     return None
 
 
-def _act(request: HttpRequest, do: str) -> dict[str, Any] | None:
+def _handle_action(request: HttpRequest, action: str) -> dict[str, Any] | None:
     """Do what another button says. Return the channel if it has a secret to show."""
     name = request.POST.get("name", "")
-    if do == "renew":
-        return invoke(request, f"{CHANNEL}/renew", {"Name": name})
-    if do == "again":
-        invoke(request, f"{DELIVERY}/again", {"ID": _number(request, "id")})
+    if action == "renew":
+        return invoke_as_user(request, f"{CHANNEL}/renew", {"Name": name})
+    if action == "again":
+        invoke_as_user(request, f"{DELIVERY}/again", {"ID": _read_posted_number(request, "id")})
         messages.success(request, "The notice is on its way again.")
-    elif do == "choose":
-        _choose(request)
-    elif do in BUTTONS:
-        _press(request, do, name)
+    elif action == "choose":
+        _save_kind_choices(request)
+    elif action in BUTTONS:
+        _invoke_button(request, action, name)
     return None
 
 
-def _press(request: HttpRequest, button: str, name: str) -> None:
-    verb, members, done = BUTTONS[button]
-    invoke(request, f"{CHANNEL}/{verb}", {"Name": name, **members})
+def _invoke_button(request: HttpRequest, button: str, name: str) -> None:
+    command, fields, done = BUTTONS[button]
+    invoke_as_user(request, f"{CHANNEL}/{command}", {"Name": name, **fields})
     messages.success(request, done.format(name))
 
 
-def _choose(request: HttpRequest) -> None:
-    for channel in invoke(request, f"{CHANNEL}/list", {})["Channels"]:
+def _save_kind_choices(request: HttpRequest) -> None:
+    for channel in invoke_as_user(request, f"{CHANNEL}/list", {})["Channels"]:
         name = channel["Name"]
         chosen = request.POST.getlist(f"kinds-{name}")
         # A channel that was added after the page was drawn has no boxes on it.
         if name in request.POST.getlist("shown") and set(chosen) != set(channel["Kinds"]):
-            invoke(request, f"{CHANNEL}/set", {"Name": name, "Kinds": chosen})
+            invoke_as_user(request, f"{CHANNEL}/set", {"Name": name, "Kinds": chosen})
     messages.success(request, "Your choices are saved.")

@@ -10,19 +10,19 @@ from capabilities.rules.refusal import Reason, Refusal
 class BehaviorForm(forms.Form):
     """A form that shows the refusal of its behavior as its own errors."""
 
-    def field_for(self, reason: Reason) -> str | None:
+    def find_field_name(self, reason: Reason) -> str | None:
         """Return the name of the field that a reason is about; None puts it on top of the form."""
         return reason.path if reason.path in self.fields else None
 
-    def refuse(self, refusal: Refusal) -> None:
+    def add_refusal_errors(self, refusal: Refusal) -> None:
         """Put each reason of a refusal at its field."""
         for reason in refusal.reasons:
-            self.add_error(self.field_for(reason), _told(reason))
+            self.add_error(self.find_field_name(reason), _describe_reason(reason))
         if not refusal.reasons:
             self.add_error(None, refusal.detail_with_hint)
 
 
-def _told(reason: Reason) -> str:
+def _describe_reason(reason: Reason) -> str:
     text = reason.message
     if reason.needed and reason.available and reason.needed not in text:
         text += f" ({reason.needed} wanted, {reason.available} possible)"

@@ -17,16 +17,16 @@ from rest_framework.response import Response
 from rest_framework.serializers import BaseSerializer
 
 from capabilities.rules.refusal import Refusal
-from node.pages.rules.spreadsheets import comma_separated
+from node.pages.rules.spreadsheets import format_csv
 
 
-def listed(serializer: type[BaseSerializer[Any]]) -> Callable[[Any], Any]:
+def paginated_action(serializer: type[BaseSerializer[Any]]) -> Callable[[Any], Any]:
     """Declare a method as the action that answers with a page of the rows that belong to an object."""
     described = extend_schema(responses=serializer(many=True))
     return lambda method: described(action(detail=True, serializer_class=serializer)(method))
 
 
-def page_of(view: GenericAPIView[Any], rows: QuerySet[Any]) -> Response:
+def build_paginated_response(view: GenericAPIView[Any], rows: QuerySet[Any]) -> Response:
     """Return one page of `rows`, in the form of the view's current action."""
     page = view.paginate_queryset(rows)
     return view.get_paginated_response(view.get_serializer(page, many=True).data)
@@ -36,12 +36,12 @@ ROWS_MAX = 50_000
 TYPES = {"jsonl": "application/x-ndjson", "csv": "text/csv; charset=utf-8"}
 
 
-def json_lines(rows: Iterable[Mapping[str, Any]]) -> str:
+def format_json_lines(rows: Iterable[Mapping[str, Any]]) -> str:
     """Return one JSON object a line."""
     return "".join(json.dumps(row, ensure_ascii=False, default=str) + "\n" for row in rows)
 
 
-class Exported:
+class ExportMixin:
     """Adds `export/?as=jsonl|csv` to a list: the filtered rows in their order, at most 50,000."""
 
     @extend_schema(
@@ -58,8 +58,8 @@ class Exported:
         view: Any = self
         rows = view.filter_queryset(view.get_queryset())[:ROWS_MAX]
         data = view.get_serializer(rows, many=True).data
-        answer = HttpResponse(
-            json_lines(data) if kind == "jsonl" else comma_separated(data), content_type=TYPES[kind]
+        response = HttpResponse(
+            format_json_lines(data) if kind == "jsonl" else format_csv(data), content_type=TYPES[kind]
         )
-        answer.headers["Content-Disposition"] = f'attachment; filename="events.{kind}"'
-        return answer
+        response.headers["Content-Disposition"] = f'attachment; filename="events.{kind}"'
+        return response

@@ -1,7 +1,7 @@
 """Live updates of open pages: one small message for each changed object.
 
 Pages subscribe to groups (`deployment.<id>`, `node.<id>`, `identity.<pk>`) and fetch what changed. A lost message
-only delays the page. Services call `changed()` inside their transaction; the message is sent after the commit.
+only delays the page. Services call `publish_live_update()` inside their transaction; the message is sent after the commit.
 
 In each process, one daemon thread owns an event loop and publishes to the channel layer. A call from synchronous code
 would make a new loop each time, at forty times the cost. A group gets at most `NUMBERS.live_updates_per_s` messages a
@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 WAITING_MAX = 10_000
 
 
-class Publisher:
+class LivePublisher:
     """Announces groups from one thread. `send` publishes one group and may raise; `clock` gives seconds."""
 
     def __init__(
@@ -54,7 +54,7 @@ class Publisher:
                 self._waiting.update(dict.fromkeys(groups))
             self._condition.notify_all()
 
-    def take(self) -> tuple[list[str], float | None]:
+    def take_due_groups(self) -> tuple[list[str], float | None]:
         """Return the groups that are due, and how long to wait for the next (None: until something changes)."""
         now = self._clock()
         due, soonest = [], None
@@ -85,7 +85,7 @@ class Publisher:
     def run(self) -> None:
         while True:
             with self._condition:
-                due, pause_s = self.take()
+                due, pause_s = self.take_due_groups()
                 self._busy = bool(due)
                 if not due:
                     self._condition.notify_all()
@@ -93,13 +93,13 @@ class Publisher:
                     continue
             self.publish(due)
 
-    def settle(self, timeout_s: float) -> bool:
+    def flush(self, timeout_s: float) -> bool:
         """Wait until all announced groups were sent, or sending failed. Return False when the time is over."""
         with self._condition:
             return self._condition.wait_for(lambda: not self._waiting and not self._busy, timeout_s)
 
 
-def _sender() -> Callable[[str], None]:
+def _build_sender() -> Callable[[str], None]:
     loop = asyncio.new_event_loop()
 
     def send(group: str) -> None:
@@ -115,36 +115,36 @@ def _sender() -> Callable[[str], None]:
 
 
 _lock = threading.Lock()
-_publishers: dict[int, Publisher] = {}
+_publishers: dict[int, LivePublisher] = {}
 
 
-def _publisher() -> Publisher:
+def _get_publisher() -> LivePublisher:
     """Return the publisher of this process. A forked child starts its own, since threads do not survive a fork."""
-    known = _publishers.get(os.getpid())
-    if known is not None:
-        return known
+    publisher = _publishers.get(os.getpid())
+    if publisher is not None:
+        return publisher
     with _lock:
-        known = _publishers.get(os.getpid())
-        if known is None:
-            known = Publisher(_sender(), interval_s=1 / NUMBERS.live_updates_per_s)
-            threading.Thread(target=known.run, name="live-publisher", daemon=True).start()
-            _publishers[os.getpid()] = known
-        return known
+        publisher = _publishers.get(os.getpid())
+        if publisher is None:
+            publisher = LivePublisher(_build_sender(), interval_s=1 / NUMBERS.live_updates_per_s)
+            threading.Thread(target=publisher.run, name="live-publisher", daemon=True).start()
+            _publishers[os.getpid()] = publisher
+        return publisher
 
 
-def settle(timeout_s: float) -> None:
+def flush_live_updates(timeout_s: float) -> None:
     """Wait until the announced groups are published: the publishing thread ends with the process."""
-    known = _publishers.get(os.getpid())
-    if known is not None:
-        known.settle(timeout_s)
+    publisher = _publishers.get(os.getpid())
+    if publisher is not None:
+        publisher.flush(timeout_s)
 
 
-def account_group(user_pk: int) -> str:
+def format_account_group(user_pk: int) -> str:
     """Return the group of an account. A change tells its open connections to check their rights again."""
     return f"account.{user_pk}"
 
 
-def changed(*groups: str) -> None:
+def publish_live_update(*groups: str) -> None:
     """Announce a change to `groups` after commit. Never raises, never waits for the broker."""
     if groups:
-        transaction.on_commit(lambda: _publisher().announce(groups), robust=True)
+        transaction.on_commit(lambda: _get_publisher().announce(groups), robust=True)

@@ -2,7 +2,7 @@
 
 class QuotaAdmin(ReadOnlyAdmin):
     def add_view(self, request, form_url="", extra_context=None):
-        return in_panel(quota_page, request)
+        return render_in_admin(quota_page, request)
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from django.shortcuts import redirect
 from django.urls import resolve, reverse
 
 # The pages to which views redirect, each with its place in the panel.
-PLACES = {
+ADMIN_ROUTES = {
     "node": "admin:index",
     "nodes": "admin:index",
     "deployment": "admin:deployments_deployment_change",
@@ -27,23 +27,25 @@ PLACES = {
 }
 
 
-def within(request: HttpRequest) -> bool:
+def is_admin_request(request: HttpRequest) -> bool:
     """Return whether the person works in the admin panel."""
     return request.path.startswith(reverse("admin:index"))
 
 
-def place_of(request: HttpRequest, name: str, *args: Any) -> str:
+def reverse_page_url(request: HttpRequest, name: str, *args: Any) -> str:
     """Return the address of a page, or that of its place in the panel if the person works there."""
-    if not within(request) or name not in PLACES:
+    if not is_admin_request(request) or name not in ADMIN_ROUTES:
         return reverse(name, args=args)
-    return reverse(PLACES[name], args=args if PLACES[name].endswith("_change") else ())
+    return reverse(ADMIN_ROUTES[name], args=args if ADMIN_ROUTES[name].endswith("_change") else ())
 
 
-def in_panel(view: Callable[..., HttpResponse], request: HttpRequest, **found: Any) -> HttpResponse:
+def render_in_admin(
+    view: Callable[..., HttpResponse], request: HttpRequest, **view_kwargs: Any
+) -> HttpResponse:
     """Answer with a page of the site. What redirects to another page leads to its place in the panel."""
-    answer = view(request, **found)
-    target = answer.headers.get("Location")
+    response = view(request, **view_kwargs)
+    target = response.headers.get("Location")
     if not target:
-        return answer
+        return response
     page = resolve(urlsplit(target).path)
-    return redirect(place_of(request, page.url_name or "", *page.kwargs.values()))
+    return redirect(reverse_page_url(request, page.url_name or "", *page.kwargs.values()))

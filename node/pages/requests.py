@@ -17,17 +17,17 @@ from node.actors import invocation
 from node.actors.impact import Impact
 from node.actors.rules.message import Message
 from node.models import Node
-from node.pages.panel import within
+from node.pages.panel import is_admin_request
 
 
-def invoke(
+def invoke_as_user(
     request: HttpRequest, path: str, payload: Mapping[str, object], *, node: Node | None = None
 ) -> dict[str, Any]:
     """Invoke a behavior as the person, and return its response. Raise Refusal when a check fails."""
-    return response_of(request, path, payload, node=node).wire()
+    return invoke_as_user_typed(request, path, payload, node=node).wire()
 
 
-def response_of(
+def invoke_as_user_typed(
     request: HttpRequest, path: str, payload: Mapping[str, object], *, node: Node | None = None
 ) -> Message:
     """Invoke a behavior as `invoke` does, and return its response as an object."""
@@ -36,7 +36,7 @@ def response_of(
         identity=get_caller_identity(request),
         path=path,
         payload=payload,
-        source="admin" if within(request) else "web",
+        source="admin" if is_admin_request(request) else "web",
         remote_addr=get_caller_address(request),
         node=node,
         impact=impact,
@@ -46,17 +46,17 @@ def response_of(
     return response
 
 
-def done_told(request: HttpRequest, done: str, answer: Mapping[str, Any]) -> None:
+def flash_success(request: HttpRequest, done: str, response: Mapping[str, Any]) -> None:
     """Say on the next page that something is done; as a warning if the answer lists ways that stay open."""
-    if ways := answer.get("Ways"):
-        shown = {"done": done.removesuffix("."), "ways": ways}
-        messages.warning(request, render_to_string("capabilities/ways.html", shown))
+    if remaining_access := response.get("Ways"):
+        context = {"done": done.removesuffix("."), "ways": remaining_access}
+        messages.warning(request, render_to_string("capabilities/ways.html", context))
     else:
         messages.success(request, done)
 
 
 @contextmanager
-def refusals_told(request: HttpRequest) -> Iterator[None]:
+def flash_refusals(request: HttpRequest) -> Iterator[None]:
     """Show a refusal inside the block on the next page, and continue after the block."""
     try:
         yield
@@ -64,10 +64,10 @@ def refusals_told(request: HttpRequest) -> Iterator[None]:
         messages.error(request, refusal.detail_with_hint)
 
 
-def demand(request: HttpRequest, *paths: str) -> None:
+def require_page_capabilities(request: HttpRequest, *paths: str) -> None:
     """Raise PermissionDenied when the person may not invoke one of `paths`. The page names the missing capability."""
     for path in paths:
-        if not invocation.may(get_caller_identity(request), path):
+        if not invocation.can_invoke(get_caller_identity(request), path):
             raise PermissionDenied(
                 f"This needs the capability {path}. Ask an administrator of this site for it."
             )

@@ -11,12 +11,12 @@ from typing import TypeVar, get_type_hints
 
 from drf_spectacular.utils import extend_schema_field
 
-from node.actors.rules.shapes import schema_of
+from node.actors.rules.shapes import build_annotation_schema
 
 _Method = TypeVar("_Method", bound=Callable[..., object])
 
 
-def shaped(method: _Method) -> _Method:
+def schema_from_return_type(method: _Method) -> _Method:
     """Describe the member of a `SerializerMethodField` by the return type and the docstring of its method."""
-    schema = schema_of(get_type_hints(method)["return"]) | {"description": getdoc(method)}
+    schema = build_annotation_schema(get_type_hints(method)["return"]) | {"description": getdoc(method)}
     return extend_schema_field(schema)(method)

@@ -10,7 +10,7 @@ from rest_framework import serializers, viewsets
 
 from capabilities.caller import get_caller_identity
 from node.models import Invitation, NetworkHost, Outgoing, Peer, PeerEvent
-from node.peers.selectors.sightings import Sight, look
+from node.peers.selectors.live_status import PeerStatus, take_network_snapshot
 from node.selectors import (
     invitations_visible_to,
     network_host_visible_to,
@@ -65,31 +65,31 @@ class PeerSerializer(serializers.ModelSerializer[Peer]):
             "clock_offset_ms",
         )
 
-    def _sight(self, peer: Peer) -> Sight:
-        sight: Sight = self.context["look"]().of(peer)
-        return sight
+    def _get_status(self, peer: Peer) -> PeerStatus:
+        status: PeerStatus = self.context["look"]().build_peer_status(peer)
+        return status
 
     def get_state(self, peer: Peer) -> str:
-        return self._sight(peer).state
+        return self._get_status(peer).state
 
     def get_evidence(self, peer: Peer) -> str:
-        return self._sight(peer).evidence
+        return self._get_status(peer).evidence
 
     def get_way(self, peer: Peer) -> str:
-        return self._sight(peer).way
+        return self._get_status(peer).way
 
     def get_relay(self, peer: Peer) -> str:
-        return self._sight(peer).relay
+        return self._get_status(peer).relay
 
     def get_topics(self, peer: Peer) -> list[str]:
-        return self._sight(peer).topics
+        return self._get_status(peer).topics
 
     def get_score(self, peer: Peer) -> float | None:
         """Return the score, None where the libp2p host remembers nothing of the site."""
-        return self._sight(peer).score
+        return self._get_status(peer).score
 
     def get_rtt_ms(self, peer: Peer) -> float | None:
-        return self._sight(peer).rtt_ms
+        return self._get_status(peer).rtt_ms
 
 
 class PeerEventSerializer(serializers.ModelSerializer[PeerEvent]):
@@ -177,7 +177,7 @@ class PeerViewSet(viewsets.ReadOnlyModelViewSet[Peer]):
 
     def get_serializer_context(self) -> dict[str, Any]:
         """Add `look`, which asks the libp2p host once for all sites of a response."""
-        return {**super().get_serializer_context(), "look": functools.cache(look)}
+        return {**super().get_serializer_context(), "look": functools.cache(take_network_snapshot)}
 
 
 class PeerEventViewSet(viewsets.ReadOnlyModelViewSet[PeerEvent]):

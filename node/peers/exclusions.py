@@ -19,33 +19,33 @@ from node.actors.rules.envelope import Envelope
 from node.models import Peer
 
 _lock = threading.Lock()
-_kept: list[tuple[float, dict[str, str]]] = []
+_blocked_cache: list[tuple[float, dict[str, str]]] = []
 
 
-def refuse_blocked(envelope: Envelope) -> None:
+def refuse_blocked_sender(envelope: Envelope) -> None:
     """Refuse a message from a blocked site, or in its name.
 
     The list of nodes in a site's record plays no part: it is the site's own claim and may name nodes of others.
     """
     for did in (envelope.sender.did, envelope.sender.id_did):
-        if words := blocked_words(did):
+        if detail := describe_block(did):
             raise Refusal(
                 "peer_blocked",
-                words,
+                detail,
                 status=403,
                 hint=f"an administrator of that site can unblock yours: {DMS} peers unblock DID there",
             )
 
 
-def blocked_words(did: str) -> str:
+def describe_block(did: str) -> str:
     """Return a sentence that says that a DID is blocked, and why; empty when it is not."""
-    why = _blocked().get(did)
-    if why is None:
+    reason = _load_blocked().get(did)
+    if reason is None:
         return ""
-    return f"this site has blocked {did}: {why}" if why else f"this site has blocked {did}"
+    return f"this site has blocked {did}: {reason}" if reason else f"this site has blocked {did}"
 
 
-def check_not_blocked(peer: Peer | None) -> None:
+def require_not_blocked(peer: Peer | None) -> None:
     """Refuse to send messages to a site that is blocked here."""
     if peer is not None and peer.blocked_at:
         raise Refusal(
@@ -56,60 +56,62 @@ def check_not_blocked(peer: Peer | None) -> None:
         )
 
 
-def forget() -> None:
+def clear_blocked_cache() -> None:
     """Clear the cached list of blocked sites after this process has changed it."""
     with _lock:
-        _kept.clear()
+        _blocked_cache.clear()
 
 
-def _blocked() -> dict[str, str]:
+def _load_blocked() -> dict[str, str]:
     # Cached for `blocked_kept_s` seconds, because every message asks for it.
     now = time.monotonic()
     with _lock:
-        if _kept and now - _kept[0][0] < NUMBERS.blocked_kept_s:
-            return _kept[0][1]
-    found = dict(Peer.objects.exclude(blocked_at=None).values_list("did", "blocked_reason"))
+        if _blocked_cache and now - _blocked_cache[0][0] < NUMBERS.blocked_kept_s:
+            return _blocked_cache[0][1]
+    reason_by_did = dict(Peer.objects.exclude(blocked_at=None).values_list("did", "blocked_reason"))
     with _lock:
-        _kept[:] = [(now, found)]
-    return found
+        _blocked_cache[:] = [(now, reason_by_did)]
+    return reason_by_did
 
 
-CODE = "peer_ended"
+PEER_ENDED_CODE = "peer_ended"
 
 
-def ended_at(did: str) -> datetime | None:
+def find_agreement_end(did: str) -> datetime | None:
     """Return when this site ended its agreement with another; None when it has not."""
     rows = Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.ENDED, key=did)
     return rows.values_list("created_at", flat=True).first()
 
 
-def ended_note(did: str) -> None:
+def record_agreement_end(did: str) -> None:
     """Refuse a site from its next message on. Its root anchor is deleted: a new invitation does not restore it."""
     Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.ROOT, key=did).delete()
     Anchor.objects.get_or_create(context=CONTEXT, kind=Anchor.Kind.ENDED, key=did)
 
 
-def ended_forget(did: str) -> None:
+def clear_agreement_end(did: str) -> None:
     """Stop refusing a site, after both sides have made a new agreement."""
     Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.ENDED, key=did).delete()
 
 
-def refuse_ended(envelope: Envelope, ended: frozenset[str]) -> None:
+def refuse_ended_sender(envelope: Envelope, ended: frozenset[str]) -> None:
     """Refuse a message from a site in `ended`, or in its name, whatever tokens it carries."""
     for did in (envelope.sender.did, envelope.sender.id_did):
         if did in ended:
             hint = f"ask its people for a new invitation: {DMS} invite there"
-            raise Refusal(CODE, ended_words(did), status=403, hint=hint)
+            raise Refusal(PEER_ENDED_CODE, describe_agreement_end(did), status=403, hint=hint)
 
 
-def check_not_ended(did: str) -> None:
+def require_agreement_not_ended(did: str) -> None:
     """Refuse to send messages to a site with which this one has ended its agreement."""
     if did in get_site_context().ended:
         hint = f"invite it again ({DMS} invite), or join it by a link of its own"
-        raise Refusal(CODE, f"{ended_words(did)}: it gets no messages", status=409, hint=hint)
+        raise Refusal(
+            PEER_ENDED_CODE, f"{describe_agreement_end(did)}: it gets no messages", status=409, hint=hint
+        )
 
 
-def ended_words(did: str) -> str:
+def describe_agreement_end(did: str) -> str:
     """Return a sentence that says when this site ended its agreement with a DID."""
-    at = ended_at(did)
+    at = find_agreement_end(did)
     return f"this site has ended its agreement with {did}" + (f" on {at:%Y-%m-%d %H:%M} UTC" if at else "")

@@ -10,7 +10,7 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from capabilities.rules.version import is_version_at_least
-from node.peers.rules.multiaddr import way_of
+from node.peers.rules.multiaddr import get_transport_name
 
 
 class Peer(Recorded):
@@ -84,9 +84,9 @@ class Peer(Recorded):
     @property
     def way(self) -> str:
         """The transport that worked last, or that would be tried first: https or libp2p; empty without an address."""
-        return way_of(self.used_address or next(iter(self.addresses), ""))
+        return get_transport_name(self.used_address or next(iter(self.addresses), ""))
 
-    def reaches(self, release: str) -> bool:
+    def has_min_release(self, release: str) -> bool:
         """Say whether the site runs `release` or a later one; before its first hello it counts as older.
 
         A site refuses requests with members that its release does not know, so new ones go only to sites that do.

@@ -19,62 +19,66 @@ from django.views.decorators.http import require_http_methods, require_POST, req
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
-from node.firewall.selectors import new_guests
+from node.firewall.selectors import compute_default_guest_reach
 from node.machine.selectors import WINDOWS
 from node.models import Outgoing, Peer, PeerEvent
-from node.pages.requests import done_told, invoke, refusals_told
-from node.pages.rules.formats import count
-from node.peers.rules.invitations import BASE, POOL, WORDS
+from node.pages.requests import flash_refusals, flash_success, invoke_as_user
+from node.pages.rules.formats import format_count
+from node.peers.rules.invitations import BASE_CAPABILITIES, CAPABILITY_DESCRIPTIONS, POOL
 from node.peers.selectors import topology
-from node.peers.selectors.messages import ROWS, messages_listing
-from node.peers.selectors.peers import ALL_STATES, listing, rows_of
-from node.peers.selectors.sightings import look
-from node.peers.selectors.summary import summary
-from node.peers.services.peers import own_addresses
+from node.peers.selectors.live_status import take_network_snapshot
+from node.peers.selectors.messages import ROWS, build_outgoing_listing
+from node.peers.selectors.peers import ALL_STATES, build_peer_listing, build_peer_rows
+from node.peers.selectors.summary import summarize_network
+from node.peers.services.peers import list_own_addresses
 from node.selectors import (
     SEES_PEERS,
+    get_site_node,
     invitations_visible_to,
     outgoing_visible_to,
     peer_events_visible_to,
     peers_visible_to,
-    site_node,
 )
-from node.site.rules import only_here
+from node.site.rules import find_loopback_only_host
 
 INVITE, PREVIEW, JOIN = "/dms/node/peers/invite", "/dms/node/peers/join/preview", "/dms/node/peers/join"
 END, INVITE_END, PING = "/dms/node/peers/end", "/dms/node/peers/invite/end", "/dms/node/peers/ping"
 # Capabilities in the form, besides hello and revocations; `./dms invite` takes any other path.
-CHOICES = tuple((path, words) for path, words in WORDS.items() if path not in (*BASE, POOL, "/dms/node"))
+CHOICES = tuple(
+    (path, description)
+    for path, description in CAPABILITY_DESCRIPTIONS.items()
+    if path not in (*BASE_CAPABILITIES, POOL, "/dms/node")
+)
 
 
 @require_safe
 @login_required
 def peer_list(request: HttpRequest) -> HttpResponse:
     """Show the known sites and the invitations."""
-    return _page(request)
+    return _render_peer_list(request)
 
 
-def _page(request: HttpRequest, status: int = 200, **more: Any) -> HttpResponse:
+def _render_peer_list(request: HttpRequest, status: int = 200, **more: Any) -> HttpResponse:
     identity = get_caller_identity(request)
-    listed = listing(identity, request.GET.dict())
+    peer_listing = build_peer_listing(identity, request.GET.dict())
     # A response to a form shows the table, too, and updates it from the page of the table.
-    asked = f"?{request.GET.urlencode()}" if request.GET else ""
+    query = f"?{request.GET.urlencode()}" if request.GET else ""
     context = {
-        "listing": listed,
+        "listing": peer_listing,
         "states": ALL_STATES,
-        "live_url": f"{reverse('peers')}{asked}",
+        "live_url": f"{reverse('peers')}{query}",
         "note": request.GET.get("note", "")[:100],
-        "node": site_node(),
+        "node": get_site_node(),
         "choices": CHOICES,
-        "guests": new_guests(),
-        "sees": invocation.may(identity, SEES_PEERS),
-        "network": listed.seen.network,
-        "summary": summary(identity),
+        "guests": compute_default_guest_reach(),
+        "sees": invocation.can_invoke(identity, SEES_PEERS),
+        "network": peer_listing.seen.network,
+        "summary": summarize_network(identity),
         "invitations": list(invitations_visible_to(identity)[:20]),
-        "may_invite": invocation.may(identity, INVITE),
-        "may_join": invocation.may(identity, JOIN),
-        "may_end": invocation.may(identity, END),
-        "may_ping": invocation.may(identity, PING),
+        "may_invite": invocation.can_invoke(identity, INVITE),
+        "may_join": invocation.can_invoke(identity, JOIN),
+        "may_end": invocation.can_invoke(identity, END),
+        "may_ping": invocation.can_invoke(identity, PING),
     }
     return render(request, "node/peers.html", context | more, status=status)
 
@@ -85,18 +89,25 @@ def _page(request: HttpRequest, status: int = 200, **more: Any) -> HttpResponse:
 def peer_invite(request: HttpRequest) -> HttpResponse:
     """Create an invitation and show its link this once; later updates of the page do not contain it."""
     if request.method != "POST":
-        return _page(request)
-    asked = request.POST
-    pool = [POOL] if asked.get("pool") else []
-    payload: dict[str, object] = {"Can": pool + asked.getlist("can"), "Want": pool + asked.getlist("want")}
+        return _render_peer_list(request)
+    data = request.POST
+    pool = [POOL] if data.get("pool") else []
+    payload: dict[str, object] = {"Can": pool + data.getlist("can"), "Want": pool + data.getlist("want")}
     try:
-        payload |= {"Note": asked.get("note", ""), "Days": float(asked.get("days") or 7)}
-        made = invoke(request, INVITE, payload)
-        return _page(request, made=made, made_for=asked.get("note", ""), only_here=only_here(own_addresses()))
+        payload |= {"Note": data.get("note", ""), "Days": float(data.get("days") or 7)}
+        invitation = invoke_as_user(request, INVITE, payload)
+        return _render_peer_list(
+            request,
+            made=invitation,
+            made_for=data.get("note", ""),
+            only_here=find_loopback_only_host(list_own_addresses()),
+        )
     except ValueError:
-        return _page(request, 422, invite_refusal=Refusal("invalid_request", "days is not a number"))
+        return _render_peer_list(
+            request, 422, invite_refusal=Refusal("invalid_request", "days is not a number")
+        )
     except Refusal as refusal:
-        return _page(request, refusal.status, invite_refusal=refusal)
+        return _render_peer_list(request, refusal.status, invite_refusal=refusal)
 
 
 @never_cache
@@ -104,35 +115,39 @@ def peer_invite(request: HttpRequest) -> HttpResponse:
 @require_http_methods(["GET", "POST"])
 def peer_join(request: HttpRequest) -> HttpResponse:
     """Show what each site gets with an invitation link; join when the person agrees."""
-    if not invocation.may(get_caller_identity(request), JOIN):
+    if not invocation.can_invoke(get_caller_identity(request), JOIN):
         raise PermissionDenied
     link = request.POST.get("link", "").strip()
     if request.method != "POST" or not link:
         return redirect("peers")
     try:
-        shown = invoke(request, PREVIEW, {"Link": link})
+        preview = invoke_as_user(request, PREVIEW, {"Link": link})
         if request.POST.get("yes"):
-            joined = invoke(request, JOIN, {"Link": link})
+            joined = invoke_as_user(request, JOIN, {"Link": link})
             clock = f" {joined['Clock']}: set the clocks." if joined.get("Clock") else ""
             messages.success(request, f"Joined {joined['Name'] or joined['DID']}.{clock}")
             return redirect(f"{reverse('nodes')}?ask")
     except Refusal as refusal:
-        return _page(request, refusal.status, join_refusal=refusal, link=link)
-    return render(request, "node/join.html", {"shown": shown, "link": link, "guests": new_guests()})
+        return _render_peer_list(request, refusal.status, join_refusal=refusal, link=link)
+    return render(
+        request, "node/join.html", {"shown": preview, "link": link, "guests": compute_default_guest_reach()}
+    )
 
 
 @login_required
 @require_POST
 def peer_end(request: HttpRequest) -> HttpResponse:
     """End the agreement with a site."""
-    return _done(request, END, {"DID": request.POST.get("did", "")}, "The site's tokens are revoked.")
+    return _invoke_and_show_list(
+        request, END, {"DID": request.POST.get("did", "")}, "The site's tokens are revoked."
+    )
 
 
 @login_required
 @require_POST
 def invitation_end(request: HttpRequest, pk: int) -> HttpResponse:
     """Withdraw an invitation."""
-    return _done(request, INVITE_END, {"ID": pk}, "The invitation is withdrawn.")
+    return _invoke_and_show_list(request, INVITE_END, {"ID": pk}, "The invitation is withdrawn.")
 
 
 @login_required
@@ -140,22 +155,25 @@ def invitation_end(request: HttpRequest, pk: int) -> HttpResponse:
 def peer_ping(request: HttpRequest) -> HttpResponse:
     """Say hello to a site now."""
     try:
-        answer = invoke(request, PING, {"Host": request.POST.get("did", "")})
+        response = invoke_as_user(request, PING, {"Host": request.POST.get("did", "")})
     except Refusal as refusal:
-        answer = {"Error": refusal.detail}
-    if answer.get("Error"):
-        messages.error(request, f"No answer: {answer['Error']}")
+        response = {"Error": refusal.detail}
+    if response.get("Error"):
+        messages.error(request, f"No answer: {response['Error']}")
     else:
         messages.success(
-            request, f"It answered within {answer['RTTMilliseconds']} ms. {answer.get('Clock') or ''}".strip()
+            request,
+            f"It answered within {response['RTTMilliseconds']} ms. {response.get('Clock') or ''}".strip(),
         )
-    known = Peer.objects.filter(did=request.POST.get("did", "")).first() if request.POST.get("page") else None
-    return redirect("peer", pk=known.pk) if known else redirect("peers")
+    peer = Peer.objects.filter(did=request.POST.get("did", "")).first() if request.POST.get("page") else None
+    return redirect("peer", pk=peer.pk) if peer else redirect("peers")
 
 
-def _done(request: HttpRequest, path: str, payload: Mapping[str, object], said: str) -> HttpResponse:
-    with refusals_told(request):
-        done_told(request, said, invoke(request, path, payload))
+def _invoke_and_show_list(
+    request: HttpRequest, path: str, payload: Mapping[str, object], success_text: str
+) -> HttpResponse:
+    with flash_refusals(request):
+        flash_success(request, success_text, invoke_as_user(request, path, payload))
     return redirect("peers")
 
 
@@ -172,7 +190,7 @@ EVENTS, MESSAGES = 25, 50
 POINTS = 400
 
 
-def _peer(request: HttpRequest, pk: int) -> Peer:
+def _get_visible_peer(request: HttpRequest, pk: int) -> Peer:
     return get_object_or_404(peers_visible_to(get_caller_identity(request)), pk=pk)
 
 
@@ -180,18 +198,18 @@ def _peer(request: HttpRequest, pk: int) -> Peer:
 @login_required
 def peer_detail(request: HttpRequest, pk: int) -> HttpResponse:
     """Show one site."""
-    identity, peer = get_caller_identity(request), _peer(request, pk)
+    identity, peer = get_caller_identity(request), _get_visible_peer(request, pk)
     kind = request.GET.get("kind", "")
     events = peer_events_visible_to(identity).filter(peer=peer)
     if kind in PeerEvent.Kind.values:
         events = events.filter(kind=kind)
     window = request.GET.get("window", "")
-    seen = look()
+    snapshot = take_network_snapshot()
     context: dict[str, object] = {
         "peer": peer,
-        "row": rows_of(identity, [peer], seen)[0],
-        "network": seen.network,
-        "node": site_node(),
+        "row": build_peer_rows(identity, [peer], snapshot)[0],
+        "network": snapshot.network,
+        "node": get_site_node(),
         "page": Paginator(events, EVENTS).get_page(request.GET.get("page")),
         "kind": kind,
         "kinds": PeerEvent.Kind.choices,
@@ -200,7 +218,7 @@ def peer_detail(request: HttpRequest, pk: int) -> HttpResponse:
         "windows": tuple(WINDOWS),
     }
     for name, path in (("ping", PING), ("invite", INVITE), ("block", BLOCK), ("end", END), ("again", AGAIN)):
-        context[f"may_{name}"] = invocation.may(identity, path)
+        context[f"may_{name}"] = invocation.can_invoke(identity, path)
     return render(request, "node/peer.html", context)
 
 
@@ -208,7 +226,7 @@ def peer_detail(request: HttpRequest, pk: int) -> HttpResponse:
 @login_required
 def peer_rtt(request: HttpRequest, pk: int) -> JsonResponse:
     """Return the round trips of our hellos for a chart; null where there was no answer."""
-    peer = _peer(request, pk)
+    peer = _get_visible_peer(request, pk)
     since = timezone.now() - WINDOWS.get(request.GET.get("window", ""), WINDOWS["day"])
     kinds = (PeerEvent.Kind.HELLO, PeerEvent.Kind.FAILED)
     rows = list(
@@ -226,13 +244,13 @@ def peer_rtt(request: HttpRequest, pk: int) -> JsonResponse:
 @require_POST
 def peer_block(request: HttpRequest, pk: int) -> HttpResponse:
     """Block or unblock the site."""
-    peer = _peer(request, pk)
+    peer = _get_visible_peer(request, pk)
     if request.POST.get("off"):
-        return _peer_done(
+        return _invoke_and_show_peer(
             request, peer, UNBLOCK, {"DID": peer.did}, "The site is unblocked. Its tokens count again."
         )
     payload = {"DID": peer.did, "Reason": request.POST.get("reason", "")}
-    return _peer_done(
+    return _invoke_and_show_peer(
         request, peer, BLOCK, payload, "The site is blocked. Its messages are refused, and it gets none."
     )
 
@@ -241,17 +259,17 @@ def peer_block(request: HttpRequest, pk: int) -> HttpResponse:
 @require_POST
 def peer_message(request: HttpRequest, pk: int, number: int) -> HttpResponse:
     """Send a message again, or discard it."""
-    peer = _peer(request, pk)
+    peer = _get_visible_peer(request, pk)
     if request.POST.get("discard"):
-        return _peer_done(request, peer, DISCARD, {"ID": number}, "The message is discarded.")
-    return _peer_done(request, peer, AGAIN, {"ID": number}, "The message is on its way again.")
+        return _invoke_and_show_peer(request, peer, DISCARD, {"ID": number}, "The message is discarded.")
+    return _invoke_and_show_peer(request, peer, AGAIN, {"ID": number}, "The message is on its way again.")
 
 
-def _peer_done(
-    request: HttpRequest, peer: Peer, path: str, payload: Mapping[str, object], said: str
+def _invoke_and_show_peer(
+    request: HttpRequest, peer: Peer, path: str, payload: Mapping[str, object], success_text: str
 ) -> HttpResponse:
-    with refusals_told(request):
-        done_told(request, said, invoke(request, path, payload))
+    with flash_refusals(request):
+        flash_success(request, success_text, invoke_as_user(request, path, payload))
     return redirect("peer", pk=peer.pk)
 
 
@@ -261,12 +279,12 @@ def message_list(request: HttpRequest) -> HttpResponse:
     """Show the messages to other sites that wait or were given up."""
     identity = get_caller_identity(request)
     context = {
-        "listing": messages_listing(identity, request.GET.dict()),
+        "listing": build_outgoing_listing(identity, request.GET.dict()),
         "states": Outgoing.State.values,
-        "node": site_node(),
-        "sees": invocation.may(identity, SEES_PEERS),
-        "may_again": invocation.may(identity, AGAIN),
-        "may_discard": invocation.may(identity, DISCARD),
+        "node": get_site_node(),
+        "sees": invocation.can_invoke(identity, SEES_PEERS),
+        "may_again": invocation.can_invoke(identity, AGAIN),
+        "may_discard": invocation.can_invoke(identity, DISCARD),
     }
     return render(request, "node/messages.html", context)
 
@@ -275,20 +293,22 @@ def message_list(request: HttpRequest) -> HttpResponse:
 @require_POST
 def message_act(request: HttpRequest) -> HttpResponse:
     """Send messages again, or discard them, one by one: a refusal for one does not stop the others."""
-    path, said = (DISCARD, "discarded") if request.POST.get("discard") else (AGAIN, "on the way again")
+    path, outcome = (DISCARD, "discarded") if request.POST.get("discard") else (AGAIN, "on the way again")
     done, refused = 0, ""
     for number in request.POST.getlist("id")[:ROWS]:
         try:
-            invoke(request, path, {"ID": number})
+            invoke_as_user(request, path, {"ID": number})
             done += 1
         except Refusal as refusal:
             refused = refusal.detail_with_hint
     if done:
-        messages.success(request, f"{count(done, 'message')} {'is' if done == 1 else 'are'} {said}.")
+        messages.success(
+            request, f"{format_count(done, 'message')} {'is' if done == 1 else 'are'} {outcome}."
+        )
     if refused:
         messages.error(request, refused)
-    asked = request.POST.get("asked", "")
-    return redirect(f"{reverse('messages')}?{asked}" if asked else reverse("messages"))
+    query = request.POST.get("asked", "")
+    return redirect(f"{reverse('messages')}?{query}" if query else reverse("messages"))
 
 
 @require_safe
@@ -296,13 +316,13 @@ def message_act(request: HttpRequest) -> HttpResponse:
 def topology_page(request: HttpRequest) -> HttpResponse:
     """Show the page of the drawing, with a summary in words."""
     identity = get_caller_identity(request)
-    drawn = topology.document(identity)
+    graph = topology.build_topology(identity)
     context = {
-        "node": site_node(),
-        "sees": invocation.may(identity, SEES_PEERS),
-        "count": len(drawn["sites"]),
-        "measured": sum(one["rtt_ms"] is not None for one in drawn["sites"]),
-        "states": topology.states(drawn),
+        "node": get_site_node(),
+        "sees": invocation.can_invoke(identity, SEES_PEERS),
+        "count": len(graph["sites"]),
+        "measured": sum(site["rtt_ms"] is not None for site in graph["sites"]),
+        "states": topology.count_topology_states(graph),
     }
     return render(request, "node/topology.html", context)
 
@@ -311,4 +331,4 @@ def topology_page(request: HttpRequest) -> HttpResponse:
 @login_required
 def topology_sites(request: HttpRequest) -> JsonResponse:
     """Return the content of the drawing."""
-    return JsonResponse(topology.document(get_caller_identity(request)))
+    return JsonResponse(topology.build_topology(get_caller_identity(request)))

@@ -12,8 +12,8 @@ from django.utils import timezone
 from capabilities.admin import ReadOnlyAdmin
 from capabilities.config.numbers import NUMBERS
 from node.models import PeriodicTask
-from node.pages.rules.formats import span
-from node.periodic.lease import living_beat
+from node.pages.rules.formats import format_time_span
+from node.periodic.lease import read_beat_lease_holder
 
 
 @admin.register(PeriodicTask)
@@ -32,7 +32,7 @@ class PeriodicTaskAdmin(ReadOnlyAdmin):
     def changelist_view(self, request: HttpRequest, extra_context: Any = None) -> HttpResponse:
         """Show the list below a line about beat."""
         return super().changelist_view(
-            request, {"beat": living_beat(), "noted": span(NUMBERS.periodic_noted_s)}
+            request, {"beat": read_beat_lease_holder(), "noted": format_time_span(NUMBERS.periodic_noted_s)}
         )
 
     @admin.display(description="for", ordering="node__name")
@@ -43,11 +43,11 @@ class PeriodicTaskAdmin(ReadOnlyAdmin):
     @admin.display(ordering="interval_s")
     def every(self, row: PeriodicTask) -> str | None:
         """Return the interval; an entry of a calendar has none."""
-        return None if row.interval_s is None else span(row.interval_s)
+        return None if row.interval_s is None else format_time_span(row.interval_s)
 
     @admin.display(ordering="last_run_at")
     def last_run(self, row: PeriodicTask) -> str:
         """Return how long ago the task last ended."""
         if row.last_run_at is None:
             return "never"
-        return f"{span((timezone.now() - row.last_run_at).total_seconds())} ago"
+        return f"{format_time_span((timezone.now() - row.last_run_at).total_seconds())} ago"

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, time, timedelta
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from node.periodic.rules import TEXT_MAX, zone_named
+from node.periodic.rules import TEXT_MAX, parse_time_zone
 
 DAYS: Final = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
 FORMS: Final = 'write "08:00-18:00", or with days: "mon-fri 08:00-18:00, sat 10:00-14:00"'
@@ -18,7 +18,7 @@ _SPAN = re.compile(rf"(?:{_NAME}(?:-{_NAME})? )?{_CLOCK} ?- ?{_CLOCK}")
 
 
 @dataclass(frozen=True, slots=True)
-class Period:
+class OpenPeriod:
     """A time without a break in which it is open, in UTC."""
 
     begin: datetime
@@ -26,7 +26,7 @@ class Period:
 
 
 @dataclass(frozen=True, slots=True)
-class Hours:
+class WeeklyHours:
     """Weekly hours by the clock of a time zone. `spans` has the begin and end of each, in minutes since Monday."""
 
     text: str
@@ -34,15 +34,15 @@ class Hours:
     spans: tuple[tuple[int, int], ...]
 
     @classmethod
-    def parse(cls, text: str, zone: str = "") -> Hours:
+    def parse(cls, text: str, zone: str = "") -> WeeklyHours:
         """Read hours; raise Refusal `invalid_hours` or `invalid_time_zone`. "22:00-06:00" ends on the next day."""
         if len(text) > TEXT_MAX:
-            raise _invalid(text, f"they have more than {TEXT_MAX} characters")
+            raise _build_hours_refusal(text, f"they have more than {TEXT_MAX} characters")
         parts = [" ".join(part.split()) for part in text.lower().split(",")]
-        spans = sorted(span for part in parts for span in _spans(text, part))
-        if len({minute % _WEEK for begin, end in spans for minute in range(begin, end)}) == _WEEK:
-            raise _invalid(text, "they never end")
-        return cls(",".join(parts), zone_named(zone or "UTC").key, tuple(spans))
+        spans = sorted(span for part in parts for span in _parse_spans(text, part))
+        if len({minute % _WEEK for start, end in spans for minute in range(start, end)}) == _WEEK:
+            raise _build_hours_refusal(text, "they never end")
+        return cls(",".join(parts), parse_time_zone(zone or "UTC").key, tuple(spans))
 
     @property
     def words(self) -> str:
@@ -50,34 +50,36 @@ class Hours:
         parts = (part.title() if part[0].isalpha() else f"Daily {part}" for part in self.text.split(","))
         return f"{', '.join(parts)} ({self.zone})"
 
-    def periods(self, moment: datetime) -> list[Period]:
+    def list_periods(self, moment: datetime) -> list[OpenPeriod]:
         """Return the periods that end after the moment, for at least a week. The first may have begun."""
-        zone = zone_named(self.zone)
+        zone = parse_time_zone(self.zone)
         today = moment.astimezone(zone).date()
         monday = datetime.combine(today - timedelta(days=today.weekday()), time(), zone)
-        found: list[Period] = []
+        periods: list[OpenPeriod] = []
         for week in range(-2, 4):
             for span in self.spans:
-                begin, end = ((monday + timedelta(weeks=week, minutes=one)).astimezone(UTC) for one in span)
-                if found and begin <= found[-1].end:
-                    found[-1] = Period(found[-1].begin, max(end, found[-1].end))
-                elif begin < end:  # summer time may skip a short span
-                    found.append(Period(begin, end))
-        return [period for period in found[:-1] if period.end > moment]
+                start, end = (
+                    (monday + timedelta(weeks=week, minutes=minute)).astimezone(UTC) for minute in span
+                )
+                if periods and start <= periods[-1].end:
+                    periods[-1] = OpenPeriod(periods[-1].begin, max(end, periods[-1].end))
+                elif start < end:  # summer time may skip a short span
+                    periods.append(OpenPeriod(start, end))
+        return [period for period in periods[:-1] if period.end > moment]
 
 
-def _spans(text: str, part: str) -> list[tuple[int, int]]:
-    found = _SPAN.fullmatch(part)
-    if found is None:
-        raise _invalid(text, f"{part[:40]!r} is no time from one hour to another")
-    begin, end = (int(found[group]) * 60 + int(found[group + 1]) for group in (3, 5))
-    if begin >= _DAY or end > _DAY or begin == end:
-        raise _invalid(text, f"{part!r} has no length, or a time after 24:00")
-    first = DAYS.index(found[1] or DAYS[0])
-    days = (DAYS.index(found[2] or found[1] or DAYS[-1]) - first) % 7 + 1
+def _parse_spans(text: str, part: str) -> list[tuple[int, int]]:
+    match = _SPAN.fullmatch(part)
+    if match is None:
+        raise _build_hours_refusal(text, f"{part[:40]!r} is no time from one hour to another")
+    start, end = (int(match[group]) * 60 + int(match[group + 1]) for group in (3, 5))
+    if start >= _DAY or end > _DAY or start == end:
+        raise _build_hours_refusal(text, f"{part!r} has no length, or a time after 24:00")
+    first = DAYS.index(match[1] or DAYS[0])
+    days = (DAYS.index(match[2] or match[1] or DAYS[-1]) - first) % 7 + 1
     midnights = ((first + day) % 7 * _DAY for day in range(days))
-    return [(midnight + begin, midnight + end + _DAY * (end < begin)) for midnight in midnights]
+    return [(midnight + start, midnight + end + _DAY * (end < start)) for midnight in midnights]
 
 
-def _invalid(text: str, why: str) -> Refusal:
-    return Refusal("invalid_hours", f"{text[:60]!r} are no hours: {why}", hint=FORMS)
+def _build_hours_refusal(text: str, reason: str) -> Refusal:
+    return Refusal("invalid_hours", f"{text[:60]!r} are no hours: {reason}", hint=FORMS)

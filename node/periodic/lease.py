@@ -16,20 +16,20 @@ from redis import Redis, RedisError
 from redis.exceptions import LockError
 
 from capabilities.config.numbers import NUMBERS
-from node.broker import broker
+from node.broker import create_redis_client
 
 KEY: Final = "dms:beat"
 
 
-def living_beat() -> str:
+def read_beat_lease_holder() -> str:
     """Return the process and machine of the beat that has the lease; empty if none has, or if Redis is away."""
-    with suppress(RedisError), broker(NUMBERS.beat_look_s) as client:
+    with suppress(RedisError), create_redis_client(NUMBERS.beat_look_s) as client:
         if isinstance(owner := client.get(KEY), bytes):
             return owner.decode(errors="replace").rpartition("/")[0]
     return ""
 
 
-class Lease:
+class BeatLease:
     """One beat's claim to the lease."""
 
     def __init__(self, client: Redis) -> None:
@@ -37,14 +37,14 @@ class Lease:
         # Processes of two containers may have the same number and the same host name.
         self._owner = f"process {os.getpid()} on {socket.gethostname()}/{secrets.token_hex(8)}"
 
-    def take(self) -> bool:
+    def acquire(self) -> bool:
         """Renew or take the lease; return False while another beat has it. Raise RedisError if Redis is away."""
         try:
             return bool(self._lock.reacquire())
         except LockError:
             return bool(self._lock.acquire(token=self._owner))
 
-    def leave(self) -> None:
+    def release(self) -> None:
         """Give the lease up if this beat has it, so that another one takes it at its next look."""
         with suppress(RedisError):
             self._lock.release()

@@ -31,7 +31,7 @@ _INTERVAL_MAX_S: Final = 366 * 86_400
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-def zone_named(name: str) -> ZoneInfo:
+def parse_time_zone(name: str) -> ZoneInfo:
     """Return the time zone; raise Refusal `invalid_time_zone` if there is none of that name."""
     try:
         return ZoneInfo(name)
@@ -58,65 +58,67 @@ class Recurrence:
     @classmethod
     def parse(cls, text: str, zone: str = "") -> Recurrence:
         """Read "0 3 * * *", "@daily" or "every 1h"; raise Refusal `invalid_schedule` or `invalid_time_zone`."""
-        zone = zone_named(zone or "UTC").key
+        zone = parse_time_zone(zone or "UTC").key
         words = text.lower().split()
         if len(text) > TEXT_MAX or not words or not "".join(words).isascii():
-            raise _invalid(text, "it is no cron line and no interval")
+            raise _build_schedule_refusal(text, "it is no cron line and no interval")
         if words[0] in ("every", "@every"):
-            return cls(every_s=_interval(text, "".join(words[1:])), zone=zone)
+            return cls(every_s=_parse_interval(text, "".join(words[1:])), zone=zone)
         line = " ".join(words)
         line = _NICKNAMES.get(line, line)
         if (count := len(line.split())) != 5:
-            raise _invalid(text, f"a cron line has 5 fields, and this has {count}")
+            raise _build_schedule_refusal(text, f"a cron line has 5 fields, and this has {count}")
         try:
-            first = next(_cron(line, _EPOCH), None)
+            first = next(_parse_cron(line, _EPOCH), None)
         except ValueError as error:
-            raise _invalid(text, f"it has a {str(error).lower()}") from None
+            raise _build_schedule_refusal(text, f"it has a {str(error).lower()}") from None
         if first is None:
-            raise _invalid(text, "that day never comes")
+            raise _build_schedule_refusal(text, "that day never comes")
         return cls(cron=line, zone=zone)
 
     @property
     def text(self) -> str:
         """The form that `parse` reads."""
-        return self.cron or "every " + "".join(f"{count}{unit[0]}" for count, unit in _parts(self.every_s))
+        return self.cron or "every " + "".join(
+            f"{count}{unit[0]}" for count, unit in _split_into_units(self.every_s)
+        )
 
     @property
     def words(self) -> str:
         """A phrase for people: "At 03:00 every day (Europe/Berlin)", "Every 2 hours"."""
         if self.cron:
-            return f"{_cron(self.cron, _EPOCH).explain()} ({self.zone})"
-        parts = _parts(self.every_s)
+            return f"{_parse_cron(self.cron, _EPOCH).explain()} ({self.zone})"
+        parts = _split_into_units(self.every_s)
         if len(parts) == 1 and parts[0][0] == 1:
             return f"Every {parts[0][1]}"
         return "Every " + " ".join(f"{count} {unit}{'s' * (count > 1)}" for count, unit in parts)
 
-    def after(self, moment: datetime) -> datetime:
+    def compute_next_due(self, moment: datetime) -> datetime:
         """Return the first due time that is later than the moment, in UTC."""
-        return next(self._following(moment))
+        return next(self._iter_due_after(moment))
 
-    def coming(self, moment: datetime, count: int) -> list[datetime]:
+    def list_next_due(self, moment: datetime, count: int) -> list[datetime]:
         """Return the next due times after the moment."""
-        return list(islice(self._following(moment), count))
+        return list(islice(self._iter_due_after(moment), count))
 
-    def between(self, after: datetime, until: datetime) -> Iterator[datetime]:
+    def iter_due_between(self, after: datetime, until: datetime) -> Iterator[datetime]:
         """Yield the due times that are later than `after`, up to and with `until`."""
-        return takewhile(lambda due: due <= until, self._following(after))
+        return takewhile(lambda due: due <= until, self._iter_due_after(after))
 
-    def latest(self, after: datetime, until: datetime) -> datetime | None:
-        """Return the last time of `between`. It looks back from `until`, so years of minutes cost nothing."""
+    def find_latest_due(self, after: datetime, until: datetime) -> datetime | None:
+        """Return the last time of `iter_due_between`. It looks back from `until`, so years of minutes cost nothing."""
         back = timedelta(minutes=1)
         while True:
-            begin = max(after, until - back)
-            found = max(self.between(begin, until), default=None)
-            if found is not None or begin == after:
-                return found
+            start = max(after, until - back)
+            due = max(self.iter_due_between(start, until), default=None)
+            if due is not None or start == after:
+                return due
             back *= 4
 
-    def _following(self, moment: datetime) -> Iterator[datetime]:
+    def _iter_due_after(self, moment: datetime) -> Iterator[datetime]:
         last = moment.astimezone(UTC)
         if self.cron:
-            for local in _cron(self.cron, moment.astimezone(ZoneInfo(self.zone))):
+            for local in _parse_cron(self.cron, moment.astimezone(ZoneInfo(self.zone))):
                 # During the repeated hour, cronsim gives times of its first pass, which are over.
                 if (due := local.astimezone(UTC)) > last:
                     yield (last := due)
@@ -126,7 +128,7 @@ class Recurrence:
             yield (last := _EPOCH + ((last - _EPOCH) // step + 1) * step)
 
 
-def _cron(line: str, after: datetime) -> CronSim:
+def _parse_cron(line: str, after: datetime) -> CronSim:
     """Return the times of a cron line; raise ValueError if it is none."""
     # The executors import the format of ensembles, and the one for processes must load without this library.
     from cronsim import CronSim, CronSimError
@@ -137,21 +139,23 @@ def _cron(line: str, after: datetime) -> CronSim:
         raise ValueError(str(error)) from None
 
 
-def _interval(text: str, span: str) -> int:
+def _parse_interval(text: str, span: str) -> int:
     seconds = times.parse_span_seconds(span)
     if seconds is None or seconds % 1 or not 1 <= seconds <= _INTERVAL_MAX_S:
-        raise _invalid(text, "an interval is whole seconds and at most a year, such as 10m, 1h30m or 7d")
+        raise _build_schedule_refusal(
+            text, "an interval is whole seconds and at most a year, such as 10m, 1h30m or 7d"
+        )
     return int(seconds)
 
 
-def _parts(seconds: int) -> list[tuple[int, str]]:
-    found = []
+def _split_into_units(seconds: int) -> list[tuple[int, str]]:
+    parts = []
     for unit, length in _UNITS:
         count, seconds = divmod(seconds, length)
         if count:
-            found.append((count, unit))
-    return found
+            parts.append((count, unit))
+    return parts
 
 
-def _invalid(text: str, why: str) -> Refusal:
-    return Refusal("invalid_schedule", f"{text[:60]!r} is not a schedule: {why}", hint=FORMS)
+def _build_schedule_refusal(text: str, reason: str) -> Refusal:
+    return Refusal("invalid_schedule", f"{text[:60]!r} is not a schedule: {reason}", hint=FORMS)

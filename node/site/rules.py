@@ -22,29 +22,29 @@ class PublicNames:
     @property
     def addresses(self) -> list[str]:
         """The addresses at which the site answers."""
-        return [one for one in (self.address, self.earlier) if one]
+        return [address for address in (self.address, self.earlier) if address]
 
     @property
     def hosts(self) -> list[str]:
         """The hosts of these addresses."""
-        return [host_of(one) for one in self.addresses]
+        return [extract_address_host(address) for address in self.addresses]
 
 
-def host_of(address: str) -> str:
+def extract_address_host(address: str) -> str:
     """Return the host of a web address or a multiaddr as a Host header has it, without the port."""
     host = address.split("/")[2] if is_multiaddr(address) else urlsplit(address).hostname or ""
     return f"[{host}]" if ":" in host else host
 
 
-def only_here(addresses: Iterable[str]) -> str:
+def find_loopback_only_host(addresses: Iterable[str]) -> str:
     """Return the first host of these addresses if only this machine reaches all of them; otherwise nothing."""
-    hosts = [host_of(one) for one in addresses]
+    hosts = [extract_address_host(address) for address in addresses]
     return hosts[0] if hosts and all(is_loopback_host(host.strip("[]")) for host in hosts) else ""
 
 
-def invitation_warnings(addresses: Iterable[str]) -> list[str]:
+def list_invitation_warnings(addresses: Iterable[str]) -> list[str]:
     """Return the warning about an invitation that names these addresses, if no other machine can use it."""
-    host = only_here(addresses)
+    host = find_loopback_only_host(addresses)
     warning = (
         f"the invitation points to {host}, so it works only on this machine. Give the site an address on the page "
         f"Settings or in DMS_PUBLIC_URL, put it behind a proxy or start it with `{DMS} up --bind 0.0.0.0`, "

@@ -11,21 +11,21 @@ from node.site.models import SiteSettings
 from node.site.rules import PublicNames
 
 
-def stored_settings() -> SiteSettings:
+def load_site_settings() -> SiteSettings:
     """Return the stored settings; the defaults if nobody has stored any."""
     return SiteSettings.objects.order_by("pk").first() or SiteSettings()
 
 
-def public_names() -> PublicNames:
+def load_public_names() -> PublicNames:
     """Return the names under which the site and its services are reached."""
-    row = stored_settings()
+    row = load_site_settings()
     domain = settings.DMS_APPS_DOMAIN or row.apps_domain
     if settings.DMS_PUBLIC_URL:
         return PublicNames(settings.DMS_PUBLIC_URL, "", domain)
     return PublicNames(row.address, row.earlier_address, domain)
 
 
-def site_address() -> str:
+def get_site_address() -> str:
     """Return the address under which others reach the site; empty if nobody has given one."""
     # Each bid asks for this, so it reads one column.
     return str(
@@ -33,11 +33,11 @@ def site_address() -> str:
     )
 
 
-def apps_domain() -> str:
+def get_apps_domain() -> str:
     """Return the domain below which services have their names; empty if there is none."""
-    return str(settings.DMS_APPS_DOMAIN or stored_settings().apps_domain)
+    return str(settings.DMS_APPS_DOMAIN or load_site_settings().apps_domain)
 
 
-def own_hosts() -> list[str]:
+def list_own_hostnames() -> list[str]:
     """Return the host names at which the site's own pages answer."""
-    return [*settings.ALLOWED_HOSTS, *public_names().hosts]
+    return [*settings.ALLOWED_HOSTS, *load_public_names().hosts]

@@ -13,17 +13,17 @@ from capabilities.token.rules.token_format import TokenListDocument
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.actors.rules.shapes import Shaped
-from node.capability.services import Located, place_of, source_of
+from node.capability.services import Located, describe_location_source, place_of
 from node.machine.rules.resources import ResourcesDocument
-from node.machine.services.hardware import hardware_of
+from node.machine.services.hardware import load_hardware_facts
 from node.machine.services.ledger import ledger
 from node.models import Node, Onboarding
 from node.network.admission import HELLO, STATUS
 from node.outside import OUTSIDE, Interface
 from node.peers.rules.addresses import RecordDocument
-from node.peers.services.hello import greeted
-from node.peers.services.peers import own_addresses
-from node.status.metrics import exposition
+from node.peers.services.hello import handle_incoming_hello
+from node.peers.services.peers import list_own_addresses
+from node.status.metrics import render_prometheus_metrics
 
 
 class DidDocument(BaseModel):
@@ -82,24 +82,24 @@ class StatusResponse(Message):
     )
 
 
-def _hello(call: Call, request: HelloRequest) -> HelloResponse:
+def _build_hello_response(call: Call, request: HelloRequest) -> HelloResponse:
     did = DidDocument(uri=call.node.identity.did)
     if request.time is None or call.source != "peer":
         return HelloResponse(did=did)
-    said = greeted(call.invoker, request.time, request.record, request.since, request.version)
-    return HelloResponse(did=did, **said)
+    fields = handle_incoming_hello(call.invoker, request.time, request.record, request.since, request.version)
+    return HelloResponse(did=did, **fields)
 
 
 @behavior("/public/hello", request=HelloRequest, response=HelloResponse)
 def hello(call: Call, request: HelloRequest) -> HelloResponse:
     """Return the node's DID. Two sites also compare their clocks and exchange revocations and addresses."""
-    return _hello(call, request)
+    return _build_hello_response(call, request)
 
 
 @behavior("/broadcast/hello", request=HelloRequest, response=HelloResponse, topic=HELLO)
 def broadcast_hello(call: Call, request: HelloRequest) -> HelloResponse:
     """Answer a broadcast hello in the same way."""
-    return _hello(call, request)
+    return _build_hello_response(call, request)
 
 
 @behavior("/public/status", request=Empty, response=StatusResponse)
@@ -158,38 +158,40 @@ class NodeStatusResponse(Message):
 @behavior("/dms/node/status", request=Empty, response=NodeStatusResponse)
 def node_status(call: Call, request: Empty) -> NodeStatusResponse:
     """Return the identity, addresses, resources and errors of each node of this site."""
-    return _answer(call)
+    return _build_status_response(call)
 
 
 @behavior("/broadcast/dms/status", request=Empty, response=NodeStatusResponse, topic=STATUS)
 def broadcast_status(call: Call, request: Empty) -> NodeStatusResponse:
     """Answer a broadcast with the status of each node of this site."""
-    return _answer(call)
+    return _build_status_response(call)
 
 
-def _answer(call: Call) -> NodeStatusResponse:
+def _build_status_response(call: Call) -> NodeStatusResponse:
     nodes = Node.objects.select_related("identity").order_by("created_at")
-    return NodeStatusResponse.model_validate({node.peer_id: _entry(node, call.node) for node in nodes})
+    return NodeStatusResponse.model_validate(
+        {node.peer_id: _build_node_status(node, call.node) for node in nodes}
+    )
 
 
-def _entry(node: Node, local: Node) -> NodeStatus:
+def _build_node_status(node: Node, local: Node) -> NodeStatus:
     errors: list[str] = []
     onboarded = Onboarding.objects.filter(node=node).exists()
     resources: dict[str, ResourcesDocument] = {}
     try:
-        resources["total"] = hardware_of(node).resources().document()
+        resources["total"] = load_hardware_facts(node).to_resources().document()
         if onboarded:
-            held = ledger(node)
+            view = ledger(node)
             resources |= {
-                "onboarded": held.onboarded.document(),
-                "allocated": held.allocated.document(),
-                "free": held.free.document(),
+                "onboarded": view.onboarded.document(),
+                "allocated": view.allocated.document(),
+                "free": view.free.document(),
             }
     except Refusal as refusal:
         errors.append(refusal.detail)
     addresses: list[str] = []
     try:
-        addresses = own_addresses()
+        addresses = list_own_addresses()
     except Refusal as refusal:
         errors.append(refusal.detail)
     # Interfaces are read from the machine and not stored, so those of other nodes are unknown here.
@@ -204,7 +206,7 @@ def _entry(node: Node, local: Node) -> NodeStatus:
         "onboarded": onboarded,
         "resources": resources,
         "config": {"name": node.name, "version": get_release_version(), "advertise": addresses},
-        "location": cast("NodePlace", place_of(node)) | {"located": source_of(node)},
+        "location": cast("NodePlace", place_of(node)) | {"located": describe_location_source(node)},
         "errors": errors,
     }
 
@@ -218,4 +220,4 @@ class MetricsResponse(Message):
 @behavior("/dms/node/metrics/get", request=Empty, response=MetricsResponse)
 def metrics_get(call: Call, request: Empty) -> MetricsResponse:
     """Return the metrics of this node: work, ledger, machine, invocations, tasks."""
-    return MetricsResponse(text=exposition())
+    return MetricsResponse(text=render_prometheus_metrics())

@@ -11,20 +11,20 @@ from typing import Final
 from django.conf import settings
 from prometheus_client import Counter, Histogram, values
 
-from node.workers.locks import lock_keep
+from node.workers.locks import lock_file_until_exit
 
 SECONDS: Final = (0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0)
 # The size with which the library creates its files.
 FILE_BYTES: Final = 1 << 20
 
 
-def allocate() -> None:
+def reserve_metric_files() -> None:
     """Reserve the files in which this process counts. A fork does so before it counts."""
-    _reserved(os.getpid())
+    _claim_file_number(os.getpid())
 
 
 @cache
-def _reserved(pid: int) -> int:
+def _claim_file_number(pid: int) -> int:
     """Take over the files of a process that has ended, or make new ones, with their disk space. Return their number.
 
     Files named by pids would pile up with restarts, and processes in different containers can have the same pid. The
@@ -35,15 +35,17 @@ def _reserved(pid: int) -> int:
     try:
         folder.mkdir(mode=0o700, exist_ok=True)
         os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(folder)
-        number = next(number for number in itertools.count() if lock_keep(folder / f"{number}.lock"))
+        number = next(
+            number for number in itertools.count() if lock_file_until_exit(folder / f"{number}.lock")
+        )
         for kind in ("counter", "histogram"):
-            _reserve(folder / f"{kind}_{number}.db")
+            _preallocate_file(folder / f"{kind}_{number}.db")
     except OSError:
         return -pid
     return number
 
 
-def _reserve(path: Path) -> None:
+def _preallocate_file(path: Path) -> None:
     try:
         with path.open("ab") as file:
             os.posix_fallocate(file.fileno(), 0, FILE_BYTES)
@@ -52,14 +54,14 @@ def _reserve(path: Path) -> None:
         raise
 
 
-def _value(*args: object, **kwargs: object) -> object:
+def _create_metric_value(*args: object, **kwargs: object) -> object:
     """Make the value of a metric. A fork decides anew where it counts, because its files may find no room."""
-    return (_in_file if _reserved(os.getpid()) >= 0 else values.MutexValue)(*args, **kwargs)
+    return (_in_file if _claim_file_number(os.getpid()) >= 0 else values.MutexValue)(*args, **kwargs)
 
 
-allocate()
-_in_file = values.MultiProcessValue(lambda: _reserved(os.getpid()))  # type: ignore[no-untyped-call]
-values.ValueClass = _value
+reserve_metric_files()
+_in_file = values.MultiProcessValue(lambda: _claim_file_number(os.getpid()))  # type: ignore[no-untyped-call]
+values.ValueClass = _create_metric_value
 
 INVOCATIONS = Counter("dms_invocations", "Invocations of behaviors by outcome.", ["behavior", "outcome"])
 INVOCATION_SECONDS = Histogram(

@@ -21,26 +21,28 @@ from node.machine.rules.ledger import STORED
 from node.machine.services.gpus import read_gpu_states
 from node.machine.services.ledger import ledger
 from node.models import Node
-from node.selectors import latest_sample, site_node
-from node.workers.selectors import late_s
+from node.selectors import find_latest_usage_sample, get_site_node
+from node.workers.selectors import measure_periodic_delay_s
 
 # Other packages add their metrics of the site and its first node here.
 SOURCES: list[Callable[[Node], Iterable[Metric]]] = []
 
 
-class Rows(Collector):
+class DatabaseCollector(Collector):
     """The present values in the rows, read with a fixed number of queries."""
 
     def collect(self) -> Iterator[Metric]:
         """Yield the gauges of the local node."""
-        node = site_node()
+        node = get_site_node()
         yield InfoMetricFamily("dms_node", "This node.", {"did": node.identity.did, "name": node.name})
-        yield GaugeMetricFamily("dms_late_seconds", "For how long periodic work has been waiting.", late_s())
-        for source in (machine_metrics, *SOURCES):
+        yield GaugeMetricFamily(
+            "dms_late_seconds", "For how long periodic work has been waiting.", measure_periodic_delay_s()
+        )
+        for source in (collect_machine_metrics, *SOURCES):
             yield from source(node)
 
 
-def machine_metrics(node: Node) -> Iterator[Metric]:
+def collect_machine_metrics(node: Node) -> Iterator[Metric]:
     """Yield the ledger and the newest sample of the machine."""
     view = ledger(node)
     amounts = {
@@ -61,7 +63,7 @@ def machine_metrics(node: Node) -> Iterator[Metric]:
             gpus.add_metric([state], len(amount.gpus))
     for state in STORED:
         disk.add_metric([state], getattr(view, state).disk_bytes)
-    sample = latest_sample(node)
+    sample = find_latest_usage_sample(node)
     cards = read_gpu_states(node, map(GpuUse.parse, sample.gpus if sample else ()))
     card_states = GaugeMetricFamily("dms_gpu_state", "1 for the state of each GPU.", labels=["gpu", "state"])
     for card in cards:
@@ -101,7 +103,7 @@ def machine_metrics(node: Node) -> Iterator[Metric]:
     yield dropped
 
 
-def exposition() -> str:
+def render_prometheus_metrics() -> str:
     """Return everything in Prometheus' text format."""
     counted = CollectorRegistry()
     if os.environ.get("PROMETHEUS_MULTIPROC_DIR"):
@@ -109,5 +111,5 @@ def exposition() -> str:
     else:
         counted = COUNTED
     rows = CollectorRegistry()
-    rows.register(Rows())
+    rows.register(DatabaseCollector())
     return (generate_latest(counted) + generate_latest(rows)).decode()

@@ -12,8 +12,8 @@ from pydantic import Field
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.storage.models import SiteStorage
-from node.storage.selectors import storage_place, stored_files
-from node.storage.services import storage_set
+from node.storage.selectors import list_stored_files, load_storage_location
+from node.storage.services import configure_site_storage
 
 
 class StorageRequest(Message):
@@ -41,9 +41,11 @@ class StorageResponse(Message):
     fault: str = Field(alias="Fault", description="Why the last try failed. The site tries again by itself.")
 
 
-def _status() -> StorageResponse:
-    place, rows = storage_place(), list(SiteStorage.objects.order_by("pk"))
-    held = stored_files().filter(storage__current=True).aggregate(files=Count("pk"), size=Sum("size_bytes"))
+def _build_storage_response() -> StorageResponse:
+    place, rows = load_storage_location(), list(SiteStorage.objects.order_by("pk"))
+    held = (
+        list_stored_files().filter(storage__current=True).aggregate(files=Count("pk"), size=Sum("size_bytes"))
+    )
     return StorageResponse(
         address=place.address,
         kind=place.kind,
@@ -59,7 +61,7 @@ def _status() -> StorageResponse:
 @behavior("/dms/storage/status", request=Empty, response=StorageResponse)
 def storage_status(call: Call, request: Empty) -> StorageResponse:
     """Return where the site keeps uploads, datasets, results, logs and templates."""
-    return _status()
+    return _build_storage_response()
 
 
 @behavior(
@@ -71,11 +73,11 @@ def storage_status(call: Call, request: Empty) -> StorageResponse:
 )
 def storage_move(call: Call, request: StorageRequest) -> StorageResponse:
     """Begin to move the site's files to a folder, to S3 or back to the home; or change the keys of S3."""
-    storage_set(
+    configure_site_storage(
         request.address,
         access_key=request.access_key,
         secret_key=request.secret_key,
         region=request.region,
         abandon=request.abandon,
     )
-    return _status()
+    return _build_storage_response()

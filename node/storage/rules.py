@@ -20,7 +20,7 @@ UNSAFE: Final = re.compile(rb"[^A-Za-z0-9._/-]")
 STEP_MAX: Final = 200
 
 
-class Kind(StrEnum):
+class StorageKind(StrEnum):
     """The kinds of places that hold the site's files."""
 
     HOME = "home"
@@ -29,10 +29,10 @@ class Kind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class StorageLocation:
     """Where a storage is. `path` is the folder, or the bucket with its prefix. `moving`: a move there is unfinished."""
 
-    kind: Kind = Kind.HOME
+    kind: StorageKind = StorageKind.HOME
     path: str = ""
     endpoint: str = ""
     moving: bool = False
@@ -40,29 +40,31 @@ class Place:
     @property
     def address(self) -> str:
         """The place as people write it."""
-        return f"s3:{self.endpoint}/{self.path}" if self.kind is Kind.S3 else self.path or HOME
+        return f"s3:{self.endpoint}/{self.path}" if self.kind is StorageKind.S3 else self.path or HOME
 
 
-def place_of(text: str) -> Place:
+def parse_storage_address(text: str) -> StorageLocation:
     """Return the place of an address. Raises Refusal, which does not quote it: it might hold a password."""
     if text == HOME:
-        return Place()
+        return StorageLocation()
     try:
-        address = location.address_of(text)
+        address = location.parse_repository_address(text)
     except Refusal:
         address = None
-    if address and address.kind is location.Kind.FOLDER:
-        return Place(Kind.FOLDER, address.path)
-    if address and address.kind is location.Kind.S3:
+    if address and address.kind is location.RepositoryKind.FOLDER:
+        return StorageLocation(StorageKind.FOLDER, address.path)
+    if address and address.kind is location.RepositoryKind.S3:
         path = address.path.rstrip("/")
         host = f"[{address.host}]" if ":" in address.host else address.host
         scheme = "http" if text.startswith("s3:http://") else "https"
         if not {"", ".", ".."} & set(path.split("/")):
-            return Place(Kind.S3, path, f"{scheme}://{host}" + (f":{address.port}" if address.port else ""))
-    raise location.invalid("address", "this is not the address of a storage", FORMS)
+            return StorageLocation(
+                StorageKind.S3, path, f"{scheme}://{host}" + (f":{address.port}" if address.port else "")
+            )
+    raise location.build_backup_setting_refusal("address", "this is not the address of a storage", FORMS)
 
 
-def key_of(group: str, name: str, token: str) -> str:
+def build_object_key(group: str, name: str, token: str) -> str:
     """Return the name of an object. Each write has its own `token`, so that a late deletion never hits a newer one."""
     plain = UNSAFE.sub(b"_", f"{group}/{name}".encode()).decode()
     return "/".join(step[:STEP_MAX] for step in plain.split("/")) + f".{token}"

@@ -9,19 +9,19 @@ from django.db import transaction
 from django.db.models import Q, Sum
 
 from capabilities.models import Identity
-from node.machine.signals import freed
+from node.machine.signals import capacity_freed
 from node.models import Node, Volume
-from node.pages.live import changed
-from node.volume.people import folder_name, owners_part
-from node.volume.rules import charged, settled
+from node.pages.live import publish_live_update
+from node.volume.person_keys import derive_keeper_folder, extract_owner_folder
+from node.volume.rules import compute_settled_bytes, distribute_volume_charges
 
 # Prefix of the name of a volume that will be deleted. No other volume can have such a name.
-ASIDE = ".deleted-"
+DELETED_PREFIX = ".deleted-"
 # The same for a copy that will replace a volume.
-BESIDE = ".copy-"
+COPY_PREFIX = ".copy-"
 
 
-def volume_mounted(
+def record_volume_mount(
     node: Node, *, owner: Identity, folder: str, name: str, now: datetime, allocation_id: str = ""
 ) -> Volume:
     """Return the row of a volume that a job is about to mount. Create it for a new volume."""
@@ -30,32 +30,32 @@ def volume_mounted(
     return row
 
 
-def volume_measured(
-    key: int, used_bytes: int, began: datetime, *, written: Mapping[str, int | None] | None = None
+def record_volume_size(
+    key: int, used_bytes: int, started_at: datetime, *, written: Mapping[str, int | None] | None = None
 ) -> Volume | None:
     """Store the measured size of a volume and charge the allocations that write to it for its growth. Return None
     when the volume is gone.
 
-    Of two measurements at the same time, the one that `began` last counts.
+    Of two measurements at the same time, the one that `started_at` last counts.
     """
     with transaction.atomic():
         row = Volume.objects.select_for_update().filter(pk=key).first()
-        if row is None or (row.measured_at is not None and row.measured_at > began):
+        if row is None or (row.measured_at is not None and row.measured_at > started_at):
             return row
         before = row.settled_bytes
         if row.measured_at is not None:
-            row.charges = charged(used_bytes - row.used_bytes, row.charges, written)
-        row.used_bytes, row.measured_at = used_bytes, began
-        row.settled_bytes = settled(used_bytes, row.charges)
+            row.charges = distribute_volume_charges(used_bytes - row.used_bytes, row.charges, written)
+        row.used_bytes, row.measured_at = used_bytes, started_at
+        row.settled_bytes = compute_settled_bytes(used_bytes, row.charges)
         row.save(update_fields=["used_bytes", "settled_bytes", "charges", "measured_at"])
         if row.settled_bytes != before:
-            changed(f"node.{row.node_id}")
+            publish_live_update(f"node.{row.node_id}")
         if row.settled_bytes < before:
-            freed.send(sender=None, node_id=row.node_id)
+            capacity_freed.send(sender=None, node_id=row.node_id)
     return row
 
 
-def volume_begin(key: int, allocation_id: str) -> None:
+def start_volume_charge(key: int, allocation_id: str) -> None:
     """Charge an allocation from now on with what it adds to a volume."""
     with transaction.atomic():
         row = Volume.objects.select_for_update().filter(pk=key).first()
@@ -65,7 +65,7 @@ def volume_begin(key: int, allocation_id: str) -> None:
         row.save(update_fields=["charges"])
 
 
-def volumes_settle(allocation_ids: Iterable[str], node_ids: Iterable[object]) -> None:
+def settle_volume_charges(allocation_ids: Iterable[str], node_ids: Iterable[object]) -> None:
     """End the charges of these allocations. What they left in volumes then counts by itself."""
     ids = set(allocation_ids)
     busy = Volume.objects.filter(node__in=list(node_ids)).exclude(charges={}).order_by("pk")
@@ -74,20 +74,20 @@ def volumes_settle(allocation_ids: Iterable[str], node_ids: Iterable[object]) ->
     for row in busy.filter(pk__in=charged).select_for_update():
         if ids & row.charges.keys():
             row.charges = {name: charge for name, charge in row.charges.items() if name not in ids}
-            row.settled_bytes = settled(row.used_bytes, row.charges)
+            row.settled_bytes = compute_settled_bytes(row.used_bytes, row.charges)
             row.save(update_fields=["charges", "settled_bytes"])
 
 
-def charges_on(node: Node) -> dict[str, int]:
+def sum_charges_by_allocation(node: Node) -> dict[str, int]:
     """Return how many bytes each allocation of the node has added to its volumes since it began."""
-    found: dict[str, int] = {}
+    totals: dict[str, int] = {}
     for charges in Volume.objects.filter(node=node).exclude(charges={}).values_list("charges", flat=True):
         for name, charge in charges.items():
-            found[name] = found.get(name, 0) + max(0, charge)
-    return found
+            totals[name] = totals.get(name, 0) + max(0, charge)
+    return totals
 
 
-def volumes_bytes(node: Node, owner: Identity | None = None) -> int:
+def sum_settled_volume_bytes(node: Node, owner: Identity | None = None) -> int:
     """Return the bytes in the node's volumes, or in those of `owner`, with which no running allocation is charged."""
     rows = Volume.objects.filter(node=node)
     if owner is not None:
@@ -95,13 +95,13 @@ def volumes_bytes(node: Node, owner: Identity | None = None) -> int:
     return rows.aggregate(held=Sum("settled_bytes"))["held"] or 0
 
 
-def volumes_of(owners: Iterable[Identity]) -> dict[int, int]:
+def sum_volume_bytes_by_owner(owners: Iterable[Identity]) -> dict[int, int]:
     """Return these bytes by owner, for all nodes of the site except those that have left it."""
     rows = Volume.objects.filter(owner__in=list(owners), settled_bytes__gt=0, node__left_at=None).order_by()
     return dict(rows.values_list("owner").annotate(sum=Sum("settled_bytes")))
 
 
-def volumes_due(node: Node, *, busy_before: datetime, idle_before: datetime) -> list[Volume]:
+def list_volumes_to_measure(node: Node, *, busy_before: datetime, idle_before: datetime) -> list[Volume]:
     """Return the volumes to measure: often those that are being written to, the others now and then."""
     old = Q(measured_at__lt=busy_before) & ~Q(charges={}, incoming_at=None) | Q(measured_at__lt=idle_before)
     return list(
@@ -109,58 +109,58 @@ def volumes_due(node: Node, *, busy_before: datetime, idle_before: datetime) -> 
     )
 
 
-def volumes_found(node: Node, there: Collection[tuple[str, str]], looked_at: datetime) -> None:
+def sync_volume_rows(node: Node, on_disk: Collection[tuple[str, str]], scanned_at: datetime) -> None:
     """Create rows for folders (the owner's, the volume's name) that have none, and mark rows whose folder is gone.
 
-    `there` is what the machine had at `looked_at`.
+    `on_disk` is what the machine had at `scanned_at`.
     """
     rows = {(row.folder, row.name): row for row in Volume.objects.filter(node=node, delete_wanted=False)}
     unrenamed = {(row.folder, row.renamed_from) for row in rows.values() if row.renamed_from}
-    if new := set(there) - rows.keys() - unrenamed:
-        people = {folder_name(owner.did): owner for owner in Identity.objects.all()}
-        found = [
-            Volume(node=node, folder=folder, name=name, owner=people.get(owners_part(folder)))
+    if new := set(on_disk) - rows.keys() - unrenamed:
+        people = {derive_keeper_folder(owner.did): owner for owner in Identity.objects.all()}
+        new_rows = [
+            Volume(node=node, folder=folder, name=name, owner=people.get(extract_owner_folder(folder)))
             for folder, name in new
         ]
-        Volume.objects.bulk_create(found, ignore_conflicts=True)
+        Volume.objects.bulk_create(new_rows, ignore_conflicts=True)
     for place, row in rows.items():
-        if place in there:
-            volume_back(row)
+        if place in on_disk:
+            mark_volume_present(row)
         elif row.incoming_at or row.renamed_from:
             continue
         elif row.name.startswith(".") or row.owner_id is None:
-            volume_gone(row)  # no ensemble can name it
-        elif not row.charges and row.created_at < looked_at:
-            volume_missing(row, looked_at)
+            delete_volume_row(row)  # no ensemble can name it
+        elif not row.charges and row.created_at < scanned_at:
+            mark_volume_missing(row, scanned_at)
 
 
-def volume_missing(row: Volume, now: datetime) -> None:
+def mark_volume_missing(row: Volume, now: datetime) -> None:
     """Note that the files of a volume are gone. The row stays, so that nothing starts on an empty one unawares."""
     if row.missing_at is None:
         Volume.objects.filter(pk=row.pk).update(missing_at=now, used_bytes=0, settled_bytes=0, charges={})
-        _room_changed(row)
+        _announce_capacity_change(row)
 
 
-def volume_back(row: Volume) -> None:
+def mark_volume_present(row: Volume) -> None:
     """Note that the files of a missing volume are back."""
     if row.missing_at is not None:
         Volume.objects.filter(pk=row.pk).update(missing_at=None, measured_at=None)
-        _room_changed(row)
+        _announce_capacity_change(row)
 
 
-def volume_gone(row: Volume) -> None:
+def delete_volume_row(row: Volume) -> None:
     """Delete the row of a volume whose folder is gone, and wake deployments that wait for its space."""
     Volume.objects.filter(pk=row.pk).delete()
-    _room_changed(row)
+    _announce_capacity_change(row)
 
 
-def _room_changed(row: Volume) -> None:
-    changed(f"node.{row.node_id}")
-    freed.send(sender=None, node_id=row.node_id)
+def _announce_capacity_change(row: Volume) -> None:
+    publish_live_update(f"node.{row.node_id}")
+    capacity_freed.send(sender=None, node_id=row.node_id)
 
 
-def volume_rename(row: Volume, name: str) -> None:
-    """Make a volume on a lost node a named one that nothing mounts. `volumes_set_aside` renames its folder."""
+def rename_volume_row(row: Volume, name: str) -> None:
+    """Make a volume on a lost node a named one that nothing mounts. `rename_pending_volume_folders` renames its folder."""
     Volume.objects.filter(pk=row.pk).update(
         name=name,
         renamed_from=row.renamed_from or row.name,
@@ -172,10 +172,10 @@ def volume_rename(row: Volume, name: str) -> None:
         charges={},
         settled_bytes=row.used_bytes,
     )
-    changed(f"node.{row.node_id}", f"identity.{row.owner_id}")
+    publish_live_update(f"node.{row.node_id}", f"identity.{row.owner_id}")
 
 
-def volumes_set_aside(
+def rename_pending_volume_folders(
     node: Node, rename: Callable[[str, str, str, str], None], owner: Identity | None = None
 ) -> None:
     """Rename each volume that will be deleted, or whose row was renamed, so that a new one can have its name.
@@ -183,13 +183,13 @@ def volumes_set_aside(
     `rename` does the same with the folder. Its arguments are the owner's folder, the old name, the new name, and the
     volume that this one replaces, if it is a whole copy. The files of that volume are then those that are set aside.
     """
-    deleted = Q(delete_wanted=True) & ~Q(name__startswith=ASIDE)
-    wanted = Volume.objects.filter(deleted | ~Q(renamed_from=""), node=node)
+    deleted = Q(delete_wanted=True) & ~Q(name__startswith=DELETED_PREFIX)
+    pending = Volume.objects.filter(deleted | ~Q(renamed_from=""), node=node)
     if owner is not None:
-        wanted = wanted.filter(owner=owner)
-    for key in wanted.order_by("pk").values_list("pk", flat=True):
+        pending = pending.filter(owner=owner)
+    for key in pending.order_by("pk").values_list("pk", flat=True):
         with transaction.atomic():
-            for row in wanted.select_for_update().filter(pk=key):
+            for row in pending.select_for_update().filter(pk=key):
                 if row.renamed_from:
                     rename(row.folder, row.renamed_from, row.name, "")
                     Volume.objects.filter(pk=key).update(renamed_from="", measured_at=None)
@@ -198,16 +198,16 @@ def volumes_set_aside(
                 replaced = Volume.objects.filter(
                     node=node, folder=row.folder, name=row.becomes, copy_key=row.copy_key, delete_wanted=False
                 )
-                new_name = f"{ASIDE}{key}"
+                new_name = f"{DELETED_PREFIX}{key}"
                 rename(
                     row.folder, row.name, new_name, row.becomes if replaced.update(measured_at=None) else ""
                 )
                 Volume.objects.filter(pk=key).update(name=new_name)
 
 
-def volume_delete_ask(row: Volume) -> bool:
+def request_volume_deletion(row: Volume) -> bool:
     """Mark a volume for deletion. Return False when a job writes to it, or when it is marked already."""
-    asked = Volume.objects.filter(pk=row.pk, delete_wanted=False, charges={}).update(delete_wanted=True)
-    if asked:
-        changed(f"node.{row.node_id}")
-    return bool(asked)
+    marked = Volume.objects.filter(pk=row.pk, delete_wanted=False, charges={}).update(delete_wanted=True)
+    if marked:
+        publish_live_update(f"node.{row.node_id}")
+    return bool(marked)

@@ -11,7 +11,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
-from node.workers.services import worker_invite, worker_redeem
+from node.workers.services import invite_worker_node, issue_worker_credentials
 
 HOUR_S = 3_600.0
 
@@ -77,13 +77,13 @@ class WorkerRedeemResponse(Message):
 def workers_invite(call: Call, request: WorkerInviteRequest) -> WorkerInviteResponse:
     """Create the command with which another machine joins this site as a worker node."""
     lifetime = timedelta(hours=request.hours)
-    row, link, warnings = worker_invite(call, name=request.node, lifetime=lifetime, host=request.host)
+    row, link, warnings = invite_worker_node(call, name=request.node, lifetime=lifetime, host=request.host)
     name = f" --node {request.node}" if request.node else ""
     # Where the site is a service, its further machines become services, too. They have only a checkout so far.
-    verb = "sudo ./dms install" if settings.DMS_HOME.of_service else f"{DMS} worker"
+    command = "sudo ./dms install" if settings.DMS_HOME.of_service else f"{DMS} worker"
     return WorkerInviteResponse(
         id=row.pk,
-        command=f"{verb}{name} --join '{link.text()}'",
+        command=f"{command}{name} --join '{link.text()}'",
         link=link.text(),
         release=call.node.release,
         expires_at=row.expires_at.isoformat(),
@@ -101,5 +101,5 @@ def workers_invite(call: Call, request: WorkerInviteRequest) -> WorkerInviteResp
 def workers_redeem(call: Call, request: WorkerRedeemRequest) -> WorkerRedeemResponse:
     """Return the addresses of the site's database and broker to the invited machine. Only the key in the invitation
     link may call this."""
-    answer = worker_redeem(call, request.key)
-    return WorkerRedeemResponse(key=answer["Key"], sealed=answer["Sealed"])
+    response = issue_worker_credentials(call, request.key)
+    return WorkerRedeemResponse(key=response["Key"], sealed=response["Sealed"])

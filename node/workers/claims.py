@@ -19,8 +19,8 @@ from django.db import models
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
-from node.workers.locks import lock_take, locked_if_free
-from node.workers.stopping import Interrupted, leave_if_stopping
+from node.workers.locks import hold_file_lock_if_free, try_lock_file
+from node.workers.stopping import Interrupted, raise_if_stopping
 
 OWNER: Final = "worker-"
 # The name and the locked file of this process, by its id and its folder: a fork is another owner.
@@ -46,65 +46,69 @@ class Leased(models.Model):
     class Meta:
         abstract = True
 
-    def held(self) -> QuerySet[Self]:
+    def filter_if_claim_held(self) -> QuerySet[Self]:
         """Return this row for an UPDATE, or no row if the claim of this object is lost."""
         row = type(self)._default_manager.filter(pk=self.pk)
         return row.filter(lease_token=self.claim, lease_until__isnull=False) if self.claim else row
 
     def renew(self, lease_s: float, **fields: object) -> None:
         """Extend the claim and store `fields`. Raise Interrupted if it is lost."""
-        if not self.held().update(lease_until=timezone.now() + timedelta(seconds=lease_s), **fields):
+        if not self.filter_if_claim_held().update(
+            lease_until=timezone.now() + timedelta(seconds=lease_s), **fields
+        ):
             raise Interrupted
 
     def release(self, **fields: object) -> None:
         """Give up the claim and store `fields`, unless it is lost."""
-        self.held().update(lease_until=None, **fields)
+        self.filter_if_claim_held().update(lease_until=None, **fields)
 
 
-def unclaimed(now: datetime) -> Q:
+def build_unclaimed_filter(now: datetime) -> Q:
     """Return the condition for rows that a worker may claim."""
     return Q(lease_until=None) | Q(lease_until__lt=now)
 
 
-def take(row: QuerySet[Any], *, now: datetime, lease_s: float) -> str:
+def claim_row(row: QuerySet[Any], *, now: datetime, lease_s: float) -> str:
     """Claim a row with one conditional UPDATE. Return the token, or "" if the row is claimed or does not match."""
-    leave_if_stopping()
-    token = f"{_own_name()}:{secrets.token_hex(8)}"
+    raise_if_stopping()
+    token = f"{_ensure_owner_name()}:{secrets.token_hex(8)}"
     until = now + timedelta(seconds=lease_s)
-    return token if row.filter(unclaimed(now)).update(lease_until=until, lease_token=token) else ""
+    return (
+        token if row.filter(build_unclaimed_filter(now)).update(lease_until=until, lease_token=token) else ""
+    )
 
 
-def free_abandoned(rows: QuerySet[Any]) -> None:
+def free_abandoned_claims(rows: QuerySet[Any]) -> None:
     """Free the claims on these rows whose workers have ended. The workers must be of this home."""
     tokens = rows.exclude(lease_until=None).order_by().values_list("lease_token", flat=True)
     if abandoned := [token for token in tokens if _has_ended(token.partition(":")[0])]:
         rows.filter(lease_token__in=abandoned).update(lease_until=None)
 
 
-def a_worker_has_ended() -> bool:
+def detect_ended_workers() -> bool:
     """Say, once, that a worker of this home has ended. That costs no query, so every sweep can ask."""
-    return any([_has_ended(path.name) for path in _folder().glob(f"{OWNER}*")])  # noqa: C419 - it clears each
+    return any([_has_ended(path.name) for path in _get_claims_folder().glob(f"{OWNER}*")])  # noqa: C419 - it clears each
 
 
-def resign() -> None:
+def abandon_own_claims() -> None:
     """Let the claims of this process count as abandoned, as its end would."""
     with _lock:
-        if found := _own.pop((os.getpid(), _folder()), None):
-            found[1].close()
+        if owner := _own.pop((os.getpid(), _get_claims_folder()), None):
+            owner[1].close()
 
 
-def _folder() -> Path:
+def _get_claims_folder() -> Path:
     path: Path = settings.DMS_HOME.path("run", "claims")
     return path
 
 
-def _own_name() -> str:
+def _ensure_owner_name() -> str:
     with _lock:
-        place = os.getpid(), _folder()
+        place = os.getpid(), _get_claims_folder()
         while place not in _own:
             name = f"{OWNER}{secrets.token_hex(8)}"
             try:
-                if file := lock_take(place[1] / name):
+                if file := try_lock_file(place[1] / name):
                     _own[place] = name, file
             except OSError:
                 return ""  # the disk is full, and this claim may be for a stop that frees it
@@ -115,5 +119,5 @@ def _has_ended(owner: str) -> bool:
     """Say whether nobody holds the file of an owner, and delete it then. A claim of an earlier release names none."""
     if not owner.startswith(OWNER) or not owner.removeprefix(OWNER).isalnum():
         return True
-    with locked_if_free(_folder() / owner) as mine:
-        return mine
+    with hold_file_lock_if_free(_get_claims_folder() / owner) as acquired:
+        return acquired

@@ -5,11 +5,11 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Final
 
-from node.hosts.selectors import leader_node
-from node.machine.services.hardware import node_event
+from node.hosts.selectors import get_leader_node
+from node.machine.services.hardware import record_node_event
 from node.models import Node, NodeEvent
-from node.pages.rules.formats import span
-from node.workers.selectors import PATIENCE
+from node.pages.rules.formats import format_time_span
+from node.workers.selectors import NODE_LOST_TIMEOUT
 
 DOWNTIME: Final = "downtime"
 
@@ -17,15 +17,15 @@ DOWNTIME: Final = "downtime"
 def record_downtime(node: Node, since: datetime, now: datetime) -> None:
     """Put a gap between two heartbeats on the node's timeline."""
     seconds = (now - since).total_seconds()
-    node_event(node, DOWNTIME, f"it was offline for {span(seconds)}", seconds=seconds)
+    record_node_event(node, DOWNTIME, f"it was offline for {format_time_span(seconds)}", seconds=seconds)
 
 
 def measure_downtime_s(since: datetime, now: datetime) -> float:
     """Return for how many seconds this site was down between two moments."""
-    leader = leader_node()
+    leader = get_leader_node()
     gaps = NodeEvent.objects.filter(node=leader, kind=DOWNTIME, at__gt=since).values_list("at", "data")
     seconds: float = sum(min(data["seconds"], (ended_at - since).total_seconds()) for ended_at, data in gaps)
     # After a resume, a sweep may come before the heartbeat that records the gap.
-    if leader.last_seen_at is not None and now - leader.last_seen_at > PATIENCE:
+    if leader.last_seen_at is not None and now - leader.last_seen_at > NODE_LOST_TIMEOUT:
         seconds += (now - max(since, leader.last_seen_at)).total_seconds()
     return seconds

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import IO
 
 
-def lock_keep(path: Path, *, wait: bool = False) -> bool:
+def lock_file_until_exit(path: Path, *, wait: bool = False) -> bool:
     """Lock a file until this process ends, and write the pid into it. Return False if another process has the lock."""
     file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     try:
@@ -24,7 +24,7 @@ def lock_keep(path: Path, *, wait: bool = False) -> bool:
 
 
 @contextmanager
-def locked(path: Path, *, shared: bool = False) -> Iterator[None]:
+def hold_file_lock(path: Path, *, shared: bool = False) -> Iterator[None]:
     """Wait for the lock of a file, and hold it. Several may hold it `shared` at once."""
     path.parent.mkdir(parents=True, exist_ok=True)
     handle = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
@@ -36,9 +36,9 @@ def locked(path: Path, *, shared: bool = False) -> Iterator[None]:
 
 
 @contextmanager
-def locked_if_free(path: Path) -> Iterator[bool]:
+def hold_file_lock_if_free(path: Path) -> Iterator[bool]:
     """Hold the lock of a file if it is free, and delete the file afterwards."""
-    file = lock_take(path)
+    file = try_lock_file(path)
     if file is None:
         yield False
         return
@@ -50,17 +50,17 @@ def locked_if_free(path: Path) -> Iterator[bool]:
 
 
 @contextmanager
-def locked_when_free(path: Path, wait: Callable[[], object]) -> Iterator[None]:
+def hold_file_lock_when_free(path: Path, wait: Callable[[], object]) -> Iterator[None]:
     """Hold the lock of a file, and delete the file afterwards. `wait` pauses between tries, or raises to give up."""
     while True:
-        with locked_if_free(path) as is_held:
+        with hold_file_lock_if_free(path) as is_held:
             if is_held:
                 yield
                 return
         wait()
 
 
-def is_locked(path: Path) -> bool:
+def is_file_locked(path: Path) -> bool:
     """Say whether somebody holds the exclusive lock of a file. Two who ask at once do not see each other."""
     with suppress(FileNotFoundError), path.open("rb") as file:
         try:
@@ -70,7 +70,7 @@ def is_locked(path: Path) -> bool:
     return False
 
 
-def lock_take(path: Path) -> IO[bytes] | None:
+def try_lock_file(path: Path) -> IO[bytes] | None:
     """Return the file, created if need be, with its lock; None if somebody else has the lock."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     while True:

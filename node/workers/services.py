@@ -23,27 +23,27 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from capabilities.selectors import get_site_identity
 from node.actors.registry import Call
-from node.machine.services.hardware import node_event
-from node.machine.signals import freed
+from node.machine.services.hardware import record_node_event
+from node.machine.signals import capacity_freed
 from node.models import Invitation, Node
 from node.outside import OUTSIDE
-from node.pages.live import changed
-from node.peers.rules.invitations import MACHINE, Link
+from node.pages.live import publish_live_update
+from node.peers.rules.invitations import WORKER_REDEEM_CAPABILITY, InvitationLink
 from node.peers.services.hello import GREET
-from node.peers.services.invitations import still_good
-from node.peers.services.peers import invited_to, own_fingerprint
+from node.peers.services.invitations import require_valid_invitation
+from node.peers.services.peers import read_own_tls_fingerprint, require_own_addresses
 from node.selectors import host_node
-from node.wake import NETWORK, wake
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 from node.workers import rules
-from node.workers.selectors import PATIENCE, awake_at, only_slow
+from node.workers.selectors import NODE_LOST_TIMEOUT, find_listening_start, is_only_slow
 
-REDEEM = MACHINE
-# The first word in the note of an invitation for a host. Only `worker_invite` writes the notes of these rows.
+REDEEM = WORKER_REDEEM_CAPABILITY
+# The first word in the note of an invitation for a host. Only `invite_worker_node` writes the notes of these rows.
 HOST = "host"
 KEPT = timedelta(seconds=NUMBERS.expired_kept_s)
 
 
-def shared() -> dict[str, Any]:
+def require_shared_services() -> dict[str, Any]:
     """Return the addresses of the site's database and broker, and what is wrong with them. Raise Refusal when this
     process does not know them."""
     source: Callable[[], dict[str, Any]] | None = OUTSIDE.shared
@@ -54,9 +54,9 @@ def shared() -> dict[str, Any]:
     return source()
 
 
-def worker_invite(
+def invite_worker_node(
     call: Call, *, name: str, lifetime: timedelta, host: bool = False
-) -> tuple[Invitation, Link, list[str]]:
+) -> tuple[Invitation, InvitationLink, list[str]]:
     """Create an invitation for one machine. Return it, its link, which is stored nowhere, and warnings.
 
     The machine of a `host` invitation gets the site's keys, too.
@@ -70,15 +70,15 @@ def worker_invite(
             hint=f"ask an administrator; another site joins with {DMS} invite, without --worker",
             capability="/",
         )
-    found = shared()
-    if found["faults"]:
+    shared_services = require_shared_services()
+    if shared_services["faults"]:
         raise Refusal(
             "not_shared",
             "another machine cannot join this site as a worker node: "
-            + "; ".join(fault for fault, _ in found["faults"]),
+            + "; ".join(problem for problem, _ in shared_services["faults"]),
             status=409,
             hint="start it with "
-            + " and ".join(hint for _, hint in found["faults"])
+            + " and ".join(hint for _, hint in shared_services["faults"])
             + " (docs/several-machines.md)",
         )
     if name and Node.known.filter(name=name).exists():
@@ -88,13 +88,13 @@ def worker_invite(
             status=409,
             hint="choose another name",
         )
-    addresses = invited_to()
+    addresses = require_own_addresses()
     if host:
         OUTSIDE.hosts_begin()
     secret = PrivateKey.generate()
     expires = call.now + lifetime
     ends_ns = int(expires.timestamp() * NS)
-    link = Link(
+    link = InvitationLink(
         get_site_identity().did,
         host_node().name,
         tuple(addresses),
@@ -103,7 +103,7 @@ def worker_invite(
         ends_ns,
         (REDEEM,),
         (),
-        tls=own_fingerprint(),
+        tls=read_own_tls_fingerprint(),
     ).sign(custody.node_key())
     with transaction.atomic():
         row = Invitation.objects.create(
@@ -118,16 +118,16 @@ def worker_invite(
         services.grant_capabilities(
             get_site_identity(), link.holder, [REDEEM], lifetime + KEPT, action="invoke"
         )
-        node_event(
+        record_node_event(
             call.node,
             "invitation",
             f"invited a {HOST if host else 'worker node'} {name}".strip(),
             actor=call.invoker.did,
         )
-    return row, link, list(found["warnings"])
+    return row, link, list(shared_services["warnings"])
 
 
-def worker_redeem(call: Call, key: str) -> dict[str, str]:
+def issue_worker_credentials(call: Call, key: str) -> dict[str, str]:
     """Return the site's addresses to the machine that holds an invitation, once, encrypted for its key."""
     row = Invitation.objects.filter(did=call.invoker.did).first()
     if row is None or row.offers != [REDEEM]:
@@ -137,13 +137,13 @@ def worker_redeem(call: Call, key: str) -> dict[str, str]:
             status=404,
             hint=f"{DMS} invite --worker here makes one",
         )
-    still_good(row)
+    require_valid_invitation(row)
     now = timezone.now()
-    found = shared()
-    answer = rules.seal(
+    shared_services = require_shared_services()
+    response = rules.seal_worker_credentials(
         {
-            "database_url": found["database_url"],
-            "redis_url": found["redis_url"],
+            "database_url": shared_services["database_url"],
+            "redis_url": shared_services["redis_url"],
             "host_did": get_site_identity().did,
             "release": host_node().release,
             **({"host": OUTSIDE.host_kit()} if row.note.partition(" ")[0] == HOST else {}),
@@ -158,7 +158,7 @@ def worker_redeem(call: Call, key: str) -> dict[str, str]:
             used_at=now, used_by=f"machine {key[:16]}"
         ):
             row.refresh_from_db()
-            still_good(row)
+            require_valid_invitation(row)
             raise Refusal(
                 "invitation_used",
                 f"the invitation was used on {row.used_at or now:%Y-%m-%d %H:%M} UTC",
@@ -166,59 +166,59 @@ def worker_redeem(call: Call, key: str) -> dict[str, str]:
                 hint="an invitation admits one machine, once: ask for a new one",
             )
         text = f"{row} has used its invitation and knows the site's database and broker now"
-        node_event(call.node, "invitation", text, actor=row.created_by.did)
-    return answer
+        record_node_event(call.node, "invitation", text, actor=row.created_by.did)
+    return response
 
 
-def beat(node: Node, now: datetime, *, starting: bool = False) -> bool:
+def record_heartbeat(node: Node, now: datetime, *, starting: bool = False) -> bool:
     """Record a heartbeat of the node's worker. Return True when the node was lost before.
 
     Only a starting worker ends the state offline: a late heartbeat of one that stops must not end it.
     """
     if starting and node.last_seen_at is None:
         # Other sites can choose a node once they know of it, so they are told now and not a minute later.
-        wake(GREET, queue=NETWORK)
+        enqueue_on_commit(GREET, queue=NETWORK_QUEUE)
     row = Node.objects.filter(pk=node.pk) if starting else Node.objects.filter(pk=node.pk, left_at=None)
     if row.filter(left_at=None, lost_at=None).update(last_seen_at=now):
         return False
     with transaction.atomic():
         since = row.values_list("lost_at", flat=True).first()
         if row.update(last_seen_at=now, left_at=None, lost_at=None, removed_at=None):
-            changed(f"node.{node.pk}")
-            freed.send(sender=None, node_id=node.pk)
+            publish_live_update(f"node.{node.pk}")
+            capacity_freed.send(sender=None, node_id=node.pk)
         if since is not None:
-            node_event(node, "presence", f"back after it was lost at {since:%Y-%m-%d %H:%M:%S} UTC")
+            record_node_event(node, "presence", f"back after it was lost at {since:%Y-%m-%d %H:%M:%S} UTC")
     return since is not None
 
 
-def leave(node: Node, now: datetime) -> None:
+def mark_node_offline(node: Node, now: datetime) -> None:
     """Record that the node's worker was stopped on purpose."""
     with transaction.atomic():
         if Node.objects.filter(pk=node.pk, left_at=None).update(left_at=now, lost_at=None):
-            node_event(node, "presence", "offline: its worker was stopped")
+            record_node_event(node, "presence", "offline: its worker was stopped")
 
 
-def _late(now: datetime) -> QuerySet[Node]:
+def _list_overdue_nodes(now: datetime) -> QuerySet[Node]:
     rows = Node.objects.select_related("identity")
-    return rows.filter(left_at=None, lost_at=None, last_seen_at__lt=now - PATIENCE)
+    return rows.filter(left_at=None, lost_at=None, last_seen_at__lt=now - NODE_LOST_TIMEOUT)
 
 
-def newly_lost(now: datetime) -> list[Node]:
+def mark_lost_nodes(now: datetime) -> list[Node]:
     """Mark the nodes that are newly lost, and return them."""
-    if (awake := awake_at()) and now - awake < PATIENCE:
+    if (awake := find_listening_start()) and now - awake < NODE_LOST_TIMEOUT:
         return []
-    found = []
-    for node in itertools.filterfalse(only_slow, _late(now)):
+    lost = []
+    for node in itertools.filterfalse(is_only_slow, _list_overdue_nodes(now)):
         with transaction.atomic():
             # A single conditional UPDATE: a heartbeat that came in the meantime wins.
-            if _late(now).filter(pk=node.pk).update(lost_at=now):
+            if _list_overdue_nodes(now).filter(pk=node.pk).update(lost_at=now):
                 seen = node.last_seen_at
-                node_event(
+                record_node_event(
                     node,
                     "presence",
                     f"lost: its worker was last seen at {seen:%Y-%m-%d %H:%M:%S} UTC",
                     seen=str(seen),
                 )
-                found.append(node)
-    changed(*(f"node.{node.pk}" for node in found))
-    return found
+                lost.append(node)
+    publish_live_update(*(f"node.{node.pk}" for node in lost))
+    return lost

@@ -24,35 +24,35 @@ class Interrupted(SystemExit):
     """
 
 
-def begin_stopping() -> None:
+def signal_worker_stop() -> None:
     """Give the signal, and end the reads that wait for other machines."""
     with _lock:
         STOPPING.set()
-        for link in list(_sockets):
-            _cut(link)
+        for connection in list(_sockets):
+            _shut_down_socket(connection)
 
 
-def leave_if_stopping() -> None:
+def raise_if_stopping() -> None:
     """Raise Interrupted if this worker is stopping."""
     if STOPPING.is_set():
         raise Interrupted
 
 
-def pause(seconds: float) -> None:
+def sleep_unless_stopping(seconds: float) -> None:
     """Sleep, but raise Interrupted as soon as this worker is stopping."""
     if STOPPING.wait(seconds):
         raise Interrupted
 
 
-def cut_when_stopping(link: socket.socket) -> None:
-    """Break this connection when the worker stops. Whoever then reads an error calls `leave_if_stopping` first."""
+def shut_down_socket_on_stop(connection: socket.socket) -> None:
+    """Break this connection when the worker stops. Whoever then reads an error calls `raise_if_stopping` first."""
     with _lock:
-        _sockets.add(link)
+        _sockets.add(connection)
         if STOPPING.is_set():
-            _cut(link)
+            _shut_down_socket(connection)
 
 
-def _cut(link: socket.socket) -> None:
+def _shut_down_socket(connection: socket.socket) -> None:
     with suppress(OSError):
         # A TLS socket's own method would drop its state under the thread that reads.
-        socket.socket.shutdown(link, socket.SHUT_RDWR)
+        socket.socket.shutdown(connection, socket.SHUT_RDWR)

@@ -40,7 +40,7 @@ def simulation(tmp_path_factory):
     file = Path(engine_socket()).with_name("run") / "cdi/simulated.json"
     machine.write_cdi_file(file)
     with closing(docker.from_env()) as client:
-        wait_for(lambda: traits(client).nvidia_names(), what="the engine's look at the CDI file")
+        wait_for(lambda: traits(client).list_nvidia_cdi_names(), what="the engine's look at the CDI file")
     yield machine
     file.unlink()
 

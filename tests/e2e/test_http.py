@@ -10,7 +10,7 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import PrivateKey
-from node.actors.rules.envelope import Envelope, compose
+from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import Handle
 from node.actors.rules.inboxes import REPLY_TO
 from tests.support.curl import each_offer, posted
@@ -29,12 +29,12 @@ def test_the_rest_api_gets_the_body_of_a_request_that_offers_an_upgrade(site: Si
 
 @each_offer
 def test_the_actor_endpoint_gets_the_envelope_of_a_request_that_offers_an_upgrade(site: Site, offer) -> None:
-    key, to = PrivateKey.generate(), Handle.of_did(site.ask("/dms/node/peers/self")["DID"]["uri"])
+    key, to = PrivateKey.generate(), Handle.from_did(site.ask("/dms/node/peers/self")["DID"]["uri"])
     questions = [
-        compose(
+        compose_envelope(
             to=to,
             behavior="/dms/cap/list",
-            sender=Handle.of_key(key.public),
+            sender=Handle.from_key(key.public),
             payload={},
             nonce=nonce,
             now_ns=time.time_ns(),

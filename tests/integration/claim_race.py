@@ -29,7 +29,7 @@ from deployments.remote.services import conversation
 from dmsweb.database.schema import migrate_if_needed
 from node.models import Node
 from node.outside import OUTSIDE
-from node.workers.claims import a_worker_has_ended
+from node.workers.claims import detect_ended_workers
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import wait_for
 from tests.unit.deployments import world
@@ -120,12 +120,12 @@ def only_the_claims_of_an_ended_worker_are_dropped(node: Node) -> None:
 
         return paused(hold), Part.objects.filter(pk=part.pk).exclude(lease_until=None).exists
 
-    a_worker_has_ended()  # those of the rounds before
+    detect_ended_workers()  # those of the rounds before
     (living, of_living), (killed, of_killed) = holder(), holder()
-    assert not a_worker_has_ended()
+    assert not detect_ended_workers()
     killed.kill()
     killed.join(WAIT_S)
-    assert [a_worker_has_ended(), a_worker_has_ended()] == [True, False]
+    assert [detect_ended_workers(), detect_ended_workers()] == [True, False]
     conversation.part_claims_drop()
     assert (of_living(), of_killed()) == (True, False)
     ends_well(living)

@@ -129,12 +129,12 @@ class Fight:
             if kind == "commit":
                 self.commit(name, *rest)
             elif kind == "release":
-                ledger.release([name])
+                ledger.release_reservations([name])
             elif kind == "expire":
-                ledger.expire(timezone.now())
+                ledger.delete_expired_reservations(timezone.now())
             else:
                 try:
-                    ledger.allocate(name)
+                    ledger.allocate_reservation(name)
                 except Refusal as refusal:
                     assert refusal.code == "allocation_not_committed", refusal.detail
 

@@ -49,7 +49,7 @@ def main() -> None:
 
         def commit() -> None:
             with transaction.atomic():
-                ledger.lock(node)
+                ledger.lock_ledger(node)
                 held.set()
                 wait_for(somebody_waits, what="the other transaction")
                 items, until = [ledger.LedgerItem(name, Resources(1))], timezone.now() + timedelta(hours=1)

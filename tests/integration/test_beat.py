@@ -22,8 +22,8 @@ from redis import Redis
 
 from capabilities.config.numbers import NUMBERS
 from node.models import Node, PeriodicTask
-from node.periodic.lease import KEY, living_beat
-from node.wake import node_queue
+from node.periodic.lease import KEY, read_beat_lease_holder
+from node.wake import format_node_queue
 from tests.support.services import redis_server
 from tests.unit.node.machines import make_node
 from workers.runtime import beat
@@ -95,8 +95,8 @@ def test_the_site_and_each_living_node_get_their_tasks_once_an_interval(rig: Rig
     host, other, _never_seen = living("host"), living("other"), make_node("new")
     assert rig.run(22, rig.beat()) == {
         ("monitor", "site"): 4,
-        (node_queue(host.pk), "node"): 4,
-        (node_queue(other.pk), "node"): 4,
+        (format_node_queue(host.pk), "node"): 4,
+        (format_node_queue(other.pk), "node"): 4,
     }
     assert shown() == {("site", None), ("hourly", None), ("node", "host"), ("node", "other")}
 
@@ -107,7 +107,7 @@ def test_a_node_that_joins_goes_and_comes_back_is_followed(rig: Rig, away: str) 
     one = rig.beat()
     rig.run(3, one)
     node = living("other")
-    its = (node_queue(node.pk), "node")
+    its = (format_node_queue(node.pk), "node")
     assert rig.run(10, one)[its] == 1
     Node.objects.filter(pk=node.pk).update(**{away: timezone.now()})
     rig.run(3, one)
@@ -119,13 +119,13 @@ def test_a_node_that_joins_goes_and_comes_back_is_followed(rig: Rig, away: str) 
 
 
 def test_a_second_beat_stands_by_and_takes_over_when_the_first_stops(rig: Rig) -> None:
-    assert living_beat() == ""
+    assert read_beat_lease_holder() == ""
     first, second = rig.beat(), rig.beat()
     assert rig.run(22, first, second) == {("monitor", "site"): 4}
     second.close()
-    assert living_beat().startswith("process ")
+    assert read_beat_lease_holder().startswith("process ")
     first.close()
-    assert living_beat() == ""
+    assert read_beat_lease_holder() == ""
     assert rig.run(9, second) == {("monitor", "site"): 1}
 
 
@@ -138,7 +138,7 @@ def test_a_beat_whose_lease_has_run_out_leaves_the_work_to_its_successor(rig: Ri
     second.tick()
     assert rig.run(12, first) == {}
     first.close()
-    assert living_beat()
+    assert read_beat_lease_holder()
 
 
 def test_a_task_has_one_waiting_message_which_does_not_expire(rig: Rig) -> None:
@@ -150,7 +150,7 @@ def test_a_task_has_one_waiting_message_which_does_not_expire(rig: Rig) -> None:
     for _ in range(2):
         with closing(rig.beat()) as one:
             rig.run(60, one, read=False)
-    waiting = [*rig.take("monitor"), *rig.take(node_queue(host.pk))]
+    waiting = [*rig.take("monitor"), *rig.take(format_node_queue(host.pk))]
     assert sorted(message["task"] for message in waiting) == ["hourly", "node", "site"]
     assert [message["expires"] for message in waiting] == [None] * 3
 
@@ -192,7 +192,7 @@ def test_beat_waits_for_a_broker_that_is_away(unserved: Rig, tmp_path: Path) -> 
     # After an outage every sweep is due, because wake-ups were lost.
     for expected in ({"site"}, {"site", "hourly"}):
         unserved.run(60, one, read=False)
-        assert living_beat() == ""
+        assert read_beat_lease_holder() == ""
         with redis_server(tmp_path):
             assert {task for _, task in unserved.run(9, one)} == expected
     one.close()

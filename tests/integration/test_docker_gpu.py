@@ -92,7 +92,7 @@ def test_a_gpu_comes_by_its_cdi_name_or_else_from_the_node(
     file = folder / "nvidia.json"
     file.write_text(json.dumps({"cdiVersion": "0.5.0", "kind": "nvidia.com/gpu", "devices": [device]}))
     try:
-        wait_for(lambda: traits(docker_client).nvidia_names(), "the engine's look at the file")
+        wait_for(lambda: traits(docker_client).list_nvidia_cdi_names(), "the engine's look at the file")
         rig.docker.driver = emulated(tmp_path, real=True)
         look = ("sh", "-c", "echo $CAME; ls /dev | grep 'nvidia[0-9]'")
         said = [rig.run(*look, gpus=({"vendor": "NVIDIA", "uuid": uuid},))[1] for uuid in UUIDS]

@@ -254,7 +254,7 @@ def test_the_next_deployment_gets_the_network_that_is_ready(rig: Rig, docker_cli
 def test_a_deployment_that_waits_for_its_turn_gets_a_network_that_has_become_free(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    networks, genuine = rig.docker._networks, network.locked
+    networks, genuine = rig.docker._networks, network.hold_file_lock
     first = networks.ensure("ends")
 
     def ended_meanwhile(path: Path) -> Any:
@@ -262,7 +262,7 @@ def test_a_deployment_that_waits_for_its_turn_gets_a_network_that_has_become_fre
             networks.remove("ends")
         return genuine(path)
 
-    monkeypatch.setattr(network, "locked", ended_meanwhile)
+    monkeypatch.setattr(network, "hold_file_lock", ended_meanwhile)
     assert networks.ensure("waits") == first
     assert networks_of(rig, docker_client) == [first]
     monkeypatch.undo()

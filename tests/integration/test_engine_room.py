@@ -139,7 +139,7 @@ def test_a_node_is_told_once_to_stop_the_allocations_of_a_deployment(
         if task == waking.SYNC:
             woken.append(key)
 
-    monkeypatch.setattr(waking, "wake", wake)
+    monkeypatch.setattr(waking, "enqueue_on_commit", wake)
     Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
     for row in deployment.allocations.all():
         deployment_advance(deployment.pk)

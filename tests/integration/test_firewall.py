@@ -9,7 +9,7 @@ import pytest
 
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.workload.networks import IN_NETWORKS
-from node.firewall.rules.egress import Egress, Opening, Proof, Reach
+from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerification, Reach
 from tests.integration.docker_rig import wait_for
 from tests.integration.firewall_rig import FAR, GUEST, OPEN, SEALED, GuardedRig, node, place
 from tests.support.namespaces import MOCK_PORT, Namespace
@@ -58,8 +58,12 @@ def test_a_guest_reaches_the_internet_and_its_deployment_and_visitors_reach_it(
 
 def test_a_changed_egress_is_applied_to_running_containers_however_they_began(node: GuardedRig) -> None:
     everything, public = set(node.place.targets), node.place.machine.plan.address
-    own = Opening(IPv4Network(public), 18001, "tcp")
-    allowed = (own, Opening(IPv4Network(BEYOND[0])), Opening(IPv4Network(BEYOND[1]), MOCK_PORT, "udp"))
+    own = FirewallOpening(IPv4Network(public), 18001, "tcp")
+    allowed = (
+        own,
+        FirewallOpening(IPv4Network(BEYOND[0])),
+        FirewallOpening(IPv4Network(BEYOND[1]), MOCK_PORT, "udp"),
+    )
     guest, usual = node.serve(GUEST, ports=(PortBinding(18001, 80),)), node.serve(OPEN, deployment="own")
     more = {"own port": f"{public}:18001"}
     for of_guest, of_own, by_guest, by_own in (
@@ -101,7 +105,7 @@ def test_a_table_that_is_removed_under_running_guests_comes_back_without_the_sit
 
 
 def test_the_proof_holds_and_leaves_nothing(node: GuardedRig) -> None:
-    assert node.firewall.prove() == Proof(True)
+    assert node.firewall.prove() == FirewallVerification(True)
     assert (node.left(), node.rules()) == ([], "")
 
 
@@ -111,7 +115,7 @@ def test_the_next_guest_gets_a_spare_network_without_a_load_and_nothing_stays_at
     def handle() -> str:
         return node.place.machine.inside.run("nft", "-a", "list", "table", *node.table.split()).split("\n")[0]
 
-    first = node.serve(Egress(Reach.INTERNET, (Opening(IPv4Network(BEYOND[0])),)))
+    first = node.serve(Egress(Reach.INTERNET, (FirewallOpening(IPv4Network(BEYOND[0])),)))
     node.docker.stand_by(wanted=True)
     loaded = handle()
     second = node.serve(GUEST, deployment="second")

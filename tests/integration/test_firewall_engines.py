@@ -12,7 +12,7 @@ import docker
 import pytest
 
 from dmsweb.testbed.shell import run
-from node.firewall.rules.egress import Opening
+from node.firewall.rules.egress import FirewallOpening
 from tests.integration.docker_rig import Rig
 from tests.integration.firewall_rig import GUEST, OPEN, SEALED, SERVE, dialling
 from tests.launcher.newer.running import NewerEngine, newer_engine
@@ -46,7 +46,7 @@ def cabled(engine: NewerEngine) -> Iterator[None]:
 def test_the_firewall_holds_on_newer_engines(name: str, tmp_path: Path) -> None:
     require("nft")
     targets = {key: f"{address}:{MOCK_PORT}" for key, address in TARGETS.items()} | {"mate": "mate"}
-    allowed = replace(GUEST, openings=(Opening(IPv4Network(TARGETS["private"])),))
+    allowed = replace(GUEST, openings=(FirewallOpening(IPv4Network(TARGETS["private"])),))
     with newer_engine(require(name)) as engine, cabled(engine):
         node = Rig(tmp_path, Engine(engine.environment))
         assert (proof := node.docker.firewall.prove()).holds, proof.detail

@@ -17,9 +17,9 @@ from django.conf import LazySettings
 from deployments.spec.ensemble.workload.hooks import PRE_START
 from deployments.spec.ensemble.workload.model import Workload
 from dmsweb.testbed.shell import PATH, within
-from node.firewall.rules.egress import Egress, Opening, Proof
+from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerification
 from node.firewall.rules.standing import State as Standing
-from node.firewall.selectors import standing_of
+from node.firewall.selectors import get_firewall_status
 from node.models import NodeEvent
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import wait_for
@@ -146,9 +146,11 @@ def test_no_packet_passes_while_the_table_is_replaced(node: GuardedRig) -> None:
     dialler = node.start("sh", "-c", loop, egress=GUEST, dns_name="dialler")
     wait_for(lambda: "refused" in node.text(dialler), "the first try")
     for port in range(1, 25):
-        node.docker.guard(node.deployment, replace(GUEST, openings=(Opening(IPv4Network(BEYOND[0]), port),)))
+        node.docker.guard(
+            node.deployment, replace(GUEST, openings=(FirewallOpening(IPv4Network(BEYOND[0]), port),))
+        )
     assert not node.place.on_lan.arrivals
-    node.docker.guard(node.deployment, replace(GUEST, openings=(Opening(IPv4Network(BEYOND[0])),)))
+    node.docker.guard(node.deployment, replace(GUEST, openings=(FirewallOpening(IPv4Network(BEYOND[0])),)))
     assert node.reached(app) == {*FAR, "private"}
 
 
@@ -165,7 +167,7 @@ def test_a_changed_local_network_with_public_addresses_is_closed_at_the_next_loo
 def test_two_nodes_on_one_engine_keep_their_own_rules(node: GuardedRig) -> None:
     second = GuardedRig(node.home / "second", node.place)
     try:
-        theirs = second.serve(replace(GUEST, openings=(Opening(IPv4Network(BEYOND[0])),)))
+        theirs = second.serve(replace(GUEST, openings=(FirewallOpening(IPv4Network(BEYOND[0])),)))
         own = node.serve(GUEST)
         assert (node.reached(own), second.reached(theirs)) == (FAR, {*FAR, "private"})
     finally:
@@ -186,7 +188,7 @@ def test_the_proof_tells_a_firewall_from_silence_and_from_a_leak(
     node: GuardedRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with another_firewall(node, 'iifname != "lo" ct state new drop'):
-        assert node.firewall.prove() == Proof(True)
+        assert node.firewall.prove() == FirewallVerification(True)
         monkeypatch.setattr(table, "USUAL", OPEN)  # the table lets the test guest pass
         assert node.firewall.prove().detail == "the packets of a test guest do not pass the node's rules"
     assert node.firewall.prove().detail == "a test guest has reached this machine"
@@ -208,7 +210,7 @@ def test_the_owner_hears_of_a_removed_table_and_guests_stop_only_if_it_cannot_be
     watch.demand_proof(row)
     node.place.nft(f"delete table {node.table}")
     wait_for(lambda: told(TAMPERED), "the line on the timeline")
-    assert node.running(app) and standing_of(row).state is Standing.HOLDS
+    assert node.running(app) and get_firewall_status(row).state is Standing.HOLDS
     # Nobody else can change a table that a running program owns.
     command = [*within(node.place.machine.inside.name), "nft", "-i"]
     with subprocess.Popen(
@@ -225,7 +227,7 @@ def test_the_owner_hears_of_a_removed_table_and_guests_stop_only_if_it_cannot_be
         with pytest.raises(ExecutorError, match="the firewall cannot be loaded: the kernel refuses"):
             node.serve(GUEST)
     watch.turn(row)
-    assert standing_of(row).state is Standing.HOLDS and node.reached(node.serve(GUEST)) == FAR
+    assert get_firewall_status(row).state is Standing.HOLDS and node.reached(node.serve(GUEST)) == FAR
 
 
 def test_the_firewall_outlasts_restarts_of_engine_and_machine_and_a_flush_of_all_rules(

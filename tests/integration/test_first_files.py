@@ -27,7 +27,7 @@ def test_a_volume_that_was_filled_in_part_is_filled_again(rig: Rig, monkeypatch:
             raise Interrupted
 
     request = rig.request("true", mounts=volume())
-    monkeypatch.setattr(volumes, "leave_if_stopping", stop_in_the_middle)
+    monkeypatch.setattr(volumes, "raise_if_stopping", stop_in_the_middle)
     with pytest.raises(Interrupted):
         rig.docker.start(request)
     assert any(request.mounts[0].source.iterdir())

@@ -144,7 +144,7 @@ class Apart(Running):
         """Say whether a question is answered."""
         try:
             # Not for long: it is asked again.
-            answer = self.carry(f"/p2p/{other.peer_id}", self.envelope(other.handle), connect_s=3.0)
+            answer = self.send_envelope(f"/p2p/{other.peer_id}", self.envelope(other.handle), connect_s=3.0)
         except Unreachable:
             return False
         return Envelope.parse(answer).sender == other.handle

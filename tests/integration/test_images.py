@@ -10,10 +10,10 @@ from docker import DockerClient
 from docker.errors import ImageNotFound
 
 from capabilities.config.numbers import Numbers
-from node.image.services import image_delete_ask, image_pull_ask
-from node.machine.services.ledger import free_now, ledger
+from node.image.services import request_image_deletion, request_image_pull
+from node.machine.services.ledger import find_free_capacity, ledger
 from node.models import Image, Node, NodeEvent, Onboarding
-from node.volume.services import volume_measured, volume_mounted
+from node.volume.services import record_volume_mount, record_volume_size
 from tests.integration.docker_registry import Registry, push, registry, relay
 from tests.integration.docker_rig import Rig
 from tests.support.engine import traits
@@ -56,7 +56,7 @@ def pulled(node: Node, store: Registry, docker_client: DockerClient) -> Callable
     def pull(name: str) -> Image:
         reference = f"{store.host}/{name}:1"
         push(docker_client, reference, size=SIZE)
-        asked = image_pull_ask(node, world.make_owner(), reference)
+        asked = request_image_pull(node, world.make_owner(), reference)
         served(node, asked)
         return Image.objects.get(node=node, label=reference)
 
@@ -83,7 +83,7 @@ def test_what_the_site_has_pulled_counts_and_goes_when_nothing_uses_it(
     assert row.brought and row.counted_bytes == on_disk(docker_client)
     assert row.size_bytes == on_disk(docker_client)
     assert ledger(node).images.disk_bytes == row.counted_bytes
-    view = free_now(node, {})
+    view = find_free_capacity(node, {})
     assert view is not None and view[0].free.disk_bytes == view[0].onboarded.disk_bytes
     cleaning.turn(node)
     assert there(docker_client, row)
@@ -109,7 +109,7 @@ def test_room_comes_from_the_least_recently_used_image_that_nothing_uses(
         assert [there(docker_client, row) for row in (used, new)] == [True, False]
         row = Image.objects.get(node=node, label=used.label)
         assert (row.busy, row.containers) == (True, [container.name])
-        view = free_now(node, {})
+        view = find_free_capacity(node, {})
         assert view is not None and view[0].free.disk_bytes == used.counted_bytes * 3 // 2
     finally:
         container.remove()
@@ -129,7 +129,7 @@ def test_what_people_pull_or_name_by_hand_stays(
     named, again = pulled("named"), pulled("again")
     docker_client.images.get(named.image_id).tag(f"{store.host}/mine", "1")
     docker_client.images.pull(again.label)  # the engine says that it is up to date
-    asked = image_pull_ask(node, world.make_owner("bob"), hand)
+    asked = request_image_pull(node, world.make_owner("bob"), hand)
     served(node, asked)
     assert not Image.objects.filter(pk=asked.pk).exists()
     assert cleaning.turn(node, lacking=1 << 60) == 0
@@ -150,11 +150,11 @@ def test_an_image_that_does_not_fit_is_refused_with_what_holds_the_disk(
     reference = f"{store.host}/large:1"
     push(docker_client, reference, size=4 << 20)
     Onboarding.objects.filter(node=node).update(disk_bytes=3 << 20)
-    volume = volume_mounted(node, owner=world.make_owner(), folder="f", name="full", now=timezone.now())
-    volume_measured(volume.pk, 2 << 20, timezone.now())
+    volume = record_volume_mount(node, owner=world.make_owner(), folder="f", name="full", now=timezone.now())
+    record_volume_size(volume.pk, 2 << 20, timezone.now())
     # An engine tells the size of a layer only while it is still downloading it.
     with relay(store.port, 2 << 20) as slow:
-        asked = image_pull_ask(node, world.make_owner("bob"), f"{slow.host}/large:1")
+        asked = request_image_pull(node, world.make_owner("bob"), f"{slow.host}/large:1")
         served(node, asked)
     assert Image.objects.get(pk=asked.pk).state == "failed"
     told = Image.objects.get(pk=asked.pk).progress
@@ -167,7 +167,7 @@ def test_a_request_to_delete_an_image_waits_for_the_container_of_a_deleted_deplo
     row = pulled("left")
     container = docker_client.containers.create(row.image_id, labels={"dms.node": node.identity.did})
     try:
-        image_delete_ask(row)
+        request_image_deletion(row)
         cleaning.turn(node)
         assert there(docker_client, row)
     finally:

@@ -29,11 +29,11 @@ from deployments.removal import deployments_delete
 from deployments.rules import states
 from deployments.services.stop import stop_ask
 from node.actors.registry import Call
-from node.machine.services import kept
+from node.machine.services import kept_containers
 from node.machine.services.ledger import ledger
-from node.machine.services.onboarding import offboard
+from node.machine.services.onboarding import offboard_machine
 from node.models import KeptContainer
-from node.wake import node_queue
+from node.wake import format_node_queue
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.turns import Site, container, row, site
 from tests.support import runner as run
@@ -305,12 +305,12 @@ def test_the_node_is_told_at_once_to_remove_a_kept_container(
 ) -> None:
     deployment = stopped(site)
     woken: list[tuple[str, str]] = []
-    monkeypatch.setattr(kept, "wake", lambda task, queue: woken.append((task, queue)))
+    monkeypatch.setattr(kept_containers, "enqueue_on_commit", lambda task, queue: woken.append((task, queue)))
     if then == "deleted":
         deployments_delete([deployment.pk], actor="")
     else:
-        offboard(Call(invoker=site.node.identity, node=site.node, now=timezone.now(), source="cli"))
-    assert woken == [(remove_unwanted.name, node_queue(site.node.pk))]
+        offboard_machine(Call(invoker=site.node.identity, node=site.node, now=timezone.now(), source="cli"))
+    assert woken == [(remove_unwanted.name, format_node_queue(site.node.pk))]
     remove_unwanted()
     assert site.docker.executions(site.node.identity.did) == []
     assert not KeptContainer.objects.exists()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from node.logger.rules.spans import measured
+from node.logger.rules.spans import trace_methods
 from tests.integration.process_site import Bench, process_bench
 from tests.support.require import require
 from workers.executors.process import ProcessExecutor
@@ -34,7 +34,7 @@ def left(bench: Bench) -> list[Path]:
 
 
 def test_the_executor_of_a_site_leaves_no_test_sandbox(bench: Bench) -> None:
-    assert measured(bench.executor, "executor.process", *TRACED).availability().available
+    assert trace_methods(bench.executor, "executor.process", *TRACED).availability().available
     assert not left(bench)
 
 

@@ -26,11 +26,11 @@ def test_a_silent_broker_holds_up_one_caller_and_not_the_next(
         pid = client.info()["process_id"]
         os.kill(pid, signal.SIGSTOP)
         try:
-            wake.send("task", queue="first")
+            wake.enqueue_now("task", queue="first")
         finally:
             os.kill(pid, signal.SIGCONT)
-        wake.send("task", queue="next")
+        wake.enqueue_now("task", queue="next")
         assert client.llen("next") == 0
         monkeypatch.setattr(wake, "_silent_until", 0.0)
-        wake.send("task", queue="later")
+        wake.enqueue_now("task", queue="later")
         assert client.llen("later") == 1

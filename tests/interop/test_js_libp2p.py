@@ -21,7 +21,7 @@ pytest.importorskip("libp2p")
 
 from capabilities.key.rules.keys import PrivateKey
 from dmsweb.launch.assets import npm_ci
-from node.actors.rules.envelope import Envelope, compose
+from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site, running_site
@@ -116,9 +116,9 @@ def other(site: Site) -> Iterator[Running]:
 
 def envelope(**changes: Any) -> Envelope:
     values: dict[str, Any] = {"behavior": "/broadcast/hello", "topic": HELLO} | changes
-    return compose(
+    return compose_envelope(
         to=EMPTY,
-        sender=Handle.of_key(STRANGER.public),
+        sender=Handle.from_key(STRANGER.public),
         payload={"n": time.time_ns()},
         nonce=time.time_ns(),
         now_ns=time.time_ns(),

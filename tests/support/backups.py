@@ -13,8 +13,8 @@ import httpx
 from minio import Minio
 
 from node.backup.models import BackupRepository
-from node.backup.rules.location import Location
-from node.backup.services import sealed
+from node.backup.rules.location import RepositoryLocation
+from node.backup.services import seal_repository_location
 from tests.support.require import require
 from tests.support.services import free_port, wait_for
 from workers.storage.backup.access import backup_folder
@@ -26,10 +26,10 @@ S3_KEYS = {"AWS_ACCESS_KEY_ID": "the-access-key", "AWS_SECRET_ACCESS_KEY": "the-
 
 def set_up_repository(folder: Path) -> Restic:
     """Give the site of this process a new repository in a folder, without a schedule."""
-    restic = Restic(Location(str(folder), KEY), backup_folder("restic"))
+    restic = Restic(RepositoryLocation(str(folder), KEY), backup_folder("restic"))
     restic.init()
     BackupRepository.objects.create(
-        address=str(folder), sealed=sealed(restic.location), restic_id=restic.identity()
+        address=str(folder), sealed=seal_repository_location(restic.location), restic_id=restic.identity()
     )
     return restic
 

@@ -39,7 +39,7 @@ def begin(name: str, make: Callable[[PrivateKey], Made]) -> tuple[PrivateKey, Ma
     What a process remembers of earlier rows is forgotten. `make` is called again where the database has such rows
     already, and on PostgreSQL, whose sequences would not know the numbers that are written back.
     """
-    actor.stop()
+    actor.stop_local_actor()
     selectors.clear_context_cache()
     kept = _kept.get(name)
     if kept is not None and not _rows(kept.filled):

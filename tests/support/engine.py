@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from node.machine.rules.engines import Traits
+from node.machine.rules.engines import EngineTraits
 from tests.launcher.newer.running import ENGINE_VARIABLE, PODMAN
 from tests.support.require import require
 
@@ -69,9 +69,9 @@ APPLETS = [
 ]
 
 
-def traits(docker_client: DockerClient) -> Traits:
+def traits(docker_client: DockerClient) -> EngineTraits:
     """Return what the engine of the tests can do."""
-    return Traits.of(docker_client.version(), docker_client.info())
+    return EngineTraits.from_engine_info(docker_client.version(), docker_client.info())
 
 
 def is_podman() -> bool:

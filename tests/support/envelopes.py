@@ -12,7 +12,7 @@ import httpx
 
 from capabilities.key.rules import keystore
 from capabilities.key.rules.keys import PrivateKey
-from node.actors.rules.envelope import Envelope, Payload, compose
+from node.actors.rules.envelope import Envelope, Payload, compose_envelope
 from node.actors.rules.handle import Handle
 from tests.support.site import Site
 
@@ -38,7 +38,7 @@ class Signer:
     @property
     def did(self) -> str:
         """The DID behind the key."""
-        return Handle.of_key(self.key.public).did
+        return Handle.from_key(self.key.public).did
 
     def http(self) -> httpx.Client:
         """Return a client of the site's REST API."""
@@ -61,10 +61,10 @@ class Signer:
     ) -> Envelope:
         """Return a signed envelope to the site's node, or to everybody on `topic`."""
         number = secrets.randbits(63) if nonce is None else nonce
-        drafted = compose(
+        drafted = compose_envelope(
             to=Handle() if topic else self.node(),
             behavior=behavior,
-            sender=Handle.of_key(self.key.public, f"user-{number}"),
+            sender=Handle.from_key(self.key.public, f"user-{number}"),
             payload={} if payload is None else payload,
             nonce=number,
             now_ns=time.time_ns(),

@@ -76,7 +76,7 @@ class Availability:
     platforms: list[str] | None = None
     # The resources that the executor cannot limit, although each allocation has a limit of it.
     unlimited: list[str] = field(default_factory=list)
-    # The keys of `node.machine.rules.engines.INABILITIES` that hold for its container engine.
+    # The keys of `node.machine.rules.engines.ENGINE_LIMITATIONS` that hold for its container engine.
     cannot: list[str] = field(default_factory=list)
     # A lasting digest of its container engine, if it can run the routers of private networks.
     router: str = ""

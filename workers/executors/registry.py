@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from django.conf import settings
 
-from node.logger.rules.spans import measured
+from node.logger.rules.spans import trace_methods
 from workers.executors.base import Availability, Executor
 
 logger = logging.getLogger(__name__)
@@ -68,7 +68,8 @@ def executors(node_did: str) -> dict[str, Executor]:
     with _lock:
         if key not in _made:
             _made[key] = {
-                name: measured(make(node_did), f"executor.{name}", *TRACED) for name, make in MAKERS.items()
+                name: trace_methods(make(node_did), f"executor.{name}", *TRACED)
+                for name, make in MAKERS.items()
             }
         return _made[key]
 

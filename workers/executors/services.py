@@ -10,9 +10,9 @@ from dataclasses import asdict
 from django.utils import timezone
 
 from deployments.lifecycle.allocation.rules.usage import cpu_percent
-from node.machine.services.hardware import external_containers_record, node_event
+from node.machine.services.hardware import record_external_containers, record_node_event
 from node.models import ForeignContainer, Node
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 from workers.executors.base import Executor, ExecutorError, ExternalContainer, Stats
 from workers.executors.registry import availability_report, executors
 
@@ -44,9 +44,9 @@ def _record(node: Node) -> None:
             before = (node.executors or {}).get(name)
             if before is None or bool(before.get("available")) != now["available"]:
                 word = "can be used" if now["available"] else f"cannot be used: {now['detail']}"
-                node_event(node, "executor", f"executor {name} {word}", executor=name)
+                record_node_event(node, "executor", f"executor {name} {word}", executor=name)
         node.executors = report
-        changed(f"node.{node.pk}")
+        publish_live_update(f"node.{node.pk}")
 
 
 logger = logging.getLogger(__name__)
@@ -78,7 +78,7 @@ class ExternalContainerWatch:
             self._failing.discard(name)
             rows = [self._row(one) for one in seen]
             if seen or ForeignContainer.objects.filter(node=self._node, executor=name).exists():
-                count += external_containers_record(self._node, name, rows, timezone.now())
+                count += record_external_containers(self._node, name, rows, timezone.now())
             if seen:
                 self._before = {one.container_id: one.stats for one in seen if one.stats}
         return count

@@ -100,7 +100,7 @@ def _pulled(engine: Engine, request: ExecutionRequest, private: Private) -> Imag
         demand_open_registry(image, settings.GUEST_REGISTRIES)
     request.progress("image 0 %")
     # Docker pulls a digest that it already knows without asking the registry.
-    if "@" in image and TAGS not in engine.traits.cannot:
+    if "@" in image and TAGS not in engine.traits.limitations:
         _demand_manifest(engine, image, login, request.cancelled, NUMBERS.docker_timeout_s)
     before, began = records.listed(engine), time.time()
     with marks.pulling(engine, image, before):

@@ -22,23 +22,23 @@ from deployments.spec.ensemble.workload.options import RegistryLogin
 from deployments.storage.image.kept import images_kept_on, images_running, images_scheduled_on
 from deployments.storage.image.selectors import images_awaited_on, images_used_on
 from deployments.storage.secret.services import login_of
-from node.image.rules import Stored, asked_for, counted, expendable
+from node.image.rules import StoredImage, compute_image_disk_usage, resolve_image_ids, select_images_to_delete
 from node.image.services import (
-    Found,
-    demand_image_room,
-    image_kept,
-    images_found,
-    pull_ended,
-    pull_told,
-    pulls_open,
+    ObservedImage,
+    cancel_image_deletion,
+    finish_image_pull,
+    list_pending_pulls,
+    record_pull_progress,
+    require_image_capacity,
+    sync_image_rows,
 )
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from node.machine.services import onboarding
-from node.machine.services.hardware import node_event, usage_now
-from node.machine.services.ledger import free_now, ledger
+from node.machine.services.hardware import record_node_event, require_machine_usage
+from node.machine.services.ledger import find_free_capacity, ledger
 from node.models import Image, Node
-from node.wake import node_queue
-from node.workers.rules import on_worker_node
+from node.wake import format_node_queue
+from node.workers.rules import is_on_worker_node
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.registry import executors
@@ -72,7 +72,7 @@ def stock_of(node: Node) -> Stock | None:
 
 def own_images_build(node: Node) -> None:
     """Build the helper images of an onboarded node. If that fails, the first use tries again and says why."""
-    if (docker := _docker_of(node)) and onboarding.status(node):
+    if (docker := _docker_of(node)) and onboarding.is_onboarded(node):
         with suppress(ExecutorError):
             docker.own_images_build()
 
@@ -84,21 +84,23 @@ def turn(node: Node, lacking: int = 0) -> int:
     """
     stock = stock_of(node)
     state = (node.executors or {}).get("docker") or {}
-    for row in pulls_open(node):
+    for row in list_pending_pulls(node):
         if stock is not None and state.get("available"):
-            send_once(PULL, row.pk, queue=node_queue(node.pk))
+            send_once(PULL, row.pk, queue=format_node_queue(node.pk))
         else:
-            pull_ended(row, f"{node.name} has no container engine: {state.get('detail') or 'none was found'}")
+            finish_image_pull(
+                row, f"{node.name} has no container engine: {state.get('detail') or 'none was found'}"
+            )
     if stock is None or not state.get("available"):
         return 0
     seen, stored = _record(node, stock)
     wanted = _wanted_gone(node, seen)
     lacking = max(lacking, bytes_lacking(node))
-    due = expendable(
+    due = select_images_to_delete(
         stored,
         now=timezone.now(),
         kept_s=NUMBERS.image_kept_s,
-        lacking=lacking,
+        needed_bytes=lacking,
     )
     freed = 0
     by_id = {one.image_id: one for one in seen}
@@ -114,7 +116,7 @@ def _delete_caches(node: Node, unused_s: float) -> int:
     from workers.images.building import caches
 
     if freed := caches.clean(settings.DMS_HOME.root, unused_s):
-        node_event(node, "image", f"deleted caches of builds ({show_bytes(freed)})")
+        record_node_event(node, "image", f"deleted caches of builds ({format_byte_size(freed)})")
     return freed
 
 
@@ -127,9 +129,11 @@ def _wanted_gone(node: Node, seen: Sequence[Seen]) -> set[str]:
     wanted = set(Image.objects.filter(node=node, delete_wanted=True).values_list("image_id", flat=True))
     if not wanted:
         return wanted
-    used = asked_for(images_used_on(node), _names(seen)) | {one.image_id for one in seen if one.containers}
+    used = resolve_image_ids(images_used_on(node), _names(seen)) | {
+        one.image_id for one in seen if one.containers
+    }
     for key in wanted & used:
-        image_kept(node, key)
+        cancel_image_deletion(node, key)
     return wanted - used - {one.image_id for one in seen if one.busy}
 
 
@@ -137,7 +141,7 @@ def _names(seen: Iterable[Seen]) -> dict[str, tuple[str, ...]]:
     return {one.image_id: (*one.names, *one.digests) for one in seen}
 
 
-def _record(node: Node, stock: Stock) -> tuple[list[Seen], list[Stored]]:
+def _record(node: Node, stock: Stock) -> tuple[list[Seen], list[StoredImage]]:
     """Store the images that are on the engine now, and return them, also with what uses them."""
     with RECORDING:  # an older list must not replace a newer one
         seen = stock.look()
@@ -147,12 +151,12 @@ def _record(node: Node, stock: Stock) -> tuple[list[Seen], list[Stored]]:
     return seen, images
 
 
-def _store(node: Node, seen: Sequence[Seen], images: Sequence[Stored]) -> None:
-    counts, busy = counted(images), {one.key for one in images if one.busy}
-    images_found(
+def _store(node: Node, seen: Sequence[Seen], images: Sequence[StoredImage]) -> None:
+    counts, busy = compute_image_disk_usage(images), {one.key for one in images if one.busy}
+    sync_image_rows(
         node,
         [
-            Found(
+            ObservedImage(
                 image_id=one.image_id,
                 names=one.names or one.digests,
                 size_bytes=one.size_bytes,
@@ -169,17 +173,20 @@ def _store(node: Node, seen: Sequence[Seen], images: Sequence[Stored]) -> None:
     )
 
 
-def _stored(node: Node, seen: Iterable[Seen]) -> list[Stored]:
+def _stored(node: Node, seen: Iterable[Seen]) -> list[StoredImage]:
     """Return the images with what uses them now: containers, and allocations that have not ended.
 
     An image for which a deployment waits counts as just used: it does not expire, and is the last to give up its room.
     Those of the last versions and of schedules do not expire either, and go just before it.
     """
     names = _names(seen)
-    asked, awaited = asked_for(images_used_on(node), names), asked_for(images_awaited_on(node), names)
-    kept = awaited | asked_for(images_kept_on(node) | images_scheduled_on(node), names)
+    asked, awaited = (
+        resolve_image_ids(images_used_on(node), names),
+        resolve_image_ids(images_awaited_on(node), names),
+    )
+    kept = awaited | resolve_image_ids(images_kept_on(node) | images_scheduled_on(node), names)
     return [
-        Stored(
+        StoredImage(
             key=one.image_id,
             layers=one.layers,
             used_at=timezone.now() if one.image_id in awaited else _used_at(one),
@@ -202,7 +209,7 @@ def bytes_lacking(node: Node) -> int:
     promised = view.allocated.disk_bytes + view.committed.disk_bytes
     over = promised + view.stored_bytes - view.onboarded.disk_bytes if view.onboarded.disk_bytes else 0
     try:
-        free = usage_now(node).disk_free_bytes
+        free = require_machine_usage(node).disk_free_bytes
     except Refusal:
         return over
     return max(over, view.committed.disk_bytes + NUMBERS.home_min_free_bytes - free)
@@ -215,16 +222,18 @@ def _delete(node: Node, stock: Stock, one: Seen, *, asked: bool) -> int:
         stock.remove(one.image_id)
     except ExecutorError as error:
         logger.info("image %s stays: %s", name, error.detail)
-        image_kept(node, one.image_id)
+        cancel_image_deletion(node, one.image_id)
         return 0
     why = "on request" if asked else f"unused since {_used_at(one):%Y-%m-%d %H:%M} UTC"
-    node_event(node, "image", f"deleted the image {name} ({show_bytes(one.size_bytes)}), {why}", image=name)
+    record_node_event(
+        node, "image", f"deleted the image {name} ({format_byte_size(one.size_bytes)}), {why}", image=name
+    )
     return one.size_bytes
 
 
 def _login(row: Image) -> RegistryLogin | None:
     """Return the login of the person who wants the image. Only the host node can read it."""
-    if row.owner is None or on_worker_node():
+    if row.owner is None or is_on_worker_node():
         return None
     return login_of(row.owner, row.wanted)
 
@@ -235,7 +244,7 @@ def pull(node: Node, stock: Stock, row: Image) -> None:
 
     def told(text: str) -> None:
         nonlocal live
-        live = pull_told(row, text)
+        live = record_pull_progress(row, text)
 
     request = ExecutionRequest(
         execution_id=f"image-{row.pk}",
@@ -257,9 +266,9 @@ def pull(node: Node, stock: Stock, row: Image) -> None:
     try:
         with_room(node, functools.partial(stock.pull, request))
         _record(node, stock)
-        pull_ended(row)
+        finish_image_pull(row)
     except ExecutorError as error:
-        pull_ended(row, "" if error.cause is Cause.STOPPED else error.detail)
+        finish_image_pull(row, "" if error.cause is Cause.STOPPED else error.detail)
 
 
 def with_room(node: Node, work: Callable[[], Result]) -> Result:
@@ -294,14 +303,14 @@ def full_for(node: Node, owner_id: int | None, least_bytes: int) -> str:
     The room of unused images counts as free.
     """
     try:
-        demand_image_room(node, owner_id, least_bytes)
+        require_image_capacity(node, owner_id, least_bytes)
     except Refusal as refusal:
         return refusal.detail_with_hint
-    free = free_now(node, {})
+    free = find_free_capacity(node, {})
     if free is None or least_bytes <= free[0].free.disk_bytes:
         return ""
-    there = show_bytes(free[0].free.disk_bytes)
-    return f"it has more than {show_bytes(least_bytes)}, and the node has {there} left of what it offers; {held(node)}"
+    there = format_byte_size(free[0].free.disk_bytes)
+    return f"it has more than {format_byte_size(least_bytes)}, and the node has {there} left of what it offers; {held(node)}"
 
 
 def held(node: Node) -> str:
@@ -309,5 +318,7 @@ def held(node: Node) -> str:
     view = ledger(node)
     parts = [("images", view.images), ("volumes", view.volumes), ("running workloads", view.allocated)]
     parts.append(("kept containers", view.kept_containers))
-    told = ", ".join(f"{name} hold {show_bytes(part.disk_bytes)}" for name, part in parts if part.disk_bytes)
+    told = ", ".join(
+        f"{name} hold {format_byte_size(part.disk_bytes)}" for name, part in parts if part.disk_bytes
+    )
     return f"{told or 'other programs hold the disk'}: see {DMS} image list and {DMS} volume list"

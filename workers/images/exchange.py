@@ -19,7 +19,7 @@ from urllib.parse import urlencode
 import requests
 from docker.errors import APIError, NotFound
 
-from node.workers.stopping import leave_if_stopping
+from node.workers.stopping import raise_if_stopping
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import connected
 from workers.executors.docker.rules.documents import EngineEvent
@@ -89,7 +89,7 @@ def asked(
             connection.close()
 
     def over() -> bool:
-        leave_if_stopping()
+        raise_if_stopping()
         return stopped()
 
     for arrived in pumping(documents(), over, connection.end):

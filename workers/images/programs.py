@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 from docker.errors import ImageNotFound
 
 from capabilities.config.numbers import NUMBERS
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors.docker.engine import Engine
 from workers.images import base
 from workers.images.base_files import Layer, libraries
@@ -57,7 +57,7 @@ class ProgramImage:
 
     def ensure(self, engine: Engine, lock: Path) -> None:
         """Give the engine the image with today's programs. DockerException says why that is impossible."""
-        with locked(lock):
+        with hold_file_lock(lock):
             base.demand_same_machine(engine.client(), self.reference)
             base.brought(engine.client(), self.reference, self.layer(), timeout_s=NUMBERS.docker_timeout_s)
 

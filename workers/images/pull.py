@@ -10,7 +10,7 @@ from docker.utils import parse_repository_tag
 
 from capabilities.config.numbers import NUMBERS
 from deployments.storage.image.rules import FETCH
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.images import base as base_image
@@ -34,7 +34,10 @@ def obtain(
             detail = f"image {image} does not exist; the reserved images are {' and '.join(nameable)}"
             raise ExecutorError(Cause.IMAGE_MISSING, detail)
         progress("building the image")
-        with locked(lock_path), engine.errors(f"building the node's own image {image}", Cause.START_FAILED):
+        with (
+            hold_file_lock(lock_path),
+            engine.errors(f"building the node's own image {image}", Cause.START_FAILED),
+        ):
             base_image.ensure(engine.client(), timeout_s=timeout_s, reference=image)
         return
     progress("image 0 %")

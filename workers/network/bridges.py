@@ -20,7 +20,7 @@ from pathlib import Path
 from docker.errors import APIError, NotFound
 from docker.types import IPAMConfig, IPAMPool
 
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
 from workers.network.firewall.bridges import latch
@@ -87,7 +87,7 @@ class AssignmentsFile:
     @contextmanager
     def changing(self) -> Iterator[Assignments]:
         """Store what the block changes. Other processes wait meanwhile."""
-        with locked(self._lock_path):
+        with hold_file_lock(self._lock_path):
             networks = self.read()
             yield networks
             try:
@@ -166,12 +166,12 @@ class Networks:
                 self._known.add(name)
                 return name
             if planned:
-                with locked(self._turn):
+                with hold_file_lock(self._turn):
                     return self.named(self._make(deployment_id, planned))
             if label := self._take(deployment_id):
                 return self.named(label)
             # Deployments wait for their turn here and not in the engine, because a network may become free meanwhile.
-            with locked(self._turn):
+            with hold_file_lock(self._turn):
                 return self.named(self._take(deployment_id) or self._make(deployment_id))
 
     def _take(self, deployment_id: str) -> str:
@@ -221,7 +221,7 @@ class Networks:
         if not most or not needed or unused:
             return False
         label = _new_label(guarded=guarded)
-        with locked(self._turn), self._engine.errors("making a network for the next deployment"):
+        with hold_file_lock(self._turn), self._engine.errors("making a network for the next deployment"):
             self._create(label)
         if not self._offer(label):
             self.remove(label)
@@ -352,7 +352,7 @@ class Networks:
         planned: IPv4Network | None = None,
     ) -> None:
         """Create a network that is never passed on, unless it exists. Without a `pool` it gets a free subnet."""
-        with locked(self._turn):
+        with hold_file_lock(self._turn):
             if pool is None:
                 self._create_anywhere(name, labels, planned, internal=internal)
             else:
@@ -361,7 +361,7 @@ class Networks:
     @contextmanager
     def none_in_making(self) -> Iterator[None]:
         """Keep the node from making networks. The engine sets the route of a new one before it lists it."""
-        with locked(self._turn):
+        with hold_file_lock(self._turn):
             yield
 
     def _create(self, label: str, planned: IPv4Network | None = None) -> None:

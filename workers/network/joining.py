@@ -27,8 +27,8 @@ from deployments.placement.bids.services.bid_terms import hosts_of
 from deployments.rules.states import ALLOCATION_TERMINAL, UNFINISHED
 from deployments.spec.ensemble.workload.networks import Network
 from node.models import Node
-from node.selectors import local_ids
-from node.workers.locks import locked
+from node.selectors import get_local_node_ids
+from node.workers.locks import hold_file_lock
 from workers.executors.base import Executor, ExecutorError, Membership
 from workers.executors.registry import executors
 from workers.probes.network import own_address, routed_address
@@ -42,13 +42,13 @@ TRIES: Final = 4
 
 def deployments_here() -> list[str]:
     """Return the deployments of whose networks this node is a member, or still has a part."""
-    wanted = Router.objects.filter(node=local_ids()[0]).values_list("deployment", flat=True)
+    wanted = Router.objects.filter(node=get_local_node_ids()[0]).values_list("deployment", flat=True)
     return sorted({*wanted, *_executor().joined()})
 
 
 def follow(deployment_id: str) -> None:
     """Report the changed names of a deployment at once, so that they arrive before the news that an instance is up."""
-    if Router.objects.filter(deployment=deployment_id, node=local_ids()[0]).exists():
+    if Router.objects.filter(deployment=deployment_id, node=get_local_node_ids()[0]).exists():
         try:
             keep(deployment_id)
         except OSError as error:  # a full disk must not prevent the stop that may free it
@@ -57,16 +57,16 @@ def follow(deployment_id: str) -> None:
 
 def catch_up(deployment_id: str) -> None:
     """Carry out a plan that this node has not followed yet. It has the names of what a new instance has waited for."""
-    router = Router.objects.filter(deployment=deployment_id, node=local_ids()[0]).first()
+    router = Router.objects.filter(deployment=deployment_id, node=get_local_node_ids()[0]).first()
     if router and (router.reported is None or router.reported.generation < router.planned.generation):
         follow(deployment_id)
 
 
 def keep(deployment_id: str) -> bool:
     """Join or leave the network of a deployment. Return whether a start may be waiting for the node's next report."""
-    node_id, asked = local_ids()[0], time.monotonic()
+    node_id, asked = get_local_node_ids()[0], time.monotonic()
     # Rows are read and reports stored in turn, or an older one could undo a newer one. Deployments share 16 locks.
-    with locked(settings.DMS_HOME.path("run", f"subnet-report-{deployment_id[:1]}.lock")):
+    with hold_file_lock(settings.DMS_HOME.path("run", f"subnet-report-{deployment_id[:1]}.lock")):
         last, begun, awaited = _TURNS.get(deployment_id[:1], ("", 0.0, False))
         if last == deployment_id and begun > asked:
             return awaited  # many instances start at once, and one turn has seen them all
@@ -118,7 +118,7 @@ def _is_young(router: Router) -> bool:
 
 
 def _executor() -> Executor:
-    return executors(local_ids()[1])[EXECUTOR]
+    return executors(get_local_node_ids()[1])[EXECUTOR]
 
 
 def _networks(router: Router) -> Iterator[Network]:

@@ -16,8 +16,8 @@ from contextlib import suppress
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from node.notice.rules.letters import Answer, Letter, Target
-from node.workers.stopping import pause
+from node.notice.rules.outbound import DeliveryOutcome, DeliveryTarget, OutboundNotice
+from node.workers.stopping import sleep_unless_stopping
 from workers.notice import program
 
 START_S: Final = 10
@@ -32,7 +32,7 @@ SAID: Final[dict[int, str]] = {
 PASSED_ON: Final = ("_proxy", "ssl_cert_file", "ssl_cert_dir", "requests_ca_bundle")
 
 
-def send_to_service(target: Target, letter: Letter) -> Answer:
+def send_to_service(target: DeliveryTarget, letter: OutboundNotice) -> DeliveryOutcome:
     """Let Apprise send the letter."""
     asked = {
         "address": target.address,
@@ -54,7 +54,7 @@ def send_to_service(target: Target, letter: Letter) -> Answer:
             with suppress(BrokenPipeError), process.stdin as pipe:
                 pipe.write(json.dumps(asked).encode())
             while (code := process.poll()) is None:
-                pause(LOOK_S)
+                sleep_unless_stopping(LOOK_S)
         finally:
             process.kill()
-    return Answer(code == program.SENT, SAID.get(code, f"Apprise ended with the code {code}"))
+    return DeliveryOutcome(code == program.SENT, SAID.get(code, f"Apprise ended with the code {code}"))

@@ -8,7 +8,7 @@ from email.utils import parseaddr
 from django.core.mail import EmailMessage
 
 from node.notice.rules.kinds import Way
-from node.notice.rules.letters import Answer, Letter, Target
+from node.notice.rules.outbound import DeliveryOutcome, DeliveryTarget, OutboundNotice
 from node.outside import OUTSIDE
 from workers.notice.by_apprise import send_to_service
 from workers.notice.webhook import send_webhook
@@ -17,13 +17,13 @@ from workers.notice.webhook import send_webhook
 PERMANENT = 500
 
 
-def send(way: Way, target: Target, letter: Letter) -> Answer:
+def send(way: Way, target: DeliveryTarget, letter: OutboundNotice) -> DeliveryOutcome:
     """Try once to send the letter."""
     senders = {Way.MAIL: send_mail, Way.WEBHOOK: send_webhook, Way.APPRISE: send_to_service}
     return senders[way](target, letter)
 
 
-def send_mail(target: Target, letter: Letter) -> Answer:
+def send_mail(target: DeliveryTarget, letter: OutboundNotice) -> DeliveryOutcome:
     """Give the letter to the site's mail server. Members read the answer, so it does not describe that server."""
     sender = OUTSIDE.mail_sender()
     headers = {
@@ -36,13 +36,17 @@ def send_mail(target: Target, letter: Letter) -> Answer:
         sent = EmailMessage(letter.subject, body, sender, [target.address], headers=headers).send()
     except smtplib.SMTPRecipientsRefused as fault:
         final = all(code >= PERMANENT for code, _ in fault.recipients.values())
-        return Answer(False, "the mail server refuses your address", final=final)
+        return DeliveryOutcome(False, "the mail server refuses your address", final=final)
     except smtplib.SMTPResponseException as fault:
         said = f"the mail server answered {fault.smtp_code}; an administrator can test it in Settings"
         # A refused login or sender concerns the site's settings, and the letter passes once they are corrected.
-        return Answer(
+        return DeliveryOutcome(
             False, said, final=isinstance(fault, smtplib.SMTPDataError) and fault.smtp_code >= PERMANENT
         )
     except (OSError, ValueError):
-        return Answer(False, "the mail server cannot be used; an administrator can test it in Settings")
-    return Answer(bool(sent), "the mail server has taken it" if sent else "this site has no mail server")
+        return DeliveryOutcome(
+            False, "the mail server cannot be used; an administrator can test it in Settings"
+        )
+    return DeliveryOutcome(
+        bool(sent), "the mail server has taken it" if sent else "this site has no mail server"
+    )

@@ -7,9 +7,9 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from node.models import Channel
-from node.notice.deliveries import channels_due, deliver_next, notices_route
+from node.notice.deliveries import deliver_next_notice, list_due_channel_ids, route_new_notices
 from node.notice.services import SWEEP
-from node.wake import NETWORK, wake
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 from workers.notice.sending import send
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, holder_in, send_once
@@ -21,9 +21,9 @@ NOTICES = Lane("notices", NUMBERS.notices_at_once)
 @alone
 def sweep() -> None:
     """Give new notices to their channels, and send a task for each channel that has something due."""
-    notices_route()
-    for key in channels_due(timezone.now()):
-        send_once(deliver.name, key, queue=NETWORK)
+    route_new_notices()
+    for key in list_due_channel_ids(timezone.now()):
+        send_once(deliver.name, key, queue=NETWORK_QUEUE)
 
 
 @shared_task
@@ -31,5 +31,5 @@ def sweep() -> None:
 @alone
 def deliver(channel_pk: int) -> None:
     """Try one delivery. The next one queues behind other people's, so a slow receiver keeps no thread for long."""
-    if deliver_next(channel_pk, send):
-        wake(deliver.name, channel_pk, queue=NETWORK)
+    if deliver_next_notice(channel_pk, send):
+        enqueue_on_commit(deliver.name, channel_pk, queue=NETWORK_QUEUE)

@@ -17,14 +17,19 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.notice.rules.letters import Answer, Letter, Target, signed_headers
-from node.workers.stopping import cut_when_stopping, leave_if_stopping
+from node.notice.rules.outbound import (
+    DeliveryOutcome,
+    DeliveryTarget,
+    OutboundNotice,
+    build_signed_webhook_headers,
+)
+from node.workers.stopping import raise_if_stopping, shut_down_socket_on_stop
 from workers.storage.files.web import Guarded, header
 
 FAULTS = (httpcore.NetworkError, httpcore.TimeoutException, httpcore.ProtocolError)
 
 
-def send_webhook(target: Target, letter: Letter) -> Answer:
+def send_webhook(target: DeliveryTarget, letter: OutboundNotice) -> DeliveryOutcome:
     """Post the signed letter."""
     parts = urlsplit(target.address)
     headers = {
@@ -32,7 +37,7 @@ def send_webhook(target: Target, letter: Letter) -> Answer:
         "User-Agent": "dmsweb",
         "Content-Type": "application/json",
     }
-    headers |= signed_headers(letter, target.secrets, timezone.now())
+    headers |= build_signed_webhook_headers(letter, target.secrets, timezone.now())
     if parts.username:
         login = unquote(f"{parts.username}:{parts.password or ''}").encode()
         headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
@@ -57,24 +62,24 @@ def send_webhook(target: Target, letter: Letter) -> Answer:
         ):
             return _answer(answer.status, header(answer, "retry-after"))
     except Refusal as refusal:
-        return Answer(False, refusal.detail_with_hint)
+        return DeliveryOutcome(False, refusal.detail_with_hint)
     except httpcore.ConnectError as fault:
-        leave_if_stopping()
-        return Answer(False, f"no connection: {fault}")
+        raise_if_stopping()
+        return DeliveryOutcome(False, f"no connection: {fault}")
     except FAULTS:
         # The library's words may quote what the receiver has sent.
-        leave_if_stopping()
-        return Answer(False, f"no valid answer within {limit_s:g} s")
+        raise_if_stopping()
+        return DeliveryOutcome(False, f"no valid answer within {limit_s:g} s")
 
 
-def _answer(status: int, retry_after: str) -> Answer:
+def _answer(status: int, retry_after: str) -> DeliveryOutcome:
     said = f"status {status}"
     if status == HTTPStatus.GONE:
-        return Answer(False, f"{said}: the receiver wants no more, so the channel is off", gone=True)
+        return DeliveryOutcome(False, f"{said}: the receiver wants no more, so the channel is off", gone=True)
     if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
-        return Answer(False, f"{said}: a webhook follows no redirection, so add the final address")
+        return DeliveryOutcome(False, f"{said}: a webhook follows no redirection, so add the final address")
     wait_s = float(retry_after) if retry_after.isdecimal() else 0.0
-    return Answer(HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES, said, wait_s=wait_s)
+    return DeliveryOutcome(HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES, said, wait_s=wait_s)
 
 
 @contextmanager
@@ -86,7 +91,7 @@ def _cut_after(seconds: float) -> Iterator[Callable[[str, Mapping[str, Any]], No
             if event.endswith(".connect_tcp.complete"):
                 # TLS takes the original socket over.
                 link = held.enter_context(facts["return_value"].get_extra_info("socket").dup())
-                cut_when_stopping(link)
+                shut_down_socket_on_stop(link)
                 timer = threading.Timer(seconds, _cut, [link])
                 timer.name, timer.daemon = "webhook", True
                 timer.start()

@@ -19,8 +19,8 @@ from django.db import connections
 from capabilities.config.numbers import NUMBERS
 from node.models import Peer
 from node.peers.rules import hosting
-from node.wake import NETWORK
-from node.workers.locks import lock_keep
+from node.wake import NETWORK_QUEUE
+from node.workers.locks import lock_file_until_exit
 from workers.runtime.queues import consumed
 
 if TYPE_CHECKING:
@@ -38,7 +38,9 @@ class Network(bootsteps.StartStopStep):
 
     def __init__(self, worker: Any, without_libp2p: bool = False, **options: Any) -> None:
         super().__init__(worker, **options)
-        self.enabled = not without_libp2p and hosting.wanted() and NETWORK in consumed(worker.app)
+        self.enabled = (
+            not without_libp2p and hosting.is_p2p_enabled() and NETWORK_QUEUE in consumed(worker.app)
+        )
         self._bind = os.environ.get("DMS_BIND", "127.0.0.1")
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name="libp2p", daemon=True)
@@ -46,13 +48,13 @@ class Network(bootsteps.StartStopStep):
 
     def start(self, worker: Any) -> None:
         if find_spec("libp2p") is None:
-            logger.info("the packages of requirements/p2p.txt are not installed: %s", hosting.WITHOUT)
+            logger.info("the packages of requirements/p2p.txt are not installed: %s", hosting.HTTPS_ONLY_TEXT)
             return
         home = settings.DMS_HOME
         if not home.network_needed.exists():
             # Before the look at the peers, so that a peer which comes after it leaves its demand.
             home.network_later.touch()
-            if hosting.at_once(self._bind) or Peer.objects.exists():
+            if hosting.needs_p2p_host_at_start(self._bind) or Peer.objects.exists():
                 home.network_needed.touch()
             connections.close_all()
         self._thread.start()
@@ -72,7 +74,7 @@ class Network(bootsteps.StartStopStep):
             # A supervisor of this home deletes the file when it stops.
             if not home.network_later.exists():
                 home.network_later.touch()
-        lock_keep(home.path("run", "libp2p.lock"), wait=True)
+        lock_file_until_exit(home.path("run", "libp2p.lock"), wait=True)
         from workers.p2p.hosting import Host
 
         self._host = Host(self._bind, self._stop)

@@ -19,7 +19,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.delivery import RefusedThere, Unreachable
-from node.workers.stopping import cut_when_stopping
+from node.workers.stopping import shut_down_socket_on_stop
 from workers.p2p.rules.framing import LENGTH_BYTES, PART_BYTES, FrameFault, framed, length_of
 
 SOCKET = "p2p.sock"
@@ -155,7 +155,7 @@ class Control:
         except OSError:
             link.close()
             raise
-        cut_when_stopping(link)
+        shut_down_socket_on_stop(link)
         return link
 
     def _kept(self) -> socket.socket | None:

@@ -128,7 +128,7 @@ class Host:
     def _taken(self, *, running: bool) -> bool:
         """Say whether this process has the lock. While the database does not answer, no host starts and none stops."""
         try:
-            return host.host_take(self.holder, timezone.now())
+            return host.acquire_p2p_host_lease(self.holder, timezone.now())
         except Exception:
             logger.exception("the lock row of the libp2p host")
             return running
@@ -136,11 +136,11 @@ class Host:
             close_old_connections()
 
     def _up(self, addresses: Sequence[str]) -> None:
-        host.host_say(self.holder, State.UP, addresses=addresses)
+        host.record_p2p_host_state(self.holder, State.UP, addresses=addresses)
 
     def _say(self, state: NetworkHost.State, why: str) -> None:
         try:
-            host.host_say(self.holder, state, why)
+            host.record_p2p_host_state(self.holder, state, why)
         except Exception:
             logger.exception("storing that the libp2p host does not run")
         finally:
@@ -148,7 +148,7 @@ class Host:
 
     def _leave(self) -> None:
         try:
-            host.host_leave(self.holder)
+            host.release_p2p_host_lease(self.holder)
         except Exception:
             logger.exception("releasing the lock row of the libp2p host")
         finally:

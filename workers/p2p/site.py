@@ -15,7 +15,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import InvalidKeyError
 from capabilities.rules.refusal import Refusal
 from node.actors.invocation import receive
-from node.actors.patience import Patience
+from node.actors.refusal_limiter import RefusalLimiter
 from node.actors.rules.envelope import Envelope
 from node.peers.services import network, peers, revocations
 from workers.p2p.loop.outside import Said, Wanted
@@ -75,7 +75,7 @@ class SiteCalls:
 
     def __init__(self, up: Callable[[Sequence[str]], None]) -> None:
         self._up = up
-        self._patience = Patience(NUMBERS.refusals_per_s, NUMBERS.refusals_burst)
+        self._patience = RefusalLimiter(NUMBERS.refusals_per_s, NUMBERS.refusals_burst)
         self._hello = PacedCall(self._announce, NUMBERS.p2p_gossip_hello_pause_s)
         self._quiet_until = 0.0
         self._hello_missed = False
@@ -103,7 +103,7 @@ class SiteCalls:
         try:
             envelope = Envelope.parse(data)
             reply = receive(envelope, remote_addr=f"/p2p/{peer_id}")
-            revocations.heard(envelope)
+            revocations.record_gossiped_revocations(envelope)
             if reply is not None and not reply.problem and _asked_there(envelope, peer_id):
                 return envelope.sender.host, reply.to_json()
         except Refusal as refusal:
@@ -118,7 +118,7 @@ class SiteCalls:
         if self._hello_missed and time.monotonic() >= self._quiet_until:
             self._hello.ask()
         try:
-            self._wanted = [Wanted(*one) for one in network.peers_to_connect()]
+            self._wanted = [Wanted(*one) for one in network.list_peers_to_connect()]
         except Exception:
             # The database does not answer: the last known sites still count.
             logger.exception("the sites to connect to")
@@ -128,7 +128,7 @@ class SiteCalls:
     def met(self, peer_id: str, addresses: Sequence[str]) -> bool:
         """Say hello to a peer that has just connected; return whether it has answered."""
         try:
-            return network.greet(peer_id)
+            return network.greet_connected_peer(peer_id)
         except (Refusal, InvalidKeyError) as refusal:
             logger.info("%s is connected, but: %s", peer_id, refusal.detail)
         except Exception:
@@ -145,8 +145,8 @@ class SiteCalls:
         if self._hello_missed:
             return
         try:
-            network.announce()
-            self._quiet_until = time.monotonic() + network.announce_pause_s()
+            network.publish_hello()
+            self._quiet_until = time.monotonic() + network.compute_announce_pause_s()
         except Refusal as refusal:
             logger.info("no hello on the topic: %s", refusal.detail)
         except Exception:
@@ -161,7 +161,7 @@ class SiteCalls:
     def changed(self) -> None:
         """Tell open pages that the state of the peers has changed."""
         try:
-            peers.update_pages()
+            peers.refresh_peer_pages()
         except Exception:
             logger.exception("telling pages of peers")
 

@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import Any
 
 from node.capability.rules import benchmark
-from node.capability.rules.benchmark import Figure, Unreadable, figure
-from node.workers.stopping import leave_if_stopping
+from node.capability.rules.benchmark import BenchmarkOutputError, Figure, build_benchmark_figure
+from node.workers.stopping import raise_if_stopping
 from workers.probes import gpu_copies
 
 logger = logging.getLogger(__name__)
@@ -93,11 +93,11 @@ def _first(*ways: Any) -> Figure:
     for way in ways:
         if not way:
             continue
-        leave_if_stopping()
+        raise_if_stopping()
         try:
             done: Figure = way()
             return done
-        except (OSError, subprocess.SubprocessError, Unreadable) as error:
+        except (OSError, subprocess.SubprocessError, BenchmarkOutputError) as error:
             logger.warning("benchmark: %s", error)
             fault = str(error)
     return {"error": fault[:200]}
@@ -109,14 +109,14 @@ def _output(*command: str, timeout_s: float) -> str:
 
 def _sysbench_cpu(tool: str, threads: int, part: float) -> Figure:
     seconds = str(max(1, int(part)))
-    return benchmark.sysbench_cpu(
+    return benchmark.parse_sysbench_cpu(
         _output(tool, "cpu", f"--threads={threads}", f"--time={seconds}", "run", timeout_s=part * 3)
     )
 
 
 def _sysbench_memory(tool: str, part: float) -> Figure:
     options = (f"--time={max(1, int(part))}", "--memory-block-size=1M", "--memory-total-size=100T")
-    return benchmark.sysbench_memory(_output(tool, "memory", *options, "run", timeout_s=part * 3))
+    return benchmark.parse_sysbench_memory(_output(tool, "memory", *options, "run", timeout_s=part * 3))
 
 
 def _loops(count: int, part: float) -> Figure:
@@ -126,13 +126,15 @@ def _loops(count: int, part: float) -> Figure:
     try:
         done = sum(int(process.communicate(timeout=part * 4 + LATE_S)[0] or 0) for process in running)
     except ValueError as error:
-        raise Unreadable(str(error)) from None
+        raise BenchmarkOutputError(str(error)) from None
     finally:
         for process in running:
             if process.poll() is None:
                 process.kill()
                 process.wait()
-    return figure(done / part, "events/s", f"{BUILT_IN}: loops of 10,000 steps, {count} processes")
+    return build_benchmark_figure(
+        done / part, "events/s", f"{BUILT_IN}: loops of 10,000 steps, {count} processes"
+    )
 
 
 def _timed(part: float, step: Callable[[], int]) -> float:
@@ -151,15 +153,15 @@ def _copies(part: float) -> Figure:
         target[:] = source
         return len(source)
 
-    return figure(_timed(part, copy), "bytes/s", f"{BUILT_IN}: copies of 32 MiB, one core")
+    return build_benchmark_figure(_timed(part, copy), "bytes/s", f"{BUILT_IN}: copies of 32 MiB, one core")
 
 
 def _disk(folder: Path, fio: str | None, part: float) -> Figures:
     names = ("disk_write", "disk_read", "disk_latency")
     if fio:
         try:
-            return benchmark.fio(_fio(fio, folder, part))
-        except (OSError, subprocess.SubprocessError, Unreadable) as error:
+            return benchmark.parse_fio_output(_fio(fio, folder, part))
+        except (OSError, subprocess.SubprocessError, BenchmarkOutputError) as error:
             logger.warning("benchmark: %s", error)
     ways = (_write, _read, _latency)
     return {
@@ -195,7 +197,7 @@ def _write(folder: Path, part: float) -> Figure:
             os.fsync(file.fileno())
             return FILE_BYTES
 
-        return figure(_timed(part, write), "bytes/s", f"{BUILT_IN}: 64 MiB and fsync")
+        return build_benchmark_figure(_timed(part, write), "bytes/s", f"{BUILT_IN}: 64 MiB and fsync")
 
 
 def _read(folder: Path, part: float) -> Figure:
@@ -210,7 +212,9 @@ def _read(folder: Path, part: float) -> Figure:
                 done += len(chunk)
             return max(1, done)
 
-        return figure(_timed(part, read), "bytes/s", f"{BUILT_IN}: 64 MiB past the page cache")
+        return build_benchmark_figure(
+            _timed(part, read), "bytes/s", f"{BUILT_IN}: 64 MiB past the page cache"
+        )
 
 
 def _latency(folder: Path, part: float) -> Figure:
@@ -222,7 +226,7 @@ def _latency(folder: Path, part: float) -> Figure:
             os.fsync(file.fileno())
             return 1
 
-        return figure(1_000 / _timed(part, write), "ms", f"{BUILT_IN}: 4 KiB and fsync, mean")
+        return build_benchmark_figure(1_000 / _timed(part, write), "ms", f"{BUILT_IN}: 4 KiB and fsync, mean")
 
 
 def _loopback(part: float) -> Figure:
@@ -250,7 +254,9 @@ def _loopback(part: float) -> Figure:
                 done += count
             taken = time.perf_counter() - begin
         sender.join(part + LATE_S)
-    return figure(done / max(taken, 1e-6), "bytes/s", f"{BUILT_IN}: one TCP connection over 127.0.0.1")
+    return build_benchmark_figure(
+        done / max(taken, 1e-6), "bytes/s", f"{BUILT_IN}: one TCP connection over 127.0.0.1"
+    )
 
 
 def _gpu(part: float, library: Any = None) -> Figures:
@@ -288,10 +294,10 @@ def _gpu_copies(uuid: str, part: float) -> Figure:
         check=False,
     )
     if done.returncode:
-        raise Unreadable(f"the GPU cannot be measured: {done.stderr.strip()[-200:]}")
-    return benchmark.gpu_copies(done.stdout)
+        raise BenchmarkOutputError(f"the GPU cannot be measured: {done.stderr.strip()[-200:]}")
+    return benchmark.parse_gpu_copy_output(done.stdout)
 
 
 def _gpu_nominal(library: Any, handle: Any) -> Figure:
     clock = library.nvmlDeviceGetMaxClockInfo(handle, library.NVML_CLOCK_MEM)
-    return benchmark.nominal_gpu_bandwidth(clock, library.nvmlDeviceGetMemoryBusWidth(handle))
+    return benchmark.compute_nominal_gpu_bandwidth(clock, library.nvmlDeviceGetMemoryBusWidth(handle))

@@ -8,12 +8,12 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from capabilities.config.numbers import NUMBERS
-from node.alarm.rules import Validity
+from node.alarm.rules import CertificateValidity
 
 logger = logging.getLogger(__name__)
 
 
-def validity_in(file: Path) -> Validity | None:
+def validity_in(file: Path) -> CertificateValidity | None:
     """Return the validity of the certificate in a file; None if it cannot be read."""
     try:
         return _validity(file.read_bytes())
@@ -22,7 +22,7 @@ def validity_in(file: Path) -> Validity | None:
         return None
 
 
-def validity_at(address: str) -> Validity | None:
+def validity_at(address: str) -> CertificateValidity | None:
     """Return the validity of the certificate that an https address shows; None if it shows none.
 
     The certificate is not verified: one that has ended must be read, too, and nothing is sent.
@@ -40,9 +40,9 @@ def validity_at(address: str) -> Validity | None:
         return None
 
 
-def _validity(pem: bytes) -> Validity:
+def _validity(pem: bytes) -> CertificateValidity:
     # Most sites have no certificate, and the module takes a moment to load.
     from cryptography import x509
 
     certificate = x509.load_pem_x509_certificate(pem)
-    return Validity(certificate.not_valid_before_utc, certificate.not_valid_after_utc)
+    return CertificateValidity(certificate.not_valid_before_utc, certificate.not_valid_after_utc)

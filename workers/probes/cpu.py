@@ -8,7 +8,7 @@ from pathlib import Path
 
 import psutil
 
-from node.machine.rules.resources import CpuTraits, architecture_name
+from node.machine.rules.resources import CpuTraits, normalize_architecture
 from workers.probes import cgroup
 
 _MODEL_KEYS = ("model name", "Processor", "cpu model", "Hardware")
@@ -30,7 +30,7 @@ def traits(
     model = next((info[key] for key in _MODEL_KEYS if info.get(key)), platform.processor())
     vendor = info.get("vendor_id") or info.get("CPU implementer", "")
     return CpuTraits(
-        architectures=frozenset({architecture_name(platform.machine())}),
+        architectures=frozenset({normalize_architecture(platform.machine())}),
         vendors=frozenset({_VENDORS.get(vendor, vendor)}) if vendor else frozenset(),
         models=frozenset({model}) if model else frozenset(),
         clock_hz=_clock_hz(info),

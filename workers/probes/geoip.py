@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.rules.refusal import Refusal
-from node.capability.rules.location import CODES, COORDINATES_KM, coordinates_read
+from node.capability.rules.location import CONTINENT_BY_CODE, COORDINATES_KM, parse_coordinates
 
 VARIABLE = "DMS_GEOIP_MMDB"
 
@@ -49,7 +49,7 @@ def _place(found: dict[str, Any]) -> dict[str, str]:
     """Return the place in a record, which has the members of MaxMind's files or the flat ones of other vendors."""
     continent = _text(found, "continent", "code") or _text(found, "continent_code")
     place = {
-        "continent": CODES.get(continent.upper(), ""),
+        "continent": CONTINENT_BY_CODE.get(continent.upper(), ""),
         "country": _text(found, "country", "iso_code") or _text(found, "country_code"),
         "city": _text(found, "city", "names", "en") or _text(found, "city"),
     }
@@ -66,7 +66,7 @@ def _coordinates(found: dict[str, Any]) -> list[float]:
         if float(where.get("accuracy_radius", 0)) >= COORDINATES_KM:
             return []
         # Round them, because other sites will see them.
-        return [round(degrees, 1) for degrees in coordinates_read((where["latitude"], where["longitude"]))]
+        return [round(degrees, 1) for degrees in parse_coordinates((where["latitude"], where["longitude"]))]
     except (KeyError, TypeError, ValueError):
         return []
 

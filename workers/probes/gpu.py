@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS
-from node.machine.rules.gpus import NVIDIA, Gpu, get_gpu_root, pci_name
+from node.machine.rules.gpus import NVIDIA, Gpu, get_gpu_root, normalize_pci_address
 from node.machine.rules.hardware import GpuUse
 from workers.probes import gpu_nvidia
 from workers.probes.cgroup import text_of
@@ -83,5 +83,5 @@ class GpuProbe:
 
 def _is_suspended(gpu: Gpu) -> bool:
     """Say whether the kernel has switched off a card that nothing uses, as laptops do."""
-    device = get_gpu_root() / "sys/bus/pci/devices" / pci_name(gpu.pci_address)
+    device = get_gpu_root() / "sys/bus/pci/devices" / normalize_pci_address(gpu.pci_address)
     return text_of(device / "power/runtime_status") == "suspended"

@@ -15,7 +15,7 @@ import psutil
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import find_engine_root
 from node.capability.rules.benchmark import Figure
-from node.machine.rules.hardware import HardwareDocument, HardwareFacts, Usage, UsageDocument
+from node.machine.rules.hardware import HardwareDocument, HardwareFacts, MachineUsage, UsageDocument
 from node.outside import Interface
 from workers.probes import cgroup, cpu, gpu
 from workers.probes.benchmark import measure
@@ -70,11 +70,11 @@ class MachineProbe:
         ).document()
 
     def benchmark(self, budget_s: float) -> dict[str, Figure]:
-        """Measure the machine within the time (`node.capability.rules.benchmark.NAMES`)."""
+        """Measure the machine within the time (`node.capability.rules.benchmark.FIGURE_LABELS`)."""
         return measure(self.work, budget_s, max(1, round(cpu.usable_centicores() / 100)))
 
     def interfaces(self) -> list[Interface]:
-        """Return the network interfaces that are up (`node.outside.Probe.interfaces`)."""
+        """Return the network interfaces that are up (`node.outside.HardwareProbe.interfaces`)."""
         up = psutil.net_if_stats()
         kinds = (socket.AF_INET, socket.AF_INET6)
         return [
@@ -88,7 +88,7 @@ class MachineProbe:
         ]
 
     def usage(self) -> UsageDocument:
-        """Return the current use (`Usage.document()`). The CPU figure is the mean since the last call."""
+        """Return the current use (`MachineUsage.document()`). The CPU figure is the mean since the last call."""
         memory = psutil.virtual_memory()
         disk = self._disk()
         size, used = memory.total, memory.total - memory.available
@@ -97,7 +97,7 @@ class MachineProbe:
             # The free memory is the lesser of what the group's limit leaves and what the machine has.
             room = min(limit - (cgroup.memory_used_bytes() or 0), memory.available)
             size, used = limit, limit - max(0, room)
-        return Usage(
+        return MachineUsage(
             cpu_percent=self._cpu_percent(),
             cpu_centicores=cpu.usable_centicores(),
             ram_bytes=size,
@@ -108,7 +108,7 @@ class MachineProbe:
             gpus=self._gpus.read().uses,
         ).document()
 
-    def port_busy(self, port: int) -> bool:
+    def is_port_busy(self, port: int) -> bool:
         """Say whether something on the host uses `port`."""
         return port_busy(port)
 

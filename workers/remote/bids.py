@@ -26,13 +26,13 @@ from deployments.placement.bids.rules.sampling import EVERYBODY, Tally, Wave, be
 from deployments.placement.bids.services import rounds, sampling
 from deployments.placement.bids.services.predecessors import sites_with_predecessors
 from deployments.placement.services.choice import round_suffices
-from node.logger.rules.context import inheriting
+from node.logger.rules.context import wrap_with_current_context
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import host
-from node.peers.services.remote_nodes import peer_keys
-from node.peers.services.sending import ask, of_peer
-from node.workers.stopping import leave_if_stopping, pause
+from node.peers.services.remote_nodes import map_peer_signing_keys
+from node.peers.services.sending import build_peer_destination, invoke_peer
+from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 
 logger = logging.getLogger(__name__)
 LOOK_S = 0.05
@@ -46,7 +46,7 @@ def bids_ask(
 
     `asks`: asks one site and stores its answer.
     """
-    asks = inheriting(asks or bids_of)
+    asks = wrap_with_current_context(asks or bids_of)
     if len(peers) > NUMBERS.bid_unicast_max:
         _in_waves(request, peers, asks)
         return
@@ -72,15 +72,15 @@ def _together(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidReq
             looked = True
         time.sleep(LOOK_S)
     pool.shutdown(wait=False, cancel_futures=True)
-    leave_if_stopping()
+    raise_if_stopping()
     for did in late:
         rounds.round_silent(request, did, rounds.UNASKED if asking[did].cancelled() else rounds.LATE)
 
 
 def _others_there(peers: Sequence[Peer]) -> int:
     """Return the number of members of the network that were not asked."""
-    asked = {key for peer in peers for key in peer_keys(peer)}
-    return len({one for one, row in host.members().items() if row["state"] == "alive"} - asked)
+    asked = {key for peer in peers for key in map_peer_signing_keys(peer)}
+    return len({one for one, row in host.fetch_network_members().items() if row["state"] == "alive"} - asked)
 
 
 def _ask_unknown(request: BidRequest, count: int) -> None:
@@ -101,7 +101,9 @@ def _in_waves(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidReq
     key = sampling.key_of_request(request)
     pinned = {item["V1"].get("Peer", "") for item in request.request["Request"]} - {""}
     lending = sites_with_predecessors(request, peers)
-    drawn = {peer.did: peer for peer in peers if peer.did in lending or pinned & set(peer_keys(peer))}
+    drawn = {
+        peer.did: peer for peer in peers if peer.did in lending or pinned & set(map_peer_signing_keys(peer))
+    }
     asking: dict[str, Future[None]] = {}
     told: set[str] = set()
     pool = ThreadPoolExecutor(NUMBERS.bid_requests_at_once, "bids")
@@ -146,7 +148,7 @@ def _in_waves(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidReq
         _wait(lambda: all(asking[did].done() for did in named), _until(request, EVERYONE))
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
-        leave_if_stopping()
+        raise_if_stopping()
         sampling.silent(request, told | {did for did, one in asking.items() if not one.cancelled()})
 
 
@@ -177,7 +179,7 @@ def _until(request: BidRequest, wave: Wave) -> float:
 
 def _wait(condition: Callable[[], bool], until: float) -> None:
     while not condition() and time.monotonic() < until:
-        pause(LOOK_S)
+        sleep_unless_stopping(LOOK_S)
 
 
 def bids_of(request: BidRequest, peer: Peer) -> None:
@@ -195,7 +197,9 @@ def bids_of(request: BidRequest, peer: Peer) -> None:
         named = any(item["V1"].get("Peer") for item in wanted["Request"])
         if peer.state == "unreachable" and not named and peer.did not in rounds.late_before(request):
             timeout_s = min(timeout_s, NUMBERS.bid_unreachable_s)
-        answer = ask(of_peer(peer), rounds.REQUEST, wanted, timeout_s=timeout_s, rounds=2)
+        answer = invoke_peer(
+            build_peer_destination(peer), rounds.REQUEST, wanted, timeout_s=timeout_s, rounds=2
+        )
         if rounds.round_over(request):
             raise Unreachable("answer", "it answered after the end of the round")
         rounds.round_answered(request, peer, answer.payload)

@@ -17,10 +17,16 @@ from deployments.remote.services import reports
 from deployments.remote.services.grants import ensemble_grant
 from deployments.rules.paths import ensemble_path
 from deployments.tracing import following
-from node.logger.rules.context import bind
+from node.logger.rules.context import bind_log_ids
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
-from node.peers.services.sending import Answer, Ask, ask, ask_many, of_peer
+from node.peers.services.sending import (
+    PeerRequest,
+    PeerResponse,
+    ask_many,
+    build_peer_destination,
+    invoke_peer,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +56,7 @@ class Sending:
         ensemble_grant(self.job.site, self.job.deployment_id)
         return peer
 
-    def ended(self, end: Answer | Refusal) -> bool:
+    def ended(self, end: PeerResponse | Refusal) -> bool:
         """Store how the sending ended; return whether the orchestrator has answered and still wants the job."""
         if isinstance(end, Refusal):
             reports.report_lost(self.job, end.detail, timezone.now())
@@ -73,11 +79,11 @@ def report_send(deployment_id: str) -> bool:
     if (sending := _due(deployment_id)) is None:
         return False
     try:
-        to, report = of_peer(sending.receiver()), sending.report
+        to, report = build_peer_destination(sending.receiver()), sending.report
         # A report that only renews the lease is no part of the deployment's trace.
         renewal = report.digest == report.job.digest
-        with bind(deployment=deployment_id) if renewal else following("report", deployment_id):
-            answer = ask(
+        with bind_log_ids(deployment=deployment_id) if renewal else following("report", deployment_id):
+            answer = invoke_peer(
                 to, sending.behavior, report.state.wire(), timeout_s=NUMBERS.part_ask_timeout_s, rounds=1
             )
     except Refusal as refusal:
@@ -89,10 +95,12 @@ def reports_send(deployment_ids: Iterable[str], *, timeout_s: float) -> None:
     """Send the due reports on these jobs at once, and wait for `timeout_s` at most."""
     # The messages expire as late as those of a task, or they would fail where clocks differ by a few seconds.
     ahead_ns = int(max(0.0, NUMBERS.part_ask_timeout_s - timeout_s) * NS)
-    asked: dict[Ask, Sending] = {}
+    asked: dict[PeerRequest, Sending] = {}
     for sending in filter(None, map(_due, deployment_ids)):
         try:
-            asked[Ask(sending.receiver(), sending.behavior, sending.report.state.wire(), ahead_ns)] = sending
+            asked[
+                PeerRequest(sending.receiver(), sending.behavior, sending.report.state.wire(), ahead_ns)
+            ] = sending
         except Refusal as refusal:
             sending.ended(refusal)
     for one, end in ask_many(list(asked), timeout_s=timeout_s):

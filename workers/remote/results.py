@@ -31,12 +31,12 @@ from deployments.spec.formats.archives import END, Broken, Sieve, stored
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, PATH_MAX
 from deployments.spec.formats.results import Left, still_held
 from deployments.storage.files.services import results_left, results_note
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from node.models import Peer
-from node.peers.services.sending import Ask, ask_many
+from node.peers.services.sending import PeerRequest, ask_many
 from node.selectors import local_node
-from node.wake import NETWORK, send
-from node.workers.stopping import leave_if_stopping
+from node.wake import NETWORK_QUEUE, enqueue_now
+from node.workers.stopping import raise_if_stopping
 from workers.remote.logs import comes as log_comes
 from workers.runtime.alone import alone
 from workers.storage.files.results import part_of, results_of
@@ -123,7 +123,7 @@ class OfSite:
         if self._peer is None:
             raise Refusal("not_found", "its site is no longer known", status=404)
         asks = [
-            Ask(self._peer, self._behavior, {**self._asked, "Offset": offset, "Bytes": size})
+            PeerRequest(self._peer, self._behavior, {**self._asked, "Offset": offset, "Bytes": size})
             for offset, size in wanted
         ]
         answers = dict(ask_many(asks, timeout_s=NUMBERS.files_answer_s))
@@ -172,7 +172,7 @@ class AllocationResults:
             row := attempts.results_lacking(allocation)
         ) and row.size_bytes > NUMBERS.storage_inline_max_bytes:
             call(row.storage, [demand_mark])  # nobody shall wait for a storage that is away
-            send(FETCH_STORED, allocation.pk, queue=NETWORK)
+            enqueue_now(FETCH_STORED, allocation.pk, queue=NETWORK_QUEUE)
             return True
         return comes(allocation, timezone.now())
 
@@ -227,9 +227,7 @@ def _fetch(allocation: Allocation, source: Source) -> None:
         _give_up(folder, source, found)
         return
     if found.size > NUMBERS.results_max_bytes + BUNDLE_CHUNK_BYTES:
-        message = (
-            f"they have {show_bytes(found.size)}, and this site takes {show_bytes(NUMBERS.results_max_bytes)}"
-        )
+        message = f"they have {format_byte_size(found.size)}, and this site takes {format_byte_size(NUMBERS.results_max_bytes)}"
         _give_up(folder, source, found, message, *map(still_held, filter(None, found.places)))
         return
     part = folder / f".results-{int(found.version)}"
@@ -266,7 +264,7 @@ def _sift(path: Path) -> None:
         count = itertools.count(1)
 
         def fits(size: int) -> bool:
-            leave_if_stopping()
+            raise_if_stopping()
             if next(count) > NUMBERS.results_max_count:
                 raise Broken(f"there are more than {NUMBERS.results_max_count:,} files and folders")
             return True

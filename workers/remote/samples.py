@@ -16,7 +16,7 @@ from deployments.lifecycle.allocation.services.samples import is_kept, samples_k
 from deployments.models import Allocation, AllocationSample, Part
 from deployments.rules.paths import path_at
 from node.models import Peer
-from node.peers.services.sending import Ask, ask_many
+from node.peers.services.sending import PeerRequest, ask_many
 
 logger = logging.getLogger(__name__)
 OPTIONAL = (
@@ -40,12 +40,12 @@ class RemoteSampler:
         """Ask once; return how many samples were stored."""
         running = self._running()
         peers = {peer.did: peer for peer in Peer.objects.filter(did__in={part.site for part, _ in running})}
-        asks: list[Ask] = []
+        asks: list[PeerRequest] = []
         of: dict[int, dict[str, Allocation]] = {}
         for part, rows in running:
             if part.site in peers:
                 behavior = path_at(part.deployment_id, "stats")
-                asks.append(Ask(peers[part.site], behavior, {"Epoch": part.epoch}))
+                asks.append(PeerRequest(peers[part.site], behavior, {"Epoch": part.epoch}))
                 of[id(asks[-1])] = rows
         kept = 0
         for one, answer in ask_many(asks, timeout_s=NUMBERS.remote_samples_timeout_s):

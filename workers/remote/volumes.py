@@ -15,8 +15,8 @@ from deployments.rules.states import TransferState
 from deployments.storage.volume.remote import messages
 from deployments.storage.volume.remote.services import volumes_compare
 from node.models import Peer, Volume
-from node.peers.services.sending import ask, of_peer
-from node.volume.services import volume_gone
+from node.peers.services.sending import build_peer_destination, invoke_peer
+from node.volume.services import delete_volume_row
 
 # A site cannot make this one store more than so many parts of a list.
 PARTS_MAX: Final = 40
@@ -26,11 +26,17 @@ def deleted_there(peer: Peer, volume: Volume) -> None:
     """Have a site delete a volume, and then delete its row. Raise Refusal if the site has not done it."""
     asked = messages.StoredName(peer=volume.node.peer_id, name=volume.stored_as)
     try:
-        ask(of_peer(peer), messages.DELETE, asked.wire(), timeout_s=NUMBERS.part_ask_timeout_s, rounds=1)
+        invoke_peer(
+            build_peer_destination(peer),
+            messages.DELETE,
+            asked.wire(),
+            timeout_s=NUMBERS.part_ask_timeout_s,
+            rounds=1,
+        )
     except Refusal as refusal:
         if refusal.code != "not_found":
             raise
-    volume_gone(volume)
+    delete_volume_row(volume)
 
 
 def to_delete(peer: Peer) -> list[Volume]:
@@ -43,8 +49,12 @@ def compare_with(peer: Peer) -> None:
     asked_at, after = timezone.now(), 0
     listed: list[messages.StoredVolume] = []
     for _ in range(PARTS_MAX):
-        answer = ask(
-            of_peer(peer), messages.LIST, {"After": after}, timeout_s=NUMBERS.part_ask_timeout_s, rounds=1
+        answer = invoke_peer(
+            build_peer_destination(peer),
+            messages.LIST,
+            {"After": after},
+            timeout_s=NUMBERS.part_ask_timeout_s,
+            rounds=1,
         )
         try:
             part = messages.StoredList.model_validate(answer.payload)

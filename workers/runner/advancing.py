@@ -14,11 +14,11 @@ from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance, deployments_advance
 from deployments.services.batches import together_or_apart
 from deployments.services.stop import ADVANCE
-from node.logger.rules.context import bind
+from node.logger.rules.context import bind_log_ids
 from node.logger.rules.spans import TRACES
-from node.wake import send
-from node.workers.rules import on_worker_node
-from node.workers.stopping import leave_if_stopping, pause
+from node.wake import enqueue_now
+from node.workers.rules import is_on_worker_node
+from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.runtime.threads import Spawn
 
 # While news keep coming, the engine works for a quarter of the time, until its batches are full: those cost less.
@@ -47,7 +47,7 @@ class Advancer:
         """
         with self._lock:
             for key in deployment_ids:
-                with bind(request=requests.get(key, "")):
+                with bind_log_ids(request=requests.get(key, "")):
                     self._due[key] = copy_context()
             if self._busy or not self._due:
                 return
@@ -57,7 +57,7 @@ class Advancer:
     def _turn(self, after_s: float) -> None:
         begun, due = time.monotonic() + after_s, {}
         try:
-            pause(after_s)
+            sleep_unless_stopping(after_s)
             with self._lock:
                 due, self._due = self._due, {}
             self._work_off(due)
@@ -77,12 +77,12 @@ class Advancer:
                 Context().run(deployments_advance, batch)
 
         # A span belongs to the trace of one deployment.
-        size, left = 1 if TRACES.on else NUMBERS.steps_at_once, list(due)
+        size, left = 1 if TRACES.is_enabled else NUMBERS.steps_at_once, list(due)
         while left:
-            leave_if_stopping()
+            raise_if_stopping()
             held = self._not_yet()
             batch, left = [key for key in left[:size] if key not in held], left[size:]
-            if batch and on_worker_node():  # only the host node has the key for bids and tokens
-                send(ADVANCE, *batch, queue="orchestrator")
+            if batch and is_on_worker_node():  # only the host node has the key for bids and tokens
+                enqueue_now(ADVANCE, *batch, queue="orchestrator")
             elif batch:
                 together_or_apart(work, batch)

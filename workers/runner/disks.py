@@ -9,7 +9,7 @@ from functools import partial
 from deployments.models import Allocation
 from deployments.rules.limits import furthest_over, over, why_it_ends
 from node.machine.rules.ledger import LedgerView
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from node.machine.services.ledger import ledger
 from node.models import Node
 from workers.executors.base import Cause, ExecutorError
@@ -61,7 +61,7 @@ def relieve_disk(node: Node, used: Mapping[Allocation, int]) -> None:
         return  # reservations always fit, so this needs no look at the ledger
     view = ledger(node)
     for holder in furthest_over(used, reserved, offered_disk_bytes(view)):
-        together = f"filled the {show_bytes(view.onboarded.disk_bytes)} of disk"
+        together = f"filled the {format_byte_size(view.onboarded.disk_bytes)} of disk"
         try:
             _end_for_disk(holder, why_it_ends(together, used[holder], reserved[holder]))
         except ExecutorError as error:

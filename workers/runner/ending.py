@@ -19,12 +19,12 @@ from deployments.remote.services.jobs import stop_grace_s
 from deployments.rules.states import Desired
 from deployments.spec.ensemble.workload.model import GRACE_MAX_S
 from deployments.storage.secret.services import covers_of
-from node.machine.services.kept import REMOVE_UNWANTED
-from node.storage.rules import Kind
-from node.storage.selectors import storage_in_use, storage_place
-from node.wake import NETWORK, node_queue, send
-from node.workers.rules import on_worker_node
-from node.workers.stopping import leave_if_stopping
+from node.machine.services.kept_containers import REMOVE_UNWANTED
+from node.storage.rules import StorageKind
+from node.storage.selectors import is_storage_in_use, load_storage_location
+from node.wake import NETWORK_QUEUE, enqueue_now, format_node_queue
+from node.workers.rules import is_on_worker_node
+from node.workers.stopping import raise_if_stopping
 from workers.executors.base import Cause, Execution, ExecutorError, State
 from workers.runner import names
 from workers.runner.gpu_faults import examine_gpus_after
@@ -102,7 +102,7 @@ def collect(job: Job) -> Steps:
 
 def finish(job: Job, ending: Ending) -> Steps:
     """Keep the log, the volumes and the results of an attempt, report its end, and then remove its execution."""
-    leave_if_stopping()
+    raise_if_stopping()
     allocation = job.allocation
     keep_logs(allocation)
     with suppress(ExecutorError):  # without its executor it has left nothing
@@ -124,7 +124,7 @@ def finish(job: Job, ending: Ending) -> Steps:
     if allocation.declared.balanced or allocation.deployment.desired == Desired.RUN:
         names.follow(allocation)
     if allocation.checkpoint_due or _site_takes_copy(allocation):
-        send(KEEP_RESULTS, allocation.pk, queue=NETWORK)
+        enqueue_now(KEEP_RESULTS, allocation.pk, queue=NETWORK_QUEUE)
     try:
         remove_unless_kept(allocation, executor_of(allocation))
     except ExecutorError as error:
@@ -133,11 +133,11 @@ def finish(job: Job, ending: Ending) -> Steps:
 
 def _site_takes_copy(allocation: Allocation) -> bool:
     """Say whether the site's worker has to fetch what an attempt has left, or to put it into the site's storage."""
-    if on_worker_node():
-        return bool(allocation.declared.results) or storage_place().kind is not Kind.HOME
-    return storage_in_use()
+    if is_on_worker_node():
+        return bool(allocation.declared.results) or load_storage_location().kind is not StorageKind.HOME
+    return is_storage_in_use()
 
 
 def remove_soon(allocation: Allocation) -> None:
     """Have the execution of an instance removed that the site has written off or deleted meanwhile."""
-    send(REMOVE_UNWANTED, queue=node_queue(allocation.node_id))
+    enqueue_now(REMOVE_UNWANTED, queue=format_node_queue(allocation.node_id))

@@ -23,10 +23,10 @@ from node.machine.rules.gpu_state import NOT_REPORTED, GpuStatus, make_gpu_key
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse, HardwareFacts
 from node.machine.services.gpus import clear_gpu_fault, read_gpu_states, record_gpu_fault
-from node.machine.services.hardware import probe, record_sample, usage_now
-from node.machine.services.ledger import offer_of
+from node.machine.services.hardware import record_usage_sample, require_machine_probe, require_machine_usage
+from node.machine.services.ledger import find_onboarding
 from node.models import Node
-from node.selectors import amount_of
+from node.selectors import read_row_resources
 from workers.executors.base import ExecutorError
 from workers.executors.docker.self_test import TrialError, find_gpu_problem
 
@@ -37,7 +37,7 @@ def require_working_gpus(allocation: Allocation) -> None:
     """Raise ExecutorError if a granted card is faulty. Its container might start, and compute on the CPU."""
     if not (granted := {gpu.identity for gpu in allocation.resources.gpus}):
         return
-    for state in read_gpu_states(allocation.node, usage_now(allocation.node).gpus):
+    for state in read_gpu_states(allocation.node, require_machine_usage(allocation.node).gpus):
         if state.gpu.identity in granted and state.status is GpuStatus.FAULTY:
             raise ExecutorError(Cause.GPU_FAILED, f"{state.gpu.label}: {state.reason}")
 
@@ -47,7 +47,7 @@ def examine_gpus_after(allocation: Allocation, ending: Ending) -> Ending:
     if not allocation.resources.gpus:
         return ending
     # With the last sample, the load of this attempt would look like that of the machine's owner.
-    reported = {Gpu.parse(use).identity for use in record_sample(allocation.node).gpus}
+    reported = {Gpu.parse(use).identity for use in record_usage_sample(allocation.node).gpus}
     # Running programs outlast an update of the driver, so that explains no crash.
     may_be_lost = ending.cause in CRASHES | {Cause.KILLED} and not _read_driver_problem()
     result = ending
@@ -73,10 +73,10 @@ class GpuWatch:
 
     def review(self, node: Node, uses: Iterable[GpuUse]) -> list[Gpu]:
         """Record new faults, and check the known ones again. Return the cards on which nothing can still compute."""
-        if (offer := offer_of(node)) is None:
+        if (offer := find_onboarding(node)) is None:
             return []
         reported, missing = {use.gpu.identity for use in uses}, set()
-        for gpu in amount_of(offer, node).gpus:
+        for gpu in read_row_resources(offer, node).gpus:
             key = make_gpu_key(gpu)
             if gpu.identity not in reported:
                 self.checked_at.pop(key, None)
@@ -112,7 +112,7 @@ def list_attempts_on(node: Node, lost: Iterable[Gpu]) -> Iterator[tuple[str, str
 
 
 def _read_driver_problem() -> str:
-    return HardwareFacts.parse(probe().hardware()).gpu_driver_problem
+    return HardwareFacts.parse(require_machine_probe().hardware()).gpu_driver_problem
 
 
 def _check_card(gpu: Gpu) -> str | None:

@@ -9,7 +9,7 @@ from deployments.remote.services.jobs import stop_grace_s
 from deployments.services.timeline import node_notice
 from deployments.spec.ensemble.workload.hooks import PRE_STOP_LEAST_S
 from deployments.storage.secret.services import covers_of
-from node.allowance.services import allowed_to
+from node.allowance.services import load_allowance_names
 from workers.executors.base import Runtime
 from workers.runner.job import Job
 
@@ -25,7 +25,7 @@ def before_stop(job: Job, executor: Runtime, grace_s: float) -> None:
     if not hooks or allocation.status != Allocation.Status.RUNNING:
         return
     within_s, covers = max(grace_s, PRE_STOP_LEAST_S), covers_of(allocation)
-    if any(hook.privileged for hook in hooks) and "privileged" not in allowed_to(
+    if any(hook.privileged for hook in hooks) and "privileged" not in load_allowance_names(
         allocation.node, allocation.owner
     ):
         failure = "its pre_stop hooks did not run, because the allowance privileged is withdrawn"

@@ -10,7 +10,7 @@ from typing import Final, TypedDict
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.assignments import Receipt, Report
 from deployments.models import Allocation
-from node.workers.stopping import leave_if_stopping
+from node.workers.stopping import raise_if_stopping
 
 # An action is a generator. It yields a report, and goes on with the receipt when the site has stored it.
 Steps = Generator[Report, Receipt, None]
@@ -47,7 +47,7 @@ class Job:
 
     def say(self, text: str = "") -> None:
         """Show people what the action does. Raise Interrupted if the worker is stopping."""
-        leave_if_stopping()
+        raise_if_stopping()
         self.progress = text or self.progress
         if text and time.monotonic() - self._rung_at >= PROGRESS_EVERY_S:
             self._rung_at = time.monotonic()
@@ -55,7 +55,7 @@ class Job:
 
     def cancelled(self) -> bool:
         """Say whether a start is to be given up. Raise Interrupted if the worker is stopping."""
-        leave_if_stopping()
+        raise_if_stopping()
         return self.unwanted
 
     def wait(self, text: str = "") -> None:

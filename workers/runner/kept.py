@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from deployments.lifecycle.allocation.services.kept import containers_kept
 from deployments.models import Allocation
-from node.machine.services.kept import kept_forget
+from node.machine.services.kept_containers import delete_kept_container_rows
 from node.models import KeptContainer, Node
 from workers.executors.base import Executor, Runtime, State
 
@@ -26,7 +26,9 @@ def remove_unless_kept(allocation: Allocation, executor: Runtime) -> None:
         executor.remove(allocation.execution_id)
     elif not containers_kept().filter(pk=allocation.pk).exists():
         executor.remove(allocation.execution_id)
-        kept_forget(KeptContainer.objects.filter(node=allocation.node_id, allocation_id=allocation.pk))
+        delete_kept_container_rows(
+            KeptContainer.objects.filter(node=allocation.node_id, allocation_id=allocation.pk)
+        )
 
 
 def kept_compare(node: Node, executor: Executor, there: Mapping[str, str], listed_at: datetime) -> None:
@@ -35,7 +37,7 @@ def kept_compare(node: Node, executor: Executor, there: Mapping[str, str], liste
     Somebody may have removed one by hand, or the engine did not tell its size at its end.
     """
     rows = KeptContainer.objects.filter(node=node, executor=executor.name)
-    kept_forget(rows.filter(measured_at__lt=listed_at).exclude(allocation_id__in=list(there)))
+    delete_kept_container_rows(rows.filter(measured_at__lt=listed_at).exclude(allocation_id__in=list(there)))
     for key in there.keys() - set(rows.values_list("allocation_id", flat=True)):
         _measure(Allocation.objects.defer("spec").get(pk=key), executor, there[key])
 

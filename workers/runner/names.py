@@ -22,8 +22,8 @@ from deployments.lifecycle.allocation.services.names import (
     layout_on,
 )
 from deployments.models import Allocation
-from node.selectors import local_ids
-from node.workers.locks import locked
+from node.selectors import get_local_node_ids
+from node.workers.locks import hold_file_lock
 from workers.executors.base import ExecutorError
 from workers.executors.registry import executors
 from workers.network import joining
@@ -41,10 +41,10 @@ def arrange(deployment_id: str, *, ready: Collection[str] = ()) -> None:
 
 
 def _arrange_here(deployment_id: str, ready: Collection[str] = ()) -> None:
-    node_id, did = local_ids()
+    node_id, did = get_local_node_ids()
     if executor := executors(did).get(changing(deployment_id, node_id) or ""):
         # The rows are read in turn, or an older reading could undo a newer one. Deployments share 16 locks.
-        with locked(settings.DMS_HOME.path("run", f"names-{deployment_id[:1]}.lock")):
+        with hold_file_lock(settings.DMS_HOME.path("run", f"names-{deployment_id[:1]}.lock")):
             layout = layout_on(node_id, deployment_id, ready)
             if layout.balancers:  # a load balancer may be the first in a new network
                 guard(executor, deployment_id)

@@ -10,7 +10,7 @@ from deployments.remote.lending.services import reclaim_gpus
 from node.machine.rules.gpu_state import make_gpu_key
 from node.machine.rules.gpus import Gpu
 from node.models import Node
-from node.selectors import onboarded
+from node.selectors import find_onboarded_resources
 
 
 class OwnerWatch:
@@ -28,5 +28,5 @@ class OwnerWatch:
         lasting = {
             key for key, since in self._used_since.items() if (now - since).total_seconds() >= enough_s
         }
-        if lasting and (offer := onboarded(self._node)):
+        if lasting and (offer := find_onboarded_resources(self._node)):
             reclaim_gpus(self._node, lasting.intersection(map(make_gpu_key, offer.gpus)), now)

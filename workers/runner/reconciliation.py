@@ -29,13 +29,13 @@ from deployments.remote.services.conversation import part_claims_drop
 from deployments.rules import states
 from deployments.services.stop import overdue_allocations, overdue_stop
 from deployments.tracing import following
-from node.hosts.rules.lease import own_term
-from node.logger.rules.context import bind
+from node.hosts.rules.lease import get_own_leader_term
+from node.logger.rules.context import bind_log_ids
 from node.machine.rules.gpus import Gpu
 from node.models import Node
-from node.selectors import host_node, onboarded
-from node.workers.claims import a_worker_has_ended
-from node.workers.rules import on_worker_node
+from node.selectors import find_onboarded_resources, host_node
+from node.workers.claims import detect_ended_workers
+from node.workers.rules import is_on_worker_node
 from workers.executors.base import Cause, Execution, Executor, ExecutorError, Networking, Runtime, State
 from workers.executors.registry import executors
 from workers.runner.gpu_faults import list_attempts_on
@@ -63,10 +63,10 @@ def take_up(node: Node, runner: Runner) -> None:
     The engine comes first, which prevents the start of an instance that has passed its deadline or must stop.
     """
     with guarded("freeing the claims of ended workers on", node.name):
-        if a_worker_has_ended():
+        if detect_ended_workers():
             part_claims_drop()
     # The site's deployments belong to its first node, whichever host leads.
-    orchestrator = None if on_worker_node() else host_node() if own_term() else node
+    orchestrator = None if is_on_worker_node() else host_node() if get_own_leader_term() else node
     if orchestrator:
         with guarded("stopping overdue deployments on", node.name):
             overdue_stop(orchestrator, timezone.now())
@@ -116,7 +116,7 @@ def _end_hurried(node: Node) -> None:
 
 def end_idle(node: Node) -> None:
     """Write notices about idle GPUs, and kill the attempts that the node's owner no longer wants because of them."""
-    _end(node, idle_gpus(node, timezone.now(), remote=not on_worker_node()), Cause.IDLE_GPUS)
+    _end(node, idle_gpus(node, timezone.now(), remote=not is_on_worker_node()), Cause.IDLE_GPUS)
 
 
 def end_on_lost_gpus(node: Node, lost: Iterable[Gpu]) -> None:
@@ -151,7 +151,7 @@ def compare(node: Node, runner: Runner) -> None:
     for deployment_id in deployments_changing(node.pk):
         with guarded("arranging the names of", deployment_id):
             arranged(deployment_id)
-    if onboarded(node) is None:
+    if find_onboarded_resources(node) is None:
         stand_by(node, wanted=False)
 
 
@@ -236,5 +236,5 @@ def clean_up(node_did: str, deployment_ids: Collection[str]) -> None:
         having = executors(node_did)
         # A deployment that is deleted already has no rows that tell.
         for name in [name for name in having if (key, name) in used] or having:
-            with bind(deployment=key), following("clean_up", key), suppress(ExecutorError):
+            with bind_log_ids(deployment=key), following("clean_up", key), suppress(ExecutorError):
                 having[name].remove_deployment(key, kept[key])

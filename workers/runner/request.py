@@ -19,8 +19,8 @@ from deployments.services.timeline import node_notice
 from deployments.spec.ensemble.model import NO_EGRESS, AllocationSpec
 from deployments.storage.image.kept import image_ran, image_to_run
 from node.allowance.rules import DEFAULT_RIGHTS
-from node.allowance.services import allowed_to, way_to
-from node.firewall.declining import WITH_NETWORK
+from node.allowance.services import build_allowance_hint, load_allowance_names
+from node.firewall.decline_reasons import WITH_NETWORK
 from node.firewall.rules.egress import Egress, Reach
 from workers.executors.base import Cause, Executor, ExecutorError
 from workers.executors.order import ExecutionRequest, WorkOrder
@@ -71,7 +71,7 @@ def order_for(allocation: Allocation, *, make_folders: bool = True) -> WorkOrder
     granted = allocation.resources
     most = most_of(allocation)
     scripts = ensemble_in(allocation.version_id).scripts if spec.provision else {}
-    allowances = allowed_to(allocation.node, allocation.owner)
+    allowances = load_allowance_names(allocation.node, allocation.owner)
     _refuse_forbidden(allocation, spec, allowances)
     joined = _joined(allocation, spec)
     mounted = mounts(
@@ -167,6 +167,6 @@ def _refuse_forbidden(allocation: Allocation, spec: AllocationSpec, allowances: 
         violations, workload, volumes, allowances, path=f"allocations.{allocation.name}", owner_folder=own
     )
     if asked():
-        reasons = asked(way=way_to(allocation.node, allocation.owner))
+        reasons = asked(way=build_allowance_hint(allocation.node, allocation.owner))
         detail = "; ".join(f"{reason.path}: {reason.message}" for reason in reasons)
         raise ExecutorError(Cause.CONFINEMENT, f"{detail}. {reasons[0].hint}")

@@ -19,11 +19,11 @@ from deployments.models import Allocation, AllocationSample
 from deployments.rules.limits import furthest_over, over, why_it_ends
 from node.capability.rules.preferences import INTERRUPTIBLE
 from node.machine.rules.gpus import Gpu
-from node.machine.rules.quantities import show_bytes
-from node.machine.services.ledger import over_set
+from node.machine.rules.quantities import format_byte_size
+from node.machine.services.ledger import record_excess_memory
 from node.models import Node
-from node.selectors import onboarded
-from node.volume.services import charges_on
+from node.selectors import find_onboarded_resources
+from node.volume.services import sum_charges_by_allocation
 from workers.executors.base import Cause, Executor, ExecutorError, Stats
 from workers.executors.registry import executors
 from workers.probes.gpu_use import GpuLook, look
@@ -98,11 +98,11 @@ class Sampler:
         self._note_over(sum(beyond.values()))
         if not beyond:
             return  # what is reserved always fits, so this needs no look at the offer
-        offered = onboarded(self._node)
+        offered = find_onboarded_resources(self._node)
         if offered is None:
             return
         for key in furthest_over(used, reserved, offered.ram_bytes):
-            together = f"used more than the {show_bytes(offered.ram_bytes)} of memory"
+            together = f"used more than the {format_byte_size(offered.ram_bytes)} of memory"
             detail = why_it_ends(together, used[key], reserved[key])
             try:
                 self._executors[running[key].executor].kill(key, Cause.OOM_KILLED, detail)
@@ -113,7 +113,7 @@ class Sampler:
         """Tell the ledger how much memory is used beyond reservations. Small changes do not matter to it."""
         before = self._over_bytes
         if before is None or abs(over_bytes - before) >= OVER_STEP_BYTES or (before and not over_bytes):
-            over_set(self._node, over_bytes)
+            record_excess_memory(self._node, over_bytes)
             self._over_bytes = over_bytes
 
     def _running(self) -> list[Running]:
@@ -142,7 +142,7 @@ class Sampler:
     def _samples(
         self, mine: Mapping[str, Running], readings: Mapping[str, Stats], gpus: GpuLook | None
     ) -> Iterable[AllocationSample]:
-        now, in_volumes = timezone.now(), charges_on(self._node)
+        now, in_volumes = timezone.now(), sum_charges_by_allocation(self._node)
         for execution_id, measured in readings.items():
             allocation, told = mine[execution_id], measured
             if (grown := in_volumes.get(allocation.allocation_id)) is not None:

@@ -25,9 +25,9 @@ from deployments.lifecycle.allocation.services.waking import SYNC, wake_nodes
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.batches import together_or_apart
-from node.logger.rules.context import request_id
-from node.selectors import local_ids
-from node.wake import node_queue, send
+from node.logger.rules.context import get_request_id
+from node.selectors import get_local_node_ids
+from node.wake import enqueue_now, format_node_queue
 from node.workers.stopping import STOPPING
 from workers.runner.advancing import Advancer
 from workers.runner.job import Job, attempt_of
@@ -89,7 +89,7 @@ class Runner:
     def retry(self, deployment_ids: Collection[str] | None = None) -> None:
         """End the pauses of the actions for these deployments, or of all."""
         with self._bell:
-            self._requests |= dict.fromkeys(deployment_ids or (), request_id())
+            self._requests |= dict.fromkeys(deployment_ids or (), get_request_id())
             self._paused = [
                 (action, until)
                 for action, until in self._paused
@@ -99,7 +99,7 @@ class Runner:
     def wake(self) -> None:
         """Ask for a pass. That costs no message while a task makes passes."""
         if not self._ring():
-            send(SYNC, queue=node_queue(self.node_id))
+            enqueue_now(SYNC, queue=format_node_queue(self.node_id))
 
     def wake_without_broker(self) -> None:
         """Have a pass made, although no task may come."""
@@ -157,7 +157,7 @@ class Runner:
             return
         if self._alarm_at is None or not timezone.now() < self._alarm_at <= next_at:
             self._alarm_at = next_at
-            send(SYNC, queue=node_queue(self.node_id), after_s=after_s)
+            enqueue_now(SYNC, queue=format_node_queue(self.node_id), after_s=after_s)
 
     def _store(self, tasks: Sequence[Task]) -> None:
         """Store what these actions say, and let those go on that wait for it."""
@@ -251,4 +251,4 @@ def runner_of(node_id: UUID) -> Runner:
 
 def local_runner() -> Runner:
     """Return the runner of the node for which this process acts."""
-    return runner_of(local_ids()[0])
+    return runner_of(get_local_node_ids()[0])

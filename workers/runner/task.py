@@ -9,8 +9,8 @@ from typing import Final
 
 from deployments.lifecycle.allocation.rules.assignments import Receipt, Report
 from deployments.tracing import following
-from node.logger.rules.context import bind
-from node.workers.stopping import Interrupted, leave_if_stopping
+from node.logger.rules.context import bind_log_ids
+from node.workers.stopping import Interrupted, raise_if_stopping
 from workers.runner import ending, readiness, starting
 from workers.runner.job import Job, Steps
 from workers.runner.reconcile import Action, Verb
@@ -67,8 +67,10 @@ class Task:
     def _traced(self) -> Steps:
         allocation = self.job.allocation
         with (
-            bind(request=self.request, allocation=allocation.public_id, deployment=allocation.deployment_id),
+            bind_log_ids(
+                request=self.request, allocation=allocation.public_id, deployment=allocation.deployment_id
+            ),
             following(f"allocation_{self.action.verb}", allocation.deployment_id),
         ):
-            leave_if_stopping()
+            raise_if_stopping()
             yield from ACTIONS[self.action.verb](self.job) or ()

@@ -15,7 +15,7 @@ from typing import Final, ParamSpec
 from celery import current_task
 from django.conf import settings
 
-from node.workers.locks import locked_if_free
+from node.workers.locks import hold_file_lock_if_free
 
 P = ParamSpec("P")
 LEFT_OVER_S: Final = 24 * 3600
@@ -46,7 +46,7 @@ def alone(work: Callable[P, None]) -> Callable[P, None]:
                         # This comes before the try to lock: the other run looks for the file after it has unlocked.
                         lock.parent.mkdir(mode=0o700, exist_ok=True)
                         wanted.touch()
-                    if not held.enter_context(locked_if_free(lock)):
+                    if not held.enter_context(hold_file_lock_if_free(lock)):
                         return
                 except OSError:
                     work(*args, **kwargs)  # the disk is full, and this task may be the one that frees it
@@ -65,5 +65,5 @@ def leftovers_remove() -> None:
     for path in settings.DMS_HOME.path("run", "tasks").glob("*"):
         with suppress(FileNotFoundError):
             if path.stat().st_mtime < time.time() - LEFT_OVER_S:
-                with locked_if_free(path):
+                with hold_file_lock_if_free(path):
                     pass

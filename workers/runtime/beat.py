@@ -24,9 +24,9 @@ from django.utils import timezone
 from redis import RedisError
 
 from capabilities.config.numbers import NUMBERS
-from node.broker import broker
+from node.broker import create_redis_client
 from node.models import Node
-from node.periodic.lease import Lease
+from node.periodic.lease import BeatLease
 from workers.runtime.periodic import (
     SENT_HEADER,
     apart_s,
@@ -60,8 +60,8 @@ class Scheduler(beat.Scheduler):
     worker = 0
 
     def __init__(self, *args: Any, **options: Any) -> None:
-        self._broker = broker(NUMBERS.beat_look_s)
-        self._lease = Lease(self._broker)
+        self._broker = create_redis_client(NUMBERS.beat_look_s)
+        self._lease = BeatLease(self._broker)
         self._in_queue = self._broker.register_script(IN_QUEUE)
         self._state = ""
         self._look_at = self._leased_until = 0.0
@@ -93,13 +93,13 @@ class Scheduler(beat.Scheduler):
         """Give up the lease."""
         if self._leased_until:
             self._leased_until = 0.0
-            self._lease.leave()
+            self._lease.release()
         super().close()
 
     def _look(self, now: float) -> bool:
         """Return whether this beat may send."""
         try:
-            if not self._lease.take():
+            if not self._lease.acquire():
                 self._nodes, self._due = None, {}
                 self._say("stands by: another one has the lease")
                 return False

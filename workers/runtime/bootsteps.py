@@ -22,7 +22,7 @@ from node.logger import services as logger_settings
 from node.models import Node
 from node.wake import EXECUTOR
 from node.workers.delay import NODE_LOCK
-from node.workers.locks import lock_keep
+from node.workers.locks import lock_file_until_exit
 from node.workers.stopping import STOPPING
 from workers.runtime import lifecycle
 from workers.runtime.periodic import sweeps_send
@@ -53,7 +53,7 @@ class NodeWorker(bootsteps.StartStopStep):
 
     def start(self, worker: Any) -> None:
         node, lock = lifecycle.own_node(), settings.DMS_HOME.path("run", NODE_LOCK)
-        if not lock_keep(lock):
+        if not lock_file_until_exit(lock):
             logger.info("another worker holds the node %s; this one takes over when that one ends", node.name)
             worker.app.amqp.queues.deselect(self._queue.name)
             in_thread("standby", partial(self._follow, worker, node, lock))
@@ -78,7 +78,7 @@ class NodeWorker(bootsteps.StartStopStep):
         return True
 
     def _follow(self, worker: Any, node: Node, lock: Path) -> None:
-        lock_keep(lock, wait=True)
+        lock_file_until_exit(lock, wait=True)
         try:
             while not STOPPING.is_set():
                 try:
@@ -131,6 +131,6 @@ class BeatWatch(bootsteps.StartStopStep):
 @worker_ready.connect
 def consuming(**_: Any) -> None:
     """Follow the node's logging settings. Under a supervisor, write the pid to the file in which it expects it."""
-    logger_settings.start()
+    logger_settings.start_settings_watch()
     if file := os.environ.get("DMS_ALIVE_FILE"):
         Path(file).write_text(f"{os.getpid()}\n")

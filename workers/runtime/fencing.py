@@ -26,7 +26,7 @@ from pathlib import Path
 from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
-from node.hosts.rules.lease import now_s
+from node.hosts.rules.lease import read_boot_clock_s
 from workers.executors.base import Cause, Executor, ExecutorError, Runtime, State
 from workers.executors.registry import executors
 
@@ -127,7 +127,7 @@ class Fence:
             try:
                 if stands_in:
                     self.remember()
-                self.turn(now_s())
+                self.turn(read_boot_clock_s())
             except Exception:
                 logger.exception("ending executions whose lease has expired")
 

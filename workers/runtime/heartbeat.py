@@ -23,14 +23,14 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import is_same_version
 from deployments.lifecycle.nodes.services import loss
 from deployments.lifecycle.nodes.services.loss import node_beat
-from node.hosts.rules.lease import now_s
+from node.hosts.rules.lease import read_boot_clock_s
 from node.models import Node
 from node.outside import OUTSIDE
 from node.selectors import host_node
-from node.wake import node_queue, wake
-from node.workers.delay import pulse
-from node.workers.rules import is_fenced, on_worker_node
-from node.workers.services import leave
+from node.wake import enqueue_on_commit, format_node_queue
+from node.workers.delay import record_worker_pulse
+from node.workers.rules import is_fenced, is_on_worker_node
+from node.workers.services import mark_node_offline
 from workers.runner import reconciliation
 from workers.runtime import fencing
 
@@ -42,7 +42,7 @@ RELEASE_VARIABLE, REFUSED_VARIABLE = "DMS_RELEASE", "DMS_REFUSED_FILE"
 def other_release(node: Node) -> str:
     """Return the reason to stop when the site runs another release than this machine, else an empty text."""
     own = os.environ.get(RELEASE_VARIABLE, "")
-    theirs = host_node().release if on_worker_node() else own
+    theirs = host_node().release if is_on_worker_node() else own
     if is_same_version(own, theirs):
         return ""
     return f"the site runs release {theirs or 'unknown'}, this machine has {own or 'unknown'}"
@@ -60,8 +60,8 @@ def beat_once(node: Node, *, starting: bool = False) -> bool:
                 Path(file).write_text(why)
             return False
         _alive(node, starting=starting)
-        pulse(settings.DMS_HOME.path("run"))
-        if on_worker_node():
+        record_worker_pulse(settings.DMS_HOME.path("run"))
+        if is_on_worker_node():
             OUTSIDE.leader_follow()
     except (DatabaseFault, Refusal) as fault:
         logger.warning("the heartbeat failed: %s", fault)
@@ -75,13 +75,13 @@ def _alive(node: Node, *, starting: bool) -> None:
     if starting or Node.objects.filter(pk=node.pk).exclude(lost_at=None).exists():
         reconciliation.unwanted_remove(node)
     staying = loss.not_redeployed(node)
-    at = now_s()
+    at = read_boot_clock_s()
     back = node_beat(node, timezone.now(), starting=starting)
     fencing.FENCE.heard(node.identity.did, at, staying)
     if back:
         reconciliation.unwanted_remove(node)
         # Another thread notes which executions have ended meanwhile, so that the next heartbeat does not wait.
-        wake(COMPARE, queue=node_queue(node.pk))
+        enqueue_on_commit(COMPARE, queue=format_node_queue(node.pk))
 
 
 def beat(node: Node, stop: threading.Event) -> None:
@@ -102,10 +102,10 @@ def say_goodbye(node: Node) -> None:
 
 def _leave(node: Node) -> None:
     try:
-        leave(node, timezone.now())
+        mark_node_offline(node, timezone.now())
         # The work of a node that stops on request is not redeployed, so its executions may continue without limit.
         fencing.FENCE.forget()
-        if on_worker_node():
+        if is_on_worker_node():
             loss.review_work_on(node)
     except DatabaseFault as fault:
         logger.warning("the stop of this worker could not be stored: %s", fault)

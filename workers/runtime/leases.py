@@ -23,10 +23,10 @@ from deployments.models import Allocation, Job
 from deployments.remote.services.jobs import jobs_due, lease_end, leased_in, must_end_at
 from deployments.rules import states
 from deployments.rules.states import UNWANTED
-from node.hosts.rules.lease import now_s
+from node.hosts.rules.lease import read_boot_clock_s
 from node.models import Node
-from node.wake import unsent
-from node.workers.rules import on_worker_node
+from node.wake import suppress_wakeups
+from node.workers.rules import is_on_worker_node
 from workers.executors.base import Cause
 from workers.executors.registry import executors
 from workers.remote.reports import reports_send
@@ -54,7 +54,7 @@ class Leases:
         while not stop.wait(pause_s):
             pause_s = NUMBERS.job_report_s
             # A broker that is silent would hold each wake-up for seconds.
-            with guarded("keeping the leases of jobs on", self._node.name), unsent():
+            with guarded("keeping the leases of jobs on", self._node.name), suppress_wakeups():
                 close_old_connections()
                 pause_s = self.turn()
 
@@ -81,7 +81,7 @@ class Leases:
         if over := [pk for pk, at in self._ends.items() if at <= now]:
             self._end(over)
         moments = list(self._ends.values())
-        if jobs and not on_worker_node():
+        if jobs and not is_on_worker_node():
             moments += self._lapse(jobs)
             self._renew(jobs, timeout_s=max(LOOK_S, _until(moments, NUMBERS.job_lease_s / 4)))
         return _until(moments, LOOK_S) if jobs else min(NUMBERS.job_report_s, NUMBERS.job_lease_s * LATE)
@@ -91,7 +91,7 @@ class Leases:
         ends = {job.pk: must_end_at(job) for job in jobs if job.lease_s}
         rows = Allocation.objects.filter(deployment__in=ends, node=self._node, leased=True)
         running = rows.filter(status=Allocation.Status.RUNNING).values_list("pk", "deployment")
-        boot = timezone.now() - timedelta(seconds=now_s())
+        boot = timezone.now() - timedelta(seconds=read_boot_clock_s())
         # The second more lets the engine, which knows the cause, come first.
         return {key: round((ends[job] - boot).total_seconds() + LOOK_S) for key, job in running}
 

@@ -14,10 +14,10 @@ from capabilities.key.rules import agent, keystore
 from capabilities.key.rules.did import encode_did_key
 from capabilities.rules.refusal import Refusal
 from deployments.remote.services.conversation import part_claims_drop
-from node.hosts.rules.lease import now_s
-from node.machine.services.hardware import WORKER_STARTED, node_event
+from node.hosts.rules.lease import read_boot_clock_s
+from node.machine.services.hardware import WORKER_STARTED, record_node_event
 from node.models import Node
-from node.wake import node_queue, send
+from node.wake import enqueue_now, format_node_queue
 from node.workers.rules import is_fenced
 from node.workers.stopping import STOPPING
 from workers.executors.base import Runtime
@@ -85,7 +85,7 @@ def own_node() -> Node:
     FENCE.remember()
     while True:
         close_old_connections()
-        FENCE.turn(now_s())
+        FENCE.turn(read_boot_clock_s())
         try:
             return _node_of_key()
         except DatabaseFault as fault:
@@ -129,9 +129,9 @@ def begin(node: Node) -> None:
         in_thread("fence", partial(FENCE.run, STOPPING))
     in_thread("health", partial(_check_health, node))
     with reconciliation.guarded("noting the start of", node.name):
-        node_event(node, WORKER_STARTED, "worker started")
+        record_node_event(node, WORKER_STARTED, "worker started")
     close_old_connections()
-    send(take_over.name, queue=node_queue(node.pk))
+    enqueue_now(take_over.name, queue=format_node_queue(node.pk))
 
 
 def end(node: Node) -> None:

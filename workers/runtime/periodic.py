@@ -25,8 +25,8 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from node.models import PeriodicTask
-from node.wake import node_of, node_queue, send
-from node.workers.delay import next_due
+from node.wake import enqueue_now, format_node_queue, parse_queue_node_id
+from node.workers.delay import record_next_due
 from workers.runtime.queues import consumed
 from workers.runtime.schedule import EACH_NODE
 
@@ -44,7 +44,7 @@ def entries_for(app: Celery, nodes: Collection[UUID]) -> dict[str, ScheduleEntry
     found = {}
     for name, fields in app.conf.beat_schedule.items():
         options = {"queue": app.conf.task_default_queue} | fields.get("options", {})
-        for queue in map(node_queue, nodes) if options["queue"] == EACH_NODE else [options["queue"]]:
+        for queue in map(format_node_queue, nodes) if options["queue"] == EACH_NODE else [options["queue"]]:
             key = f"{name}@{queue}"
             found[key] = ScheduleEntry(**fields | {"options": options | {"queue": queue}}, name=key, app=app)
     return found
@@ -74,7 +74,7 @@ def _row(entry: ScheduleEntry, **run: object) -> PeriodicTask:
         name=str(entry.name).removesuffix(f"@{queue}"),
         task=str(entry.task),
         queue=queue,
-        node_id=node_of(queue),
+        node_id=parse_queue_node_id(queue),
         interval_s=interval_of(entry),
         **run,
     )
@@ -103,7 +103,7 @@ def rows_keep(entries: Iterable[ScheduleEntry]) -> None:
 @functools.cache
 def _on(queue: str) -> Mapping[str, ScheduleEntry]:
     """Return the entries of a queue by their task."""
-    node = node_of(queue)
+    node = parse_queue_node_id(queue)
     entries = entries_for(current_app, [node] if node else []).values()
     return {str(entry.task): entry for entry in entries if queue_of(entry) == queue}
 
@@ -112,7 +112,7 @@ def sweeps_send(queues: Iterable[str]) -> None:
     """Send each periodic task of these queues once, except those of a calendar."""
     entries = [entry for queue in queues for entry in _on(queue).values() if interval_of(entry)]
     for place, entry in enumerate(entries):
-        send(str(entry.task), *entry.args or (), queue=queue_of(entry), after_s=apart_s(place))
+        enqueue_now(str(entry.task), *entry.args or (), queue=queue_of(entry), after_s=apart_s(place))
 
 
 class Sweeps(bootsteps.StartStopStep):
@@ -134,7 +134,7 @@ def note_delay(task: Any, **_: Any) -> None:
     if task.name in (entries := _on(queue)):
         sent_at = (task.request.headers or {}).get(SENT_HEADER) or time.time()
         if pause_s := min(filter(None, map(interval_of, entries.values())), default=0):
-            next_due(settings.DMS_HOME.path("run"), queue.partition(".")[0], sent_at + pause_s)
+            record_next_due(settings.DMS_HOME.path("run"), queue.partition(".")[0], sent_at + pause_s)
 
 
 @task_postrun.connect

@@ -20,7 +20,7 @@ from django.db.models import Model, QuerySet
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.supplies import Holder, Holdings, compute_holder_limit
-from node.wake import send
+from node.wake import enqueue_now
 from workers.runtime.alone import sent_by_beat
 
 P = ParamSpec("P")
@@ -85,7 +85,7 @@ class Call:
 
     def send(self) -> None:
         """Send the task through the broker again."""
-        self.context.run(send, self.task, *self.args, queue=self.queue)
+        self.context.run(enqueue_now, self.task, *self.args, queue=self.queue)
 
 
 def _key(task: str, args: tuple[object, ...]) -> tuple[str, str]:
@@ -195,4 +195,4 @@ def holder_in(model: type[Model], column: str = "owner_id", key: str = "pk") -> 
 def send_once(task: str, *args: object, queue: str) -> None:
     """Send a task that a sweep has found due, unless this worker has it: a thousand waiting rows cost no messages."""
     if not POOL.has(task, *args):
-        send(task, *args, queue=queue)
+        enqueue_now(task, *args, queue=queue)

@@ -10,11 +10,11 @@ from celery import Celery
 from kombu import Exchange, Queue
 
 from capabilities.rules.refusal import Refusal
-from node.wake import EXECUTOR, NETWORK, node_queue
-from node.workers.rules import on_worker_node
+from node.wake import EXECUTOR, NETWORK_QUEUE, format_node_queue
+from node.workers.rules import is_on_worker_node
 
 logger = logging.getLogger(__name__)
-OF_THE_SITE = ("orchestrator", NETWORK, "monitor")
+OF_THE_SITE = ("orchestrator", NETWORK_QUEUE, "monitor")
 
 
 def offer(app: Celery, node_id: UUID, asked: Collection[str]) -> None:
@@ -22,8 +22,8 @@ def offer(app: Celery, node_id: UUID, asked: Collection[str]) -> None:
 
     A worker node has only its own queue, because the tasks of the site need the host node's key.
     """
-    own = node_queue(node_id)
-    site = () if on_worker_node() else OF_THE_SITE
+    own = format_node_queue(node_id)
+    site = () if is_on_worker_node() else OF_THE_SITE
     known = f"the queues of this node are {', '.join([*site, EXECUTOR])}"
     for name in sorted({*asked} - {*site, own, EXECUTOR}):
         if name in OF_THE_SITE or name.startswith(f"{EXECUTOR}."):

@@ -19,7 +19,7 @@ from celery import bootsteps
 from celery.signals import worker_ready, worker_shutting_down
 
 from capabilities.config.numbers import NUMBERS
-from node.workers.stopping import STOPPING, Interrupted, begin_stopping, leave_if_stopping
+from node.workers.stopping import STOPPING, Interrupted, raise_if_stopping, signal_worker_stop
 
 logger = logging.getLogger(__name__)
 # For freeing the claims after `worker_stop_s`.
@@ -32,7 +32,7 @@ class Task(celery.Task):  # type: ignore[type-arg]
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         """Run the task, unless the worker is stopping."""
         try:
-            leave_if_stopping()
+            raise_if_stopping()
             return super().__call__(*args, **kwargs)
         except Interrupted:
             logger.info("%s%r is left to another worker", self.name, args)
@@ -44,7 +44,7 @@ def stop_soon(**_: Any) -> None:
     """Tell the tasks to leave, and limit the time that they have for it."""
     if STOPPING.is_set():
         return
-    begin_stopping()
+    signal_worker_stop()
     backstop = threading.Timer(NUMBERS.worker_stop_s, _end_now)
     backstop.name, backstop.daemon = "backstop", True
     backstop.start()
@@ -70,7 +70,7 @@ def _end_now() -> None:
     """End the process and its beat. The claims are freed first, so that the next worker need not look for them."""
     # Imported here, because Celery loads the class of its tasks before Django has its models.
     from deployments.remote.services.conversation import part_claims_drop
-    from node.workers.claims import resign
+    from node.workers.claims import abandon_own_claims
 
     try:
         for child in billiard.active_children():
@@ -79,7 +79,7 @@ def _end_now() -> None:
         logger.warning(
             "the worker ends now: some of its work did not leave within %g s", NUMBERS.worker_stop_s
         )
-        resign()
+        abandon_own_claims()
         part_claims_drop()
     finally:
         os._exit(0)

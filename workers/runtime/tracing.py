@@ -14,7 +14,7 @@ from celery.signals import setup_logging, task_postrun, task_prerun
 from click.core import ParameterSource
 from django.db import close_old_connections
 
-from node.logger.rules.context import REQUEST_ID, begin
+from node.logger.rules.context import REQUEST_ID, set_log_ids
 from node.logger.rules.spans import TRACES
 from node.logger.rules.traceparent import TRACE_HEADER
 from node.status.counters import TASK_SECONDS, TASKS
@@ -50,7 +50,7 @@ def task_begins(task: Any = None, **_: Any) -> None:
     """Set the id of the request that woke the worker, and continue its trace."""
     headers = (getattr(task.request, "headers", None) or {}) if task is not None else {}
     given, trace = headers.get(REQUEST_HEADER), headers.get(TRACE_HEADER)
-    begin(request=given if isinstance(given, str) and REQUEST_ID.fullmatch(given) else "")
+    set_log_ids(request=given if isinstance(given, str) and REQUEST_ID.fullmatch(given) else "")
     if task is not None:
         span = TRACES.span(task.name, within=trace, kind="CONSUMER") if isinstance(trace, str) else None
         if span is not None:
@@ -69,4 +69,4 @@ def task_ends(task: Any = None, state: str = "", retval: Any = None, **_: Any) -
         if span is not None:
             fault = retval if isinstance(retval, BaseException) else None
             span.__exit__(type(fault) if fault else None, fault, None)
-    begin()
+    set_log_ids()

@@ -21,8 +21,8 @@ from django.conf import settings
 from redis import Redis, RedisError
 
 from capabilities.config.numbers import NUMBERS
-from node.broker import broker
-from node.workers.stopping import leave_if_stopping, pause
+from node.broker import create_redis_client
+from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 
 PREFIX: Final = "dms-channel"
 LAPSE_S: Final = 15
@@ -46,7 +46,7 @@ class Broken(Closed):
 def client() -> Redis:
     """Return the Redis client of this process."""
     # A blocking read lasts WAIT_S. Redis is gone when it has not answered long after that.
-    return broker(WAIT_S + 5.0)
+    return create_redis_client(WAIT_S + 5.0)
 
 
 class Channel:
@@ -74,7 +74,7 @@ class Channel:
             while isinstance(message, bytes) and client().llen(self.outbox) >= WAITING_MAX:
                 if self.abandoned():
                     raise Broken("nobody reads it any more")
-                pause(PAUSE_S)
+                sleep_unless_stopping(PAUSE_S)
             self._push(_encoded(message))
 
     def _push(self, entry: bytes) -> None:
@@ -91,7 +91,7 @@ class Channel:
         """Return the next message. Raise Closed after the last one, and TimeoutError if none comes in time."""
         until = time.monotonic() + (math.inf if timeout is None else timeout)
         while not self._closed:
-            leave_if_stopping()
+            raise_if_stopping()
             with _redis_faults():
                 if popped := client().blpop([self.inbox], timeout=WAIT_S):
                     return self.decoded(popped[1])

@@ -21,9 +21,9 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.models import Node
-from node.wake import node_queue
-from node.workers.rules import is_here
-from node.workers.selectors import away_reasons
+from node.wake import format_node_queue
+from node.workers.rules import is_local_node
+from node.workers.selectors import list_absence_reasons
 from workers.streams.channel import WAIT_S, Channel, Closed
 from workers.streams.questions import OneWay, Question
 
@@ -40,17 +40,17 @@ class NodeAway(Refusal):
 
 def on_other_node(node: Node) -> bool:
     """Say whether the node belongs to this site and runs on another machine."""
-    return not node.site and not is_here(node.pk)
+    return not node.site and not is_local_node(node.pk)
 
 
 def elsewhere(node: Node) -> bool:
     """Say whether the node is another one than this, of this site or of another."""
-    return bool(node.site) or not is_here(node.pk)
+    return bool(node.site) or not is_local_node(node.pk)
 
 
 def open_stream(node: Node, question: Question) -> Channel:
     """Ask a node of the site for a stream, and return its channel; NodeAway if the node cannot be asked."""
-    for reason in away_reasons(node.pk, timezone.now()):
+    for reason in list_absence_reasons(node.pk, timezone.now()):
         raise NodeAway(node, f"is away: {reason.message}")
     name = secrets.token_hex(16)
     try:
@@ -58,7 +58,7 @@ def open_stream(node: Node, question: Question) -> Channel:
         current_app.send_task(
             SERVE,
             args=[name, type(question).__name__, asdict(question)],
-            queue=node_queue(node.pk),
+            queue=format_node_queue(node.pk),
             ignore_result=True,
             retry=False,
             expires=NUMBERS.elsewhere_answer_s,

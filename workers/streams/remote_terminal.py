@@ -25,7 +25,7 @@ from deployments.rules.browsing import BROWSE_SINCE, COPYING, FOR_SSH, SSH_SINCE
 from deployments.storage.volume.remote.messages import FILES
 from deployments.storage.volume.remote.selectors import only_listed
 from node.models import Peer, Volume
-from node.workers.stopping import cut_when_stopping
+from node.workers.stopping import shut_down_socket_on_stop
 from workers.streams.channel import Broken, Closed
 from workers.streams.node import open_stream
 from workers.streams.questions import Exec, VolumeFiles
@@ -85,7 +85,7 @@ def _socket_to(target: Allocation | Volume, command: Command) -> ClientConnectio
         answer.places, path, timeout_s=NUMBERS.stream_open_timeout_s, alive_s=ALIVE_S, max_size=most
     ).open()
     if command.files in COPYING:
-        cut_when_stopping(socket.socket)
+        shut_down_socket_on_stop(socket.socket)
         if socket.socket.family != AF_UNIX:  # a tunnel has this limit itself
             socket.socket.setsockopt(IPPROTO_TCP, TCP_USER_TIMEOUT, int(NUMBERS.transfer_silent_s * 1000))
     return socket
@@ -111,7 +111,7 @@ def _ask_allocation(allocation: Allocation, command: Command) -> Routed:
 def demand_release(site: str, since: str, what: str) -> None:
     """Raise Unopened if a site runs a release before `since`."""
     peer = Peer.objects.filter(did=site).first()
-    if peer is not None and not peer.reaches(since):
+    if peer is not None and not peer.has_min_release(since):
         text = f"{peer} runs release {peer.version or 'unknown'}, and this {what} needs {since}"
         raise Unopened("older_release", text)
 

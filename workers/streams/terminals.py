@@ -17,7 +17,7 @@ from deployments.rules.browsing import COPYING, SEED, SYNCING
 from deployments.storage.files.services import results_left
 from node.models import Volume
 from node.selectors import local_node
-from node.volume.services import volumes_set_aside
+from node.volume.services import rename_pending_volume_folders
 from workers.executors.base import Cause, Executor, ExecutorError, State
 from workers.executors.docker.folders import ENGINE
 from workers.executors.docker.hooks.pausing import pauses_end
@@ -70,7 +70,9 @@ class AllocationTerminals:
         if elsewhere(volume.node):
             return open_remote(volume, command)
         if volume.copy_key or volume.renamed_from:  # its files may still be under another name
-            volumes_set_aside(volume.node, partial(set_aside, settings.DMS_HOME.root), volume.owner)
+            rename_pending_volume_folders(
+                volume.node, partial(set_aside, settings.DMS_HOME.root), volume.owner
+            )
         folder = folder_of(settings.DMS_HOME.root, volume.folder, volume.name)
         start = partial(end_in, volume) if command.files in COPYING | SYNCING else partial(in_folder, folder)
         try:

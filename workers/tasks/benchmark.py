@@ -21,6 +21,6 @@ def measure(pk: int) -> None:
 def sweep() -> None:
     """Run a benchmark whose wake-up was lost, or that is due because the hardware has changed."""
     node = local_node()
-    due = benchmark.sweep(node, timezone.now())
+    due = benchmark.sweep_benchmarks(node, timezone.now())
     if due is not None:
         benchmark.measure(due.pk)

@@ -13,7 +13,7 @@ from deployments.billing.cost.services.statements import statements_look
 from deployments.billing.cost.services.volumes import volumes_meter
 from node.models import Peer
 from node.selectors import local_node
-from node.wake import NETWORK
+from node.wake import NETWORK_QUEUE
 from workers.runner.reconciliation import guarded
 from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, send_once
@@ -28,7 +28,7 @@ def look() -> None:
         with guarded("costs:", step.__name__):
             step(timezone.now())
     for did in sites_to_tell(timezone.now()):
-        send_once(TELL, did, queue=NETWORK)
+        send_once(TELL, did, queue=NETWORK_QUEUE)
 
 
 @shared_task(name=TELL)

@@ -8,13 +8,13 @@ from celery import shared_task
 
 from deployments.lifecycle.allocation.services.lifecycle import with_all
 from deployments.models import Allocation
-from node.logger.rules.context import about
-from node.machine.services.hardware import record_facts, record_sample
+from node.logger.rules.context import with_log_id
+from node.machine.services.hardware import record_hardware_facts, record_usage_sample
 from node.machine.services.ledger import IMAGES
 from node.models import Image
-from node.selectors import local_ids, local_node
-from node.volume.services import charges_on
-from node.wake import node_queue, wake
+from node.selectors import get_local_node_ids, local_node
+from node.volume.services import sum_charges_by_allocation
+from node.wake import enqueue_on_commit, format_node_queue
 from workers.executors.base import ExecutorError
 from workers.executors.registry import executors
 from workers.executors.services import record_executors
@@ -45,7 +45,7 @@ def sync(*deployment_ids: str) -> None:
 def take_over() -> None:
     """Adopt the executions that the node's previous worker has left, and continue its work."""
     node = local_node()
-    for record in (record_executors, record_facts, record_sample):
+    for record in (record_executors, record_hardware_facts, record_usage_sample):
         with reconciliation.guarded("taking over", node.name):
             record(node)
     for repair in (reconciliation.take_up, reconciliation.compare):
@@ -55,7 +55,7 @@ def take_over() -> None:
 
 @shared_task
 @NETWORKS()
-@about("deployment")
+@with_log_id("deployment")
 def arrange(deployment_id: str) -> None:
     """Make the names and load balancers of a deployment lead where its rows say."""
     names.arranged(deployment_id)
@@ -63,11 +63,11 @@ def arrange(deployment_id: str) -> None:
 
 @shared_task
 @NETWORKS()
-@about("deployment")
+@with_log_id("deployment")
 def prepare(deployment_id: str, executor: str) -> None:
     """Create what the deployment's allocations will share on this node, while other sites commit their parts."""
     with suppress(ExecutorError):  # the first start tries again, and reports the reason
-        chosen = executors(local_ids()[1])[executor]
+        chosen = executors(get_local_node_ids()[1])[executor]
         guard(chosen, deployment_id)
         chosen.prepare_deployment(deployment_id)
 
@@ -76,7 +76,7 @@ def prepare(deployment_id: str, executor: str) -> None:
 @NETWORKS()
 def clean_up(*deployment_ids: str) -> None:
     """Remove what the allocations of ended deployments shared on this node, such as their networks."""
-    reconciliation.clean_up(local_ids()[1], deployment_ids)
+    reconciliation.clean_up(get_local_node_ids()[1], deployment_ids)
 
 
 @shared_task
@@ -86,7 +86,9 @@ def remove_unwanted() -> None:
     node = local_node()
     reconciliation.unwanted_remove(node)
     if Image.objects.filter(node=node, delete_wanted=True).exists():
-        wake(IMAGES, queue=node_queue(node.pk))  # the request may have waited for these containers
+        enqueue_on_commit(
+            IMAGES, queue=format_node_queue(node.pk)
+        )  # the request may have waited for these containers
 
 
 @shared_task
@@ -123,7 +125,7 @@ def disks() -> None:
         clean_if_due()
         copies_clean(node)
     running = list(with_all(Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING)))
-    charges = charges_on(node) if running else {}
+    charges = sum_charges_by_allocation(node) if running else {}
     used: dict[Allocation, int] = {}
     for allocation in running:
         with reconciliation.guarded("measuring", allocation.pk):

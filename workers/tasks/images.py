@@ -7,8 +7,8 @@ from celery import shared_task
 from deployments.models import VmImage
 from node.models import Image
 from node.selectors import local_node
-from node.wake import node_queue
-from node.workers.rules import on_worker_node
+from node.wake import format_node_queue
+from node.workers.rules import is_on_worker_node
 from workers.images import cleaning, named
 from workers.runner import reconciliation
 from workers.runtime.alone import alone
@@ -24,9 +24,9 @@ def look() -> None:
     node = local_node()
     with reconciliation.guarded("looking at the images on", node.name):
         cleaning.turn(node)
-        if not on_worker_node():
+        if not is_on_worker_node():
             for key in VmImage.objects.filter(state=VmImage.State.FETCHING).values_list("pk", flat=True):
-                send_once(download.name, key, queue=node_queue(node.pk))
+                send_once(download.name, key, queue=format_node_queue(node.pk))
         cleaning.own_images_build(node)
 
 

@@ -6,8 +6,8 @@ from celery import shared_task
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.capability.rules.location import Observation, agreed
-from node.capability.services import observed_set
+from node.capability.rules.location import AddressObservation, find_agreed_address
+from node.capability.services import record_observed_location
 from node.peers.services import host
 from node.selectors import local_node
 from workers.probes.geoip import VARIABLE, database, place_of
@@ -18,7 +18,7 @@ from workers.runtime.alone import alone
 @alone
 def locate() -> None:
     """Look up where this machine is, if enough peers agree on its address, and store the result."""
-    observed_set(local_node(), looked_up())
+    record_observed_location(local_node(), looked_up())
 
 
 def looked_up() -> dict[str, object]:
@@ -27,8 +27,8 @@ def looked_up() -> dict[str, object]:
     if path is None:
         return {"detail": f"{VARIABLE} names no database of addresses"}
     try:
-        seen = [Observation(*one) for one in host.seen("observed")]
-        found = agreed(seen, NUMBERS.location_observers)
+        seen = [AddressObservation(*one) for one in host.query_p2p_host("observed")]
+        found = find_agreed_address(seen, NUMBERS.location_observers)
         if found is None:
             return {
                 "detail": f"fewer than {NUMBERS.location_observers} peers in different networks agree on a "

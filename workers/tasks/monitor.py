@@ -23,12 +23,12 @@ from deployments.lifecycle.notice.limits import quotas_tell, times_tell
 from deployments.lifecycle.notice.lines import line_tell, lines_due
 from deployments.lifecycle.notice.offline import notify_of_offline_machines
 from deployments.remote.selectors import sites_with_lost_parts
-from node.actors.nonces import purge
+from node.actors.nonces import purge_expired_nonces
 from node.alarm import services as alarms
 from node.machine.rules.hardware import GpuUse
 from node.machine.services import hardware, ledger
 from node.selectors import local_node
-from node.site.selectors import site_address
+from node.site.selectors import get_site_address
 from workers.probes.certificates import validity_at, validity_in
 from workers.runner.gpu_faults import GpuWatch
 from workers.runner.reconciliation import end_on_lost_gpus, guarded
@@ -46,8 +46,8 @@ def sample() -> None:
         node = local_node()
     except Refusal:
         return  # the site is being prepared; the next turn finds the node
-    uses = map(GpuUse.parse, hardware.record_sample(node).gpus)
-    hardware.record_facts(node)
+    uses = map(GpuUse.parse, hardware.record_usage_sample(node).gpus)
+    hardware.record_hardware_facts(node)
     if lost := GPU_WATCH.review(node, uses):
         end_on_lost_gpus(node, lost)
 
@@ -56,7 +56,7 @@ def sample() -> None:
 @alone
 def expire_commitments() -> None:
     """Release the commits that have expired."""
-    gone = ledger.expire(timezone.now())
+    gone = ledger.delete_expired_reservations(timezone.now())
     if gone:
         logger.info("%d commits have expired", gone)
 
@@ -86,8 +86,8 @@ def grants() -> None:
     node = local_node()
     for row in claim_expiry_warnings():
         text = f"a grant to {row.owner} expires on {row.expires_at:%Y-%m-%d}; renew it with {DMS} cap renew {row.pk}"
-        hardware.node_event(node, "grant", text, token=row.pk)
-    alarms.grants_tell(timezone.now())
+        hardware.record_node_event(node, "grant", text, token=row.pk)
+    alarms.notify_expiring_grants(timezone.now())
 
 
 @shared_task
@@ -98,10 +98,10 @@ def certificates() -> None:
     own = validity_in(settings.DMS_HOME.path("tls", "certificate.pem")) if settings.DMS_TLS_SELF else None
     if own:
         remedy = "Delete the folder tls in the site's home and restart the site. It then makes a new one."
-        alarms.certificate_tell("this site", own, remedy, now)
-    address = site_address()
+        alarms.notify_if_certificate_expiring("this site", own, remedy, now)
+    address = get_site_address()
     if (shown := validity_at(address)) and shown != own:
-        alarms.certificate_tell(
+        alarms.notify_if_certificate_expiring(
             address, shown, "Find out why the proxy before the site does not renew it.", now
         )
 
@@ -121,10 +121,10 @@ def troubles() -> None:
     """Tell operators of lost nodes and sites and of firewalls, and people of limits that are nearly reached."""
     now = timezone.now()
     awaited = notify_of_offline_machines(now)
-    alarms.nodes_tell(now, awaited=awaited)
-    alarms.delay_tell()
-    alarms.firewalls_tell()
-    alarms.sites_tell(now, with_lost_work=sites_with_lost_parts(), awaited=awaited)
+    alarms.notify_lost_nodes(now, awaited=awaited)
+    alarms.notify_if_site_late()
+    alarms.notify_failed_firewalls()
+    alarms.notify_lost_sites(now, with_lost_work=sites_with_lost_parts(), awaited=awaited)
     unhealthy_tell(now)
     times_tell(now)
     quotas_tell(now)
@@ -148,4 +148,4 @@ def retention() -> None:
 @alone
 def purge_nonces() -> None:
     """Delete the nonces of expired envelopes."""
-    purge(time.time_ns())
+    purge_expired_nonces(time.time_ns())

@@ -24,7 +24,7 @@ from deployments.selectors import launched
 from deployments.services.series import FEED
 from node.models import Node
 from node.selectors import host_node
-from node.wake import NETWORK
+from node.wake import NETWORK_QUEUE
 from workers.remote.results import awaited
 from workers.runner.reconciliation import guarded
 from workers.runner.sync import local_runner
@@ -84,7 +84,7 @@ def arrays() -> None:
     for key in Array.objects.filter(state=ArrayState.RUNNING).values_list("pk", flat=True):
         send_once(FEED, key, queue="orchestrator")
     for key in waiters_due():
-        send_once(FOLLOW, key, queue=NETWORK)
+        send_once(FOLLOW, key, queue=NETWORK_QUEUE)
 
 
 @shared_task
@@ -100,7 +100,7 @@ def hook(hook_id: int) -> None:
 def hooks() -> None:
     """Send the hooks whose calls have waited for an update, for their next try, or for a lost message."""
     for key in hooks_due(timezone.now()):
-        send_once(APPLY, key, queue=NETWORK)
+        send_once(APPLY, key, queue=NETWORK_QUEUE)
 
 
 @shared_task

@@ -12,8 +12,8 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from node.models import Peer
 from node.peers.services import hello, network, outgoing, revocations
-from node.peers.services.host import host_up
-from node.wake import NETWORK
+from node.peers.services.host import is_p2p_host_up
+from node.wake import NETWORK_QUEUE
 from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, send_once
 
@@ -31,7 +31,7 @@ def with_site(peer: Peer, work: Callable[[Peer], object]) -> None:
 def _for_each(peers: Iterable[Peer], task: str) -> None:
     """Send a task for each site. Those that answered last time come first, so that they do not wait for the others."""
     for peer in sorted(peers, key=lambda peer: peer.state == "unreachable"):
-        send_once(task, peer.pk, queue=NETWORK)
+        send_once(task, peer.pk, queue=NETWORK_QUEUE)
 
 
 @shared_task(name=hello.GREET)
@@ -46,19 +46,19 @@ def greet() -> None:
 def announce() -> None:
     """Say hello to all sites by gossip, if this site has a libp2p host."""
     try:
-        if host_up() and network.announce_is_due():
-            network.announce()
+        if is_p2p_host_up() and network.is_announcement_due():
+            network.publish_hello()
     except Refusal as refusal:
         logger.info("no hello by gossip: %s", refusal.detail)
 
 
-@shared_task(name=revocations.TELL)
+@shared_task(name=revocations.PUBLISH_TASK)
 @ASKS()
 def tell_revocations(keys: list[str]) -> None:
     """Send revocations to all sites by gossip, if this site has a libp2p host."""
     try:
-        if host_up():
-            revocations.revocations_tell(keys)
+        if is_p2p_host_up():
+            revocations.gossip_revocations(keys)
     except Refusal as refusal:
         logger.info("no revocations by gossip: %s", refusal.detail)
 
@@ -69,7 +69,7 @@ def tell_revocations(keys: list[str]) -> None:
 def greet_back(pk: int) -> None:
     """Say hello to one site, and fetch its new revocations."""
     for peer in Peer.objects.filter(pk=pk, blocked_at=None):
-        with_site(peer, hello.greet)
+        with_site(peer, hello.greet_peer)
 
 
 @shared_task(name=hello.GREET_OTHERS)
@@ -84,7 +84,7 @@ def greet_others(pk: int, since_s: float) -> None:
 @alone
 def deliver() -> None:
     """Send the messages that wait for other sites."""
-    _for_each(outgoing.due(timezone.now()), deliver_to.name)
+    _for_each(outgoing.list_peers_with_due_messages(timezone.now()), deliver_to.name)
 
 
 @shared_task
@@ -93,4 +93,4 @@ def deliver() -> None:
 def deliver_to(pk: int) -> None:
     """Send the messages that wait for one site."""
     for peer in Peer.objects.filter(pk=pk, blocked_at=None):
-        with_site(peer, outgoing.deliver)
+        with_site(peer, outgoing.deliver_outgoing)

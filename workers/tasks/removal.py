@@ -6,7 +6,7 @@ from celery import shared_task
 from django.utils import timezone
 
 from deployments.removal import take_away as rows_take_away
-from node.workers.rules import on_worker_node
+from node.workers.rules import is_on_worker_node
 from workers.runtime.alone import alone, leftovers_remove
 from workers.streams.log.retention import folder_remove, sweep
 
@@ -25,7 +25,7 @@ def kept() -> None:
 
     Only the host node deletes rows. Each node finds the files of deleted deployments itself.
     """
-    if not on_worker_node():
+    if not is_on_worker_node():
         rows_take_away(folder_remove)
     sweep(timezone.now())
     leftovers_remove()

@@ -25,9 +25,9 @@ from deployments.tracing import follows
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import connections
-from node.peers.services.sending import ask, of_peer
-from node.volume.people import PEOPLE_SINCE
-from node.wake import NETWORK
+from node.peers.services.sending import build_peer_destination, invoke_peer
+from node.volume.person_keys import PEOPLE_SINCE
+from node.wake import NETWORK_QUEUE
 from node.workers.stopping import Interrupted
 from workers.remote.bids import bids_ask
 from workers.remote.reports import report_send
@@ -74,10 +74,12 @@ def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
     try:
         peer = Peer.objects.filter(did=did, blocked_at=None).first()
         if peer is None:
-            connections.connect(f"/p2p/{decode_did_key(did).peer_id()}")
+            connections.connect_to_site(f"/p2p/{decode_did_key(did).peer_id()}")
             peer = Peer.objects.get(did=did)
         message = BidsMessage(ensemble_id=ensemble_id, nonce=nonce, bids=bids)
-        ask(of_peer(peer), BID, message.wire(), timeout_s=NUMBERS.bid_window_s, rounds=2)
+        invoke_peer(
+            build_peer_destination(peer), BID, message.wire(), timeout_s=NUMBERS.bid_window_s, rounds=2
+        )
     except Refusal as refusal:
         logger.info("the bids for %s of %s were not delivered: %s", ensemble_id[:8], did, refusal.detail)
 
@@ -114,11 +116,15 @@ def _send(part: Part) -> bool | None:
         if message.commits:
             # A volume that its owner has deleted must not come back with its files.
             for volume in to_delete(peer):
-                if volume.owner_id == part.deployment.owner_id and peer.reaches(PEOPLE_SINCE):
+                if volume.owner_id == part.deployment.owner_id and peer.has_min_release(PEOPLE_SINCE):
                     deleted_there(peer, volume)
         # Try only once, because the row says when to try again.
-        answer = ask(
-            of_peer(peer), message.behavior, message.payload, timeout_s=NUMBERS.part_ask_timeout_s, rounds=1
+        answer = invoke_peer(
+            build_peer_destination(peer),
+            message.behavior,
+            message.payload,
+            timeout_s=NUMBERS.part_ask_timeout_s,
+            rounds=1,
         )
         conversation.part_answered(part, message, answer.payload, timezone.now())
     except Unreachable as fault:
@@ -145,11 +151,11 @@ def sweep() -> None:
     """Do what a lost wake-up has left undone: open bidding rounds, due messages to parts, and due reports of jobs."""
     now = timezone.now()
     for request_id in rounds.rounds_uncollected(now):
-        send_once(collect.name, request_id, queue=NETWORK)
+        send_once(collect.name, request_id, queue=NETWORK_QUEUE)
     for key in parts.parts_due(now):
-        send_once(step.name, key, queue=NETWORK)
+        send_once(step.name, key, queue=NETWORK_QUEUE)
     for deployment_id in (*due.jobs_left_alone(now), *due.with_silent_sites(now), *queue.ask_again(now)):
         with guarded("advancing", deployment_id):
             deployment_advance(deployment_id)
     for job in jobs.jobs_due(now):
-        send_once(report.name, job, queue=NETWORK)
+        send_once(report.name, job, queue=NETWORK_QUEUE)

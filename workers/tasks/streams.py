@@ -16,9 +16,9 @@ from deployments.lifecycle.allocation.services.checkpoints import list_due_check
 from deployments.models import Allocation
 from deployments.remote.services.received_reports import KEEP_LOG
 from deployments.services.series import series_wake
-from node.storage.selectors import current_storage, storage_in_use
+from node.storage.selectors import find_current_storage, is_storage_in_use
 from node.storage.services import TEND
-from node.wake import NETWORK
+from node.wake import NETWORK_QUEUE
 from workers.remote import logs as remote_logs
 from workers.remote import results as remote_results
 from workers.remote.samples import RemoteSampler
@@ -39,7 +39,7 @@ COPYING = Lane("results from elsewhere", NUMBERS.remote_logs_at_once)
 @KEEPING(holder_of)
 def keep_log(allocation_id: str) -> None:
     """Store the log of an allocation that has ended on another site."""
-    send_once(KEEP_RESULTS, allocation_id, queue=NETWORK)
+    send_once(KEEP_RESULTS, allocation_id, queue=NETWORK_QUEUE)
     remote_logs.keep_if_due(allocation_id)
     _tell_array(allocation_id)
     _store(allocation_id)
@@ -73,7 +73,7 @@ def _make_checkpoint_if_due(allocation_id: str) -> None:
 
 
 def _store(allocation_id: str) -> None:
-    if storage_in_use():
+    if is_storage_in_use():
         ended.store_if_due(allocation_id)
 
 
@@ -89,15 +89,15 @@ def logs() -> None:
     """Store the logs and results whose wake-up was lost, or that were unavailable when the allocation ended."""
     now = timezone.now()
     for key in remote_logs.due(now):
-        send_once(KEEP_LOG, key, queue=NETWORK)
+        send_once(KEEP_LOG, key, queue=NETWORK_QUEUE)
     for key in (*remote_results.due(now), *list_due_checkpoints().values_list("pk", flat=True)):
-        send_once(KEEP_RESULTS, key, queue=NETWORK)
-    if storage_in_use():
-        send_once(TEND, queue=NETWORK)
+        send_once(KEEP_RESULTS, key, queue=NETWORK_QUEUE)
+    if is_storage_in_use():
+        send_once(TEND, queue=NETWORK_QUEUE)
         # A move takes the attempts that have ended before it.
-        if (storage := current_storage()) and storage.filled and not storage.fault:
+        if (storage := find_current_storage()) and storage.filled and not storage.fault:
             for key in ended.due(now):
-                send_once(KEEP_RESULTS, key, queue=NETWORK)
+                send_once(KEEP_RESULTS, key, queue=NETWORK_QUEUE)
 
 
 @shared_task

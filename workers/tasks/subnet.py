@@ -5,10 +5,10 @@ from __future__ import annotations
 from celery import shared_task
 
 from capabilities.config.numbers import NUMBERS
-from node.logger.rules.context import about
-from node.selectors import local_ids
-from node.wake import node_queue
-from node.workers.stopping import pause
+from node.logger.rules.context import with_log_id
+from node.selectors import get_local_node_ids
+from node.wake import format_node_queue
+from node.workers.stopping import sleep_unless_stopping
 from workers.network import joining
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, send_once
@@ -19,14 +19,14 @@ ROUTERS = Lane("routers", 8)
 @shared_task
 @ROUTERS()
 @alone
-@about("deployment")
+@with_log_id("deployment")
 def join(deployment_id: str) -> None:
     """Join or leave the network of a deployment. While a start waits for a link, look again soon."""
     while joining.keep(deployment_id):
-        pause(NUMBERS.subnet_eager_look_s)
+        sleep_unless_stopping(NUMBERS.subnet_eager_look_s)
 
 
 def look() -> None:
     """Send a task for each network, which mends its router and reports its links."""
     for deployment_id in joining.deployments_here():
-        send_once(join.name, deployment_id, queue=node_queue(local_ids()[0]))
+        send_once(join.name, deployment_id, queue=format_node_queue(get_local_node_ids()[0]))

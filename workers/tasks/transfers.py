@@ -13,7 +13,7 @@ from deployments.storage.dataset.services import TEND
 from deployments.storage.recovery.services import recoveries_tidy
 from deployments.storage.transfer.progress import transfers_due
 from deployments.storage.transfer.services import COPY, FINISH
-from node.wake import NETWORK
+from node.wake import NETWORK_QUEUE
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, holder_in, send_once
 from workers.storage.backup.volumes.mirror import mirrors_trim
@@ -51,9 +51,9 @@ def sweep() -> None:
     recoveries_tidy()
     for transfer in transfers_due(timezone.now()):
         task = FINISH if transfer.state == TransferState.FINISHING else COPY
-        send_once(task, transfer.pk, queue=NETWORK)
+        send_once(task, transfer.pk, queue=NETWORK_QUEUE)
     for owner_id in owners_due():
-        send_once(TEND, owner_id, queue=NETWORK)
+        send_once(TEND, owner_id, queue=NETWORK_QUEUE)
     known_forget()
 
 
@@ -77,6 +77,6 @@ def backups() -> None:
     """Send the task of each backup that a killed worker has left, and free the disk of what backups need no more."""
     asked = VolumeBackup.objects.filter(volume__delete_wanted=False).exclude(asked_at=None)
     for owner_id in set(asked.values_list("volume__owner", flat=True)):
-        send_once(SAVE, owner_id, queue=NETWORK)
+        send_once(SAVE, owner_id, queue=NETWORK_QUEUE)
     fetched_forget()
     mirrors_trim()

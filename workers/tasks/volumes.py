@@ -12,9 +12,9 @@ from deployments.models import Part
 from deployments.storage.volume.remote.messages import LIST
 from deployments.storage.volume.unnamed import unnamed_drop
 from node.models import Node, Peer, Volume
-from node.peers.selectors.agreements import allowed_at, may_ask
-from node.volume.people import COMPARE, PEOPLE_SINCE
-from node.wake import NETWORK
+from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing
+from node.volume.person_keys import COMPARE, PEOPLE_SINCE
+from node.wake import NETWORK_QUEUE
 from workers.remote.volumes import compare_with, deleted_there, to_delete
 from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, Lane, holder_in, send_once
@@ -67,13 +67,13 @@ def search() -> None:
 
 def _with(peers: QuerySet[Peer]) -> None:
     for peer in _able(peers):
-        send_once(COMPARE, peer.did, queue=NETWORK)
+        send_once(COMPARE, peer.did, queue=NETWORK_QUEUE)
 
 
 def _able(peers: QuerySet[Peer]) -> list[Peer]:
-    able = [peer for peer in peers.filter(blocked_at=None) if peer.reaches(PEOPLE_SINCE)]
-    if able and not may_ask(LIST, time.time_ns()):
-        allowed = allowed_at(LIST, time.time_ns())
+    able = [peer for peer in peers.filter(blocked_at=None) if peer.has_min_release(PEOPLE_SINCE)]
+    if able and not has_portable_delegation(LIST, time.time_ns()):
+        allowed = list_sites_allowing(LIST, time.time_ns())
         able = [peer for peer in able if peer.did in allowed]
     return able
 

@@ -20,9 +20,16 @@ from typing import Any
 import httpx
 
 from capabilities.config.numbers import NUMBERS
-from node.peers.rules.addresses import PIN_MARK, address_check
-from node.peers.rules.delivery import Carried, RefusedThere, Step, Unreachable, step_of, unknown_name
-from node.workers.stopping import cut_when_stopping
+from node.peers.rules.addresses import PIN_MARK, validate_site_url
+from node.peers.rules.delivery import (
+    DeliveryStep,
+    RefusedThere,
+    ResponseBytes,
+    Unreachable,
+    classify_connection_error,
+    is_unknown_host_error,
+)
+from node.workers.stopping import shut_down_socket_on_stop
 
 
 class PinnedContext(ssl.SSLContext):
@@ -74,7 +81,7 @@ def pinned_context(pin: str) -> PinnedContext:
 WIDTH_FIRST_BYTES = 16_384
 # Error numbers of the system. The words after them say the same.
 ERRNO = re.compile(r"\[Errno -?\d+\] ")
-SAYS: dict[Step, str] = {
+SAYS: dict[DeliveryStep, str] = {
     "resolve": "the name does not resolve",
     "connect": "no connection",
     "tls": "no secure connection",
@@ -89,7 +96,7 @@ def plain_allowed() -> bool:
 def traced(event: str, facts: Mapping[str, Any]) -> None:
     """Have each new connection cut when the worker stops. This is a callback for the extension `trace` of httpcore."""
     if event.endswith((".connect_tcp.complete", ".start_tls.complete")):
-        cut_when_stopping(facts["return_value"].get_extra_info("socket"))
+        shut_down_socket_on_stop(facts["return_value"].get_extra_info("socket"))
 
 
 def _traced_to_site(event: str, facts: Mapping[str, Any]) -> None:
@@ -110,7 +117,9 @@ class Https:
         self._lock = threading.Lock()
         self._clients: dict[str, httpx.Client] = {}
 
-    def carry(self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float) -> bytes:
+    def send_envelope(
+        self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float
+    ) -> bytes:
         """Post the envelope and return the answer."""
         headers = {"Content-Type": "application/json"}
         return self._ask(
@@ -121,7 +130,7 @@ class Https:
         """Return the handle of the site's node."""
         return self._ask("GET", address, "/actor/handle", timeout_s, NUMBERS.peer_connect_timeout_s)
 
-    def width_kbps(self, address: str, timeout_s: float) -> float:
+    def measure_bandwidth_kbps(self, address: str, timeout_s: float) -> float:
         """Measure the bandwidth with growing amounts of data, which the other site discards.
 
         A new connection is slow at first, so the best result counts.
@@ -162,7 +171,7 @@ class Https:
         self, method: str, address: str, path: str, timeout_s: float, connect_s: float, **options: Any
     ) -> bytes:
         pin = address.partition(PIN_MARK)[2]
-        site = address_check(address, plain=plain_allowed())
+        site = validate_site_url(address, allow_http=plain_allowed())
         patience = httpx.Timeout(timeout_s, connect=min(timeout_s, connect_s))
         began = time.monotonic()
         try:
@@ -176,14 +185,14 @@ class Https:
                 source = _source(response)
                 body = _bounded(response, site, began + timeout_s)
         except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout) as fault:
-            step = step_of(fault)
+            step = classify_connection_error(fault)
             said = ERRNO.sub("", str(fault)) or type(fault).__name__
             raise Unreachable(
                 step,
                 f"{site} cannot be reached: {SAYS[step]} ({said})",
                 address=site,
                 again=True,
-                lasting=step == "tls" or unknown_name(fault),
+                lasting=step == "tls" or is_unknown_host_error(fault),
             ) from None
         except httpx.TimeoutException:
             waited_s = min(timeout_s, time.monotonic() - began)
@@ -193,7 +202,7 @@ class Https:
         except (httpx.HTTPError, httpx.InvalidURL) as fault:
             raise Unreachable("answer", f"the connection to {site} broke: {fault}", address=site) from None
         body = _checked(response, body, site)
-        return Carried.of(body, response.url.host, source) if source else body
+        return ResponseBytes.from_origin(body, response.url.host, source) if source else body
 
 
 def trust_of(pin: str) -> ssl.SSLContext:

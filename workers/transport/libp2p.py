@@ -13,8 +13,8 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PublicKey
 from node.actors.rules.handle import Handle
 from node.peers.rules.addresses import PIN_MARK
-from node.peers.rules.delivery import Carried
-from node.peers.rules.multiaddr import multiaddr_check, peer_of
+from node.peers.rules.delivery import ResponseBytes
+from node.peers.rules.multiaddr import extract_peer_id, multiaddr_check
 from workers.p2p.control import Control
 
 
@@ -24,7 +24,9 @@ class Libp2p:
     def __init__(self, path: Path) -> None:
         self.control = Control(path)
 
-    def carry(self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float) -> bytes:
+    def send_envelope(
+        self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float
+    ) -> bytes:
         """Have the host carry the envelope and return the answer."""
         question = {
             "ask": "carry",
@@ -34,14 +36,14 @@ class Libp2p:
             "connect_s": connect_s,
         }
         head, answer = self.control.ask(question, envelope, timeout_s=timeout_s)
-        return Carried.of(answer, source, source) if (source := head.get("source")) else answer
+        return ResponseBytes.from_origin(answer, source, source) if (source := head.get("source")) else answer
 
     def handle(self, address: str, timeout_s: float) -> bytes:
         """Connect, and return the handle that follows from the peer id: the peer has proved that it has this key."""
         address = multiaddr_check(address.partition(PIN_MARK)[0], peer=True)
         self.control.ask({"ask": "connect", "address": address, "timeout_s": timeout_s}, timeout_s=timeout_s)
         return json.dumps(
-            Handle.of_did(encode_did_key(PublicKey.from_peer_id(peer_of(address)))).document()
+            Handle.from_did(encode_did_key(PublicKey.from_peer_id(extract_peer_id(address)))).document()
         ).encode()
 
     def publish(self, topic: str, envelope: bytes, timeout_s: float) -> None:
@@ -53,7 +55,7 @@ class Libp2p:
         """Publish a broadcast on its topic, and return the replies."""
         return self.control.ask({"ask": "gather", "timeout_s": timeout_s}, envelope, timeout_s=timeout_s)[1]
 
-    def seen(self, what: str, timeout_s: float) -> Any:
+    def query_host(self, what: str, timeout_s: float) -> Any:
         """Return what the host sees: peers, dht, score or counts."""
         answer, _ = self.control.ask({"ask": what, "timeout_s": timeout_s}, timeout_s=timeout_s)
         return next(iter(answer.values()), None)

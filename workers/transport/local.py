@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import json
 
-from node.actors.actor import local_actor
+from node.actors.actor import get_local_actor
 from node.actors.invocation import receive
 
 
 class Local:
     """Delivers envelopes to the actor of this process."""
 
-    def carry(self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float) -> bytes:
+    def send_envelope(
+        self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float
+    ) -> bytes:
         """Hand the envelope to the dispatcher. A refusal without a signed answer is raised."""
         reply = receive(envelope, remote_addr="local")
         if verb == "broadcast":
@@ -20,4 +22,4 @@ class Local:
 
     def handle(self, address: str, timeout_s: float) -> bytes:
         """Return the handle of this site's own node."""
-        return json.dumps(local_actor().handle.document()).encode()
+        return json.dumps(get_local_actor().handle.document()).encode()

@@ -19,7 +19,7 @@ from websockets.typing import Origin
 
 from capabilities.rules.refusal import Refusal
 from deployments.outside import Unopened
-from node.peers.rules.addresses import PIN_MARK, address_check
+from node.peers.rules.addresses import PIN_MARK, validate_site_url
 from node.peers.rules.multiaddr import is_multiaddr
 from workers.p2p.control import SOCKET, Control
 from workers.transport.https import plain_allowed, trust_of
@@ -100,7 +100,7 @@ class SiteSocket:
         if is_multiaddr(told):
             tunnel = Control(settings.DMS_HOME.socket(SOCKET)).tunnel(told, self._timeout_s)
             return f"ws://tunnel{self._path}", self._options | Options(sock=tunnel, proxy=None)
-        address = address_check(told, plain=plain_allowed())
+        address = validate_site_url(told, allow_http=plain_allowed())
         scheme, _, rest = address.partition("://")
         return f"{'wss' if scheme == 'https' else 'ws'}://{rest}{self._path}", self._options | Options(
             ssl=trust_of(pin) if scheme == "https" else None,

@@ -19,7 +19,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.browse.answers import download, shown
 from deployments.access.browse.services import Browsed
 from deployments.rules.browsing import ENTRIES_MAX
-from node.actors.rules.shapes import schema_of
+from node.actors.rules.shapes import build_annotation_schema
 
 PATH = OpenApiParameter("path", str, description="The path of a file or folder; default: `/`.")
 # The names of the actions that `FilesMixin` adds.
@@ -77,7 +77,7 @@ class FilesMixin:
                 "limit", int, description=f"Return at most so many entries, up to {ENTRIES_MAX}."
             ),
         ],
-        responses={200: schema_of(FileFacts)},
+        responses={200: build_annotation_schema(FileFacts)},
     )
     @action(detail=True, filterset_fields=(), search_fields=(), parser_classes=[Bytes])
     def files(self, request: Request, pk: str = "") -> Response:
@@ -85,7 +85,9 @@ class FilesMixin:
         first, most = (_number(request, name, default) for name, default in (("offset", 0), ("limit", 1_000)))
         return Response(self.files_of(request, pk).do("look", _path(request), first, min(most, ENTRIES_MAX)))
 
-    @extend_schema(parameters=[PATH], request=OpenApiTypes.BINARY, responses={200: schema_of(Written)})
+    @extend_schema(
+        parameters=[PATH], request=OpenApiTypes.BINARY, responses={200: build_annotation_schema(Written)}
+    )
     @files.mapping.put
     def file_write(self, request: Request, pk: str = "") -> Response:
         """Write a file of up to 1 MiB. `./dms cp` and the WebSocket of exec take files of any size."""
@@ -101,13 +103,13 @@ class FilesMixin:
             tar.addfile(info, io.BytesIO(data))
         return Response(place.do("unpack", f"{folder}/", data=archive.getvalue()))
 
-    @extend_schema(parameters=[PATH], request=None, responses={200: schema_of(FileFacts)})
+    @extend_schema(parameters=[PATH], request=None, responses={200: build_annotation_schema(FileFacts)})
     @files.mapping.post
     def folder_make(self, request: Request, pk: str = "") -> Response:
         """Make a folder."""
         return Response(self.files_of(request, pk).do("folder", _path(request)))
 
-    @extend_schema(parameters=[PATH], responses={200: schema_of(FileFacts)})
+    @extend_schema(parameters=[PATH], responses={200: build_annotation_schema(FileFacts)})
     @files.mapping.delete
     def file_delete(self, request: Request, pk: str = "") -> Response:
         """Delete a file, or a folder with its content."""

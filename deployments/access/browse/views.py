@@ -20,7 +20,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.browse.services import Browsed
 from deployments.rules.browsing import SHOWN_BYTES, path_checked, picture, table, text
 from deployments.storage.volume.selectors import FILES, demand_on_volume, volumes_visible_to
-from node.pages.requests import demand, refusals_told
+from node.pages.requests import flash_refusals, require_page_capabilities
 
 AT_ONCE = 500
 
@@ -30,7 +30,7 @@ AT_ONCE = 500
 @ensure_csrf_cookie
 def volume_files(request: HttpRequest, pk: int) -> HttpResponse:
     """Show the files of a volume, and change them."""
-    demand(request, FILES)
+    require_page_capabilities(request, FILES)
     identity = get_caller_identity(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
     demand_on_volume(identity, volume, FILES)
@@ -111,7 +111,7 @@ def _preview(place: Browsed, path: str, size: int) -> dict[str, Any]:
 def _changed(request: HttpRequest, place: Browsed, path: str) -> HttpResponse:
     """Delete an entry of the folder, or make a folder in it."""
     act, name = request.POST.get("act", ""), request.POST.get("name", "")
-    with refusals_told(request):
+    with flash_refusals(request):
         if act not in ("delete", "folder") or name in ("", ".", "..") or "/" in name:
             raise Refusal("invalid_request", f"{name[:80]!r} cannot be the name of a file here")
         place.do(act, f"{path}/{name}")

@@ -27,7 +27,7 @@ from deployments.outside import Command
 from deployments.rules.browsing import CHANGING, told
 from deployments.rules.events import EventKind
 from deployments.services.timeline import announce, record
-from node.machine.rules.instances import public_id
+from node.machine.rules.instances import to_public_allocation_id
 from node.models import Volume
 
 # The reason of the audit entry about the end of a session begins so.
@@ -216,7 +216,7 @@ def exec_end(
                 **(
                     {"Volume": str(session.volume)}
                     if session.volume
-                    else {"Allocation": public_id(session.allocation_id or "")}
+                    else {"Allocation": to_public_allocation_id(session.allocation_id or "")}
                 ),
                 "Command": _words(session),
                 "User": session.user,

@@ -13,7 +13,7 @@ from capabilities.services import get_api_scope
 from deployments.access.exec.rules import SshCommand
 from deployments.models import Allocation, ExecSession, SshLogin
 from deployments.outside import Command
-from node.wake import NETWORK, wake
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 END_REVOKED: Final = "workers.tasks.streams.ssh_logins"
 
@@ -48,7 +48,7 @@ def mark_command(command: Command, login: SshLogin) -> Command:
 def recheck_ssh_logins(user_ids: Iterable[int]) -> None:
     """Have a worker check the logins after the commit, because the rights of these accounts have changed."""
     if SshLogin.objects.filter(owner__user__in=user_ids).exists():
-        wake(END_REVOKED, queue=NETWORK)
+        enqueue_on_commit(END_REVOKED, queue=NETWORK_QUEUE)
 
 
 def revoke_ssh_logins(token_key: str) -> None:

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from capabilities.rules.hosts import is_public
-from node.firewall.rules.egress import Egress, Opening, Reach
+from node.firewall.rules.egress import Egress, FirewallOpening, Reach
 from node.machine.rules.ports import PortRange
 
 TOLD_MAX: Final = 256
@@ -38,14 +38,14 @@ def told_ports(environment: Iterable[str]) -> Iterator[tuple[str, int]]:
 
 def told_openings(
     told: Iterable[tuple[str, int]], machines: Mapping[str, IPv4Address], public: PortRange
-) -> list[Opening]:
+) -> list[FirewallOpening]:
     """Return the openings for ports on other sites.
 
     The guest's own site writes the variables, so they prove nothing. A host counts only if it is one of `machines`,
     and a port only in the range of public ports, where a machine has none of its own services.
     """
     found = sorted({(machines[host], port) for host, port in told if host in machines and port in public})
-    return [Opening(IPv4Network(address), port) for address, port in found[:TOLD_MAX]]
+    return [FirewallOpening(IPv4Network(address), port) for address, port in found[:TOLD_MAX]]
 
 
 def detoured(environment: Sequence[str], egress: Egress, resolve: Callable[[str], list[str]]) -> list[str]:

@@ -18,11 +18,11 @@ from deployments.models import Allocation, Deployment, Router
 from deployments.placement.bids.services.bid_terms import hosts_of
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.spec.ensemble.model import NO_EGRESS, PUBLIC_EGRESS
-from node.firewall.addresses import is_local, resolved, routers
-from node.firewall.rules.egress import Egress, Opening, Reach
-from node.firewall.rules.policy import Rule, egress_for
-from node.firewall.selectors import rules_of, standing_of, subject_of
-from node.machine.services.ports import port_range
+from node.firewall.addresses import is_local_interface_address, list_gateways, resolve_host_cached
+from node.firewall.rules.egress import Egress, FirewallOpening, Reach
+from node.firewall.rules.policy import EgressRule, resolve_egress
+from node.firewall.selectors import get_firewall_status, load_firewall_rules, resolve_rule_subject
+from node.machine.services.ports import get_default_port_range
 from node.models import Node, Peer
 
 ACTIVE = Allocation.objects.exclude(status__in=ALLOCATION_TERMINAL)
@@ -47,7 +47,9 @@ def environment_behind(egress: Egress, instance: Allocation, environment: Sequen
     """Return the variables of an instance, with addresses that it reaches from behind its firewall."""
     routed = Router.objects.filter(deployment=instance.deployment_id, node=instance.node_id)
     told = egress.guarded and any(told_ports(environment))
-    return detoured(environment, egress, resolved) if told and routed.exists() else list(environment)
+    return (
+        detoured(environment, egress, resolve_host_cached) if told and routed.exists() else list(environment)
+    )
 
 
 def running_on(node: Node) -> dict[str, Egress]:
@@ -77,43 +79,46 @@ class _Reaches:
         if NO_EGRESS in asked:
             given = Egress(Reach.NOTHING)
         elif PUBLIC_EGRESS in asked:
-            given = egress_for(subject_of(deployment.owner), self._rules, guarded=True)
+            given = resolve_egress(resolve_rule_subject(deployment.owner), self._rules, guarded=True)
         else:
-            given = egress_for(subject_of(deployment.owner), self._rules)
-            given = Egress() if standing_of(self._node).waived_by_owner else given
+            given = resolve_egress(resolve_rule_subject(deployment.owner), self._rules)
+            given = Egress() if get_firewall_status(self._node).waived_by_owner else given
         if not given.guarded:
             return given
         openings = (*given.openings, *self._on_this_site(rows), *self._on_other_sites(rows))
         return Egress(given.reach, tuple(dict.fromkeys(openings)))
 
-    def _on_this_site(self, rows: Sequence[_Instance]) -> Iterator[Opening]:
+    def _on_this_site(self, rows: Sequence[_Instance]) -> Iterator[FirewallOpening]:
         """Yield the ports that the ledger of this site has given to the deployment."""
         for row in rows:
             for port in row.ports:
                 for address in self._listening(row.node_id, port.get("address", "")):
-                    yield Opening(IPv4Network(address), port["public"], port["protocol"])
+                    yield FirewallOpening(IPv4Network(address), port["public"], port["protocol"])
 
     def _listening(self, node_id: UUID, bound: str) -> list[IPv4Address]:
         """Return where a port listens. The ensemble names `bound`, which may be the address of any other machine."""
         if not bound:
             return self._own[node_id]
         address = machine_address(bound)
-        if address and (address in self._own[node_id] or (node_id == self._node.pk and is_local(address))):
+        if address and (
+            address in self._own[node_id]
+            or (node_id == self._node.pk and is_local_interface_address(address))
+        ):
             return [address]
         return []
 
-    def _on_other_sites(self, rows: Sequence[_Instance]) -> list[Opening]:
+    def _on_other_sites(self, rows: Sequence[_Instance]) -> list[FirewallOpening]:
         told = [
             pair
             for row in rows
             if row.node_id == self._node.pk
             for pair in told_ports(map(str, row.environment or ()))
         ]
-        return told_openings(told, self._pooled, port_range()) if told else []
+        return told_openings(told, self._pooled, get_default_port_range()) if told else []
 
     @cached_property
-    def _rules(self) -> dict[str, Rule]:
-        return rules_of(self._node)
+    def _rules(self) -> dict[str, EgressRule]:
+        return load_firewall_rules(self._node)
 
     @cached_property
     def _own(self) -> dict[UUID, list[IPv4Address]]:
@@ -122,7 +127,11 @@ class _Reaches:
         hosts = hosts_of(nodes)
         return {
             node.pk: sorted(
-                set(filter(None, map(machine_address, (_measured(node), *resolved(hosts[node.pk])))))
+                set(
+                    filter(
+                        None, map(machine_address, (_measured(node), *resolve_host_cached(hosts[node.pk])))
+                    )
+                )
             )
             for node in nodes
         }
@@ -132,12 +141,12 @@ class _Reaches:
         """The addresses from which other sites have answered, by themselves and by the names that were dialled."""
         # A guest could answer for its site from a port that it has published here, and a connection that it opens
         # to this site's public address seems to come from the router.
-        own = {address for listed in self._own.values() for address in listed} | routers()
+        own = {address for listed in self._own.values() for address in listed} | list_gateways()
         peers = Peer.objects.filter(blocked_at=None).exclude(did__in=get_site_context().ended)
         found: dict[str, IPv4Address] = {}
         for host, source in peers.exclude(answered_from="").values_list("answered_as", "answered_from"):
             address = machine_address(source)
-            if address is not None and address not in own and not is_local(address):
+            if address is not None and address not in own and not is_local_interface_address(address):
                 found |= dict.fromkeys((host, source), address)
         return found
 

@@ -24,7 +24,7 @@ from deployments.selectors import deployment_get
 from deployments.services.timeline import record
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
-from node.site.selectors import apps_domain
+from node.site.selectors import get_apps_domain
 
 
 class PortNamed(Message):
@@ -85,7 +85,7 @@ def deployment_open(call: Call, request: OpenRequest) -> OpenResponse:
     answer = open_ticket(call, allocation, request.port, "/ws/port/", name)
     if request.web:
         answer.web_name = address_of(allocation, request.port).name
-        answer.web_domain = apps_domain()
+        answer.web_domain = get_apps_domain()
     return answer
 
 
@@ -178,7 +178,7 @@ def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
         else "",
         path=path,
         web_name=address.name,
-        web_domain=apps_domain(),
+        web_domain=get_apps_domain(),
         domain=address.domain or "",
         warning=VISITORS_COST if deployment.on_demand and access != Access.LOGIN else "",
     )

@@ -17,7 +17,7 @@ from deployments.access.open.visits import free_names
 from deployments.models import Deployment, WebAddress
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.volume.services import unfinished_called
-from node.site.selectors import apps_domain, site_address
+from node.site.selectors import get_apps_domain, get_site_address
 
 
 def addresses_foreseen(owner: Identity, deployment: str, ports: Iterable[WebPort]) -> dict[WebPort, Claim]:
@@ -82,7 +82,7 @@ def _names(owner: Identity, deployment: str, port: WebPort) -> list[str]:
 
 
 def _url(name: str, own_domain: str | None) -> str:
-    site = urlsplit(site_address() or f"http://localhost:{settings.DMS_PORT}")
-    if host := own_domain or ((domain := apps_domain()) and f"{name}.{domain}"):
+    site = urlsplit(get_site_address() or f"http://localhost:{settings.DMS_PORT}")
+    if host := own_domain or ((domain := get_apps_domain()) and f"{name}.{domain}"):
         return f"{site.scheme}://{host}" + (f":{site.port}" if site.port else "")
     return f"http://{name}.localhost:{settings.DMS_PORT}"

@@ -21,7 +21,7 @@ from deployments.models import Allocation
 from deployments.outside import OUTSIDE, Unopened
 from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.formats.answers import NEVER_HTTP
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 
 ASK = b"HEAD / HTTP/1.1\r\nHost: localhost\r\nUser-Agent: dms-probe\r\nConnection: close\r\n\r\n"
 SAYS = b"HTTP/"
@@ -114,7 +114,7 @@ async def _ask(key: str, row: Allocation, port: int) -> None:
 
 
 def _announce(deployment: str) -> None:
-    changed(f"deployment.{deployment}")
+    publish_live_update(f"deployment.{deployment}")
     close_database_connection()
 
 

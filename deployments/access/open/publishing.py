@@ -30,7 +30,7 @@ from deployments.services.timeline import announce, record
 from deployments.spec.ensemble import parse
 from deployments.spec.ensemble.manifest import manifest_key
 from deployments.spec.ensemble.model import Ensemble
-from node.site.selectors import apps_domain, own_hosts
+from node.site.selectors import get_apps_domain, list_own_hostnames
 
 
 def publish(
@@ -165,8 +165,10 @@ def publications_end(deleted: Iterable[Deployment]) -> None:
 def domain_set(address: WebAddress, domain: str) -> None:
     """Give the address a host name of its own, or take it away; Refusal if the name is not free."""
     name = domain_named(domain) if domain else None
-    below = (f".{apps_domain() or 'localhost'}", ".localhost")
-    if name is not None and (name in own_hosts() or is_loopback_host(name) or f".{name}".endswith(below)):
+    below = (f".{get_apps_domain() or 'localhost'}", ".localhost")
+    if name is not None and (
+        name in list_own_hostnames() or is_loopback_host(name) or f".{name}".endswith(below)
+    ):
         raise Refusal(
             "domain_taken",
             f"{name} belongs to the site itself",

@@ -23,7 +23,7 @@ from deployments.rules import states
 from deployments.rules.states import Desired, HealthState
 from deployments.selectors import allocation_of
 from deployments.spec.ensemble.copies import services_of
-from node.selectors import local_ids
+from node.selectors import get_local_node_ids
 
 _LEAVING = (Desired.STOP, Desired.RETIRE)
 
@@ -80,7 +80,7 @@ def route_of(deployment_id: str, name: str) -> Route:
     instances = deployment.instances.filter(named(deployment, name))
     rows = list(
         instances.filter(Q(current=True) | ~Q(status__in=states.ALLOCATION_TERMINAL))
-        .annotate(lost=Q(Exists(lost)) | Q(node__lost_at__isnull=False), far=~Q(node=local_ids()[0]))
+        .annotate(lost=Q(Exists(lost)) | Q(node__lost_at__isnull=False), far=~Q(node=get_local_node_ids()[0]))
         .order_by("name")
         .only(
             "name",

@@ -17,7 +17,7 @@ from deployments.access.open.rules import names_for, secret_digest
 from deployments.models import DOCUMENTS, HOLDS_NAME, Allocation, Deployment, Visit, WebAddress
 from deployments.selectors import LATEST, last_in_charge, serving
 from deployments.spec.ensemble.manifest import manifest_key
-from node.site.selectors import own_hosts
+from node.site.selectors import list_own_hostnames
 
 
 def address_of(allocation: Allocation, port: int) -> WebAddress:
@@ -53,7 +53,7 @@ def _free_name(deployment: str, allocation: str, port: int) -> str:
 def free_names(names: list[str]) -> list[str]:
     """Return those of the names that a new web address can get."""
     # A host of the site itself may be below the same domain.
-    taken = {host.partition(".")[0] for host in own_hosts()}
+    taken = {host.partition(".")[0] for host in list_own_hostnames()}
     taken |= set(WebAddress.objects.filter(name__in=names).values_list("name", flat=True))
     return [name for name in names if name not in taken]
 

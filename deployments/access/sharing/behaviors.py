@@ -11,7 +11,7 @@ from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
-from node.actors.rules.phrases import Either
+from node.actors.rules.phrases import ConditionalPhrase
 
 
 class ShareRequest(Message):
@@ -51,10 +51,12 @@ class ShareResponse(Message):
     request=ShareRequest,
     response=ShareResponse,
     changes=True,
-    audit=Either(
+    audit=ConditionalPhrase(
         "With",
         "",
-        Either("Level", "", "share {ID:deployment} with {With}", "stop sharing {ID:deployment} with {With}"),
+        ConditionalPhrase(
+            "Level", "", "share {ID:deployment} with {With}", "stop sharing {ID:deployment} with {With}"
+        ),
         "look up with whom {ID:deployment} is shared",
     ),
     share=Level.MANAGE,  # only to read the list: the owner changes it

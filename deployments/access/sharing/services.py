@@ -12,7 +12,7 @@ from deployments.models import Deployment, Sharing
 from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
 from deployments.services.timeline import announce, record
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 
 
 def share(deployment: Deployment, name: str, level: Level | None, *, actor: Identity, path: str) -> None:
@@ -49,7 +49,9 @@ def _person_set(deployment: Deployment, person: Identity, level: Level | None, *
     with transaction.atomic():
         Deployment.objects.select_for_update().get(pk=deployment.pk)
         if level is None:
-            changed(f"identity.{person.pk}")  # `announce` no longer reaches the pages of this person
+            publish_live_update(
+                f"identity.{person.pk}"
+            )  # `announce` no longer reaches the pages of this person
             if not deployment.sharings.filter(identity=person).delete()[0]:
                 raise _not_shared(deployment, str(person))
             text = f"no longer shared with {person}"

@@ -18,8 +18,8 @@ from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
 from deployments.services.timeline import announce, page_of, record
 from node.notice.rules.kinds import Kind
-from node.notice.services import notify
-from node.pages.live import account_group, changed
+from node.notice.services import notify_person
+from node.pages.live import format_account_group, publish_live_update
 
 START: Final = "/dms/node/deployment/start"
 
@@ -80,7 +80,7 @@ def demand_owner(deployment: Deployment, actor: Identity) -> None:
 def rights_changed(people: QuerySet[Identity]) -> None:
     """Let the open connections of these people check their rights after the commit."""
     user_ids = [user for user in people.values_list("user", flat=True) if user]
-    changed(*map(account_group, user_ids))
+    publish_live_update(*map(format_account_group, user_ids))
     recheck_ssh_logins(user_ids)
 
 
@@ -90,7 +90,7 @@ def shared_tell(deployment: Deployment, person: Identity, level: Level | None, *
     They are told once, so that nobody can fill their mail by sharing again and again.
     """
     if person.pk not in (actor.pk, deployment.owner_id):
-        notify(
+        notify_person(
             person,
             Kind.SHARED,
             key=deployment.pk,

@@ -30,7 +30,7 @@ from deployments.rules.events import EventKind
 from deployments.services.stop import ADVANCE
 from deployments.services.timeline import announce, record
 from node.models import Node
-from node.wake import wake
+from node.wake import enqueue_on_commit
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,7 +237,7 @@ class _Step:
         return "", memory.model_copy(update={"hurried": self.deployment.attempt})
 
     def _look_again(self, after_s: float) -> None:
-        wake(ADVANCE, self.deployment.pk, queue="orchestrator", after_s=after_s)
+        enqueue_on_commit(ADVANCE, self.deployment.pk, queue="orchestrator", after_s=after_s)
 
     def _say(self, kind: EventKind, text: str) -> None:
         record(self.deployment, kind, text[:1000])

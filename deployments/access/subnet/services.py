@@ -15,7 +15,7 @@ from deployments.lifecycle.allocation.services.waking import wake_nodes
 from deployments.models import Allocation, Deployment, Router, Subnet
 from deployments.services.stop import ADVANCE
 from deployments.services.timeline import REPORT, announce
-from node.wake import NETWORK, node_queue, wake
+from node.wake import NETWORK_QUEUE, enqueue_on_commit, format_node_queue
 
 # The task that makes a node's part of a network what its row says, or removes it if there is no row.
 JOIN: Final = "workers.tasks.subnet.join"
@@ -35,7 +35,7 @@ def reported(deployment_id: str, node_id: UUID, report: Report) -> None:
         row.update(report=document)
         if deployment.site:
             if is_news(router.reported, report):
-                wake(REPORT, deployment_id, queue=NETWORK)
+                enqueue_on_commit(REPORT, deployment_id, queue=NETWORK_QUEUE)
         elif reports_store(deployment, {report.member: report}):
             replan(deployment)
 
@@ -44,7 +44,7 @@ def replan(deployment: Deployment) -> None:
     """Have the orchestrator look at the network of a deployment, because its members or their reports have changed."""
     deployment.has_subnet = deployment.unreconciled = True
     Deployment.objects.filter(pk=deployment.pk).update(has_subnet=True, unreconciled=True)
-    wake(ADVANCE, deployment.pk, queue="orchestrator")
+    enqueue_on_commit(ADVANCE, deployment.pk, queue="orchestrator")
 
 
 def is_news(before: Report | None, report: Report | None) -> bool:
@@ -82,7 +82,7 @@ def routers_set(deployment: Deployment, plan: Plan | None, nodes: Collection[UUI
         else:
             values = {"plan": wanted, "changed_at": now}
             Router.objects.update_or_create(deployment=deployment, node_id=node_id, defaults=values)
-        wake(JOIN, deployment.pk, queue=node_queue(node_id))
+        enqueue_on_commit(JOIN, deployment.pk, queue=format_node_queue(node_id))
         if _anybody_waits(had.get(node_id)) and not _anybody_waits(wanted):
             wake_nodes([(node_id, deployment.pk)])
 

@@ -160,7 +160,7 @@ class ContractForm(BehaviorForm):
             text=data["text"],
         )
 
-    def field_for(self, reason: Reason) -> str | None:
+    def find_field_name(self, reason: Reason) -> str | None:
         """Return the field of the one fault that only the behavior finds."""
         return "end" if reason.path == "duration.end_date" else None
 

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from deployments.billing.usage.rules import Amounts, Line, Period, shown, unit_of
-from node.pages.rules.columns import Course, day_label, drawn
+from node.pages.rules.columns import ColumnChart, build_column_chart, format_day_label
 
 # Further lines share one colour.
 COLOURS: Final = 4
@@ -72,23 +72,23 @@ def shares(lines: Sequence[Line], resource: Resource) -> list[Share]:
 
 def course(
     lines: Sequence[Line], resource: Resource, period: Period, steps: Sequence[datetime], zone: tzinfo
-) -> Course:
+) -> ColumnChart:
     """Return how much of a resource was reserved in each of the `steps`, and by whom."""
     local = [step.astimezone(zone) for step in steps]
-    labels = [f"{step:%H:%M}" if period is Period.DAY else day_label(step) for step in local]
+    labels = [f"{step:%H:%M}" if period is Period.DAY else format_day_label(step) for step in local]
     series = _series(_ranked(lines, resource), resource, steps)
     return columns(resource, series, labels, each="hour" if period is Period.DAY else "day")
 
 
 def columns(
     resource: Resource, series: Sequence[tuple[str, Sequence[float]]], labels: Sequence[str], *, each: str
-) -> Course:
+) -> ColumnChart:
     """Return a column for each label. A series is a name with a value for each label; one value must be above 0."""
     sums = (sum(column) for column in zip(*(values for _, values in series), strict=True))
     unit, factor = unit_of(resource.reserved, max(sums))
     title = f"{unit[0].upper()}{unit[1:]}s reserved each {each}"
-    return drawn(
-        title, series, labels, partial(shown, resource.reserved, now=False), each=each, factor=factor
+    return build_column_chart(
+        title, series, labels, partial(shown, resource.reserved, now=False), period=each, factor=factor
     )
 
 

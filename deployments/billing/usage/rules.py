@@ -9,9 +9,9 @@ from enum import StrEnum
 from typing import Final
 
 from deployments.rules.hours import HOUR, MIB, hour_of
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from node.machine.rules.resources import Resources
-from node.pages.rules.formats import in_unit
+from node.pages.rules.formats import format_rounded_number
 
 
 class Period(StrEnum):
@@ -112,9 +112,9 @@ def shown(name: str, value: float, *, now: bool) -> str:
     if not value:
         return "0"
     if now and name.startswith(("memory", "disk")):
-        return show_bytes(round(value * MIB * 1_024))
+        return format_byte_size(round(value * MIB * 1_024))
     unit, factor = ("GPU" if name.startswith("gpus") else "core", 1) if now else unit_of(name, value)
-    number = in_unit(value * factor)
+    number = format_rounded_number(value * factor)
     return f"{number} {unit}{'' if number == '1' else 's'}"
 
 

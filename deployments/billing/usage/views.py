@@ -26,9 +26,9 @@ from deployments.billing.usage.selectors import freed_by_sleep, usage_of
 from deployments.selectors import deployment_get
 from node.actors import invocation
 from node.models import Node
-from node.pages.requests import demand, invoke, refusals_told
-from node.pages.rules.spreadsheets import comma_separated
-from node.pages.stored import PAGE_ROWS
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.pages.rules.spreadsheets import format_csv
+from node.pages.storage_lists import PAGE_ROWS
 
 LIST = "/dms/node/usage/list"
 SHUTDOWN = "/dms/node/deployment/shutdown"
@@ -73,7 +73,7 @@ def _node(key: str) -> Node | None:
 @login_required
 def usage(request: HttpRequest) -> HttpResponse:
     """Show the usage in the groups and the order that the person chose."""
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
     period, by = _chosen(request, "period", Period.NOW), _chosen(request, "by", By.PERSON)
     node = _node(request.GET.get("node", ""))
@@ -104,7 +104,7 @@ def usage(request: HttpRequest) -> HttpResponse:
         "groups": GROUPS,
         "node": node,
         "freed": freed_words(freed_by_sleep(identity, period, moment, node=node).figures(), now=now),
-        "may_stop": by is By.DEPLOYMENT and now and invocation.may(identity, SHUTDOWN),
+        "may_stop": by is By.DEPLOYMENT and now and invocation.can_invoke(identity, SHUTDOWN),
         "totals": [_total(lines, one, now=now) for one in resources.values()],
     }
     if resources and not now:
@@ -156,7 +156,7 @@ def _table(rows: list[dict[str, Any]], by: By, period: Period) -> HttpResponse:
         }
         for row in rows
     )
-    answer = HttpResponse(comma_separated(table), content_type="text/csv; charset=utf-8")
+    answer = HttpResponse(format_csv(table), content_type="text/csv; charset=utf-8")
     answer.headers["Content-Disposition"] = f'attachment; filename="usage-{by}-{period}.csv"'
     return answer
 
@@ -165,8 +165,8 @@ def _table(rows: list[dict[str, Any]], by: By, period: Period) -> HttpResponse:
 @login_required
 def usage_stop(request: HttpRequest) -> HttpResponse:
     """Stop a deployment of the list."""
-    with refusals_told(request):
+    with flash_refusals(request):
         deployment = deployment_get(get_caller_identity(request), request.POST.get("deployment", ""))
-        invoke(request, SHUTDOWN, {"ID": deployment.pk})
+        invoke_as_user(request, SHUTDOWN, {"ID": deployment.pk})
         messages.info(request, f"{deployment.name} is stopping.")
     return redirect(f"{reverse('usage')}?by={By.DEPLOYMENT}")

@@ -21,7 +21,7 @@ from deployments.remote.rules.offline import find_pause_reason
 from deployments.rules.failures import ENDED_THERE, Cause
 from deployments.rules.reasons import LENDING, Line, not_placed, too_late
 from deployments.rules.states import WANTED, AllocationStatus, Desired, Interruption, Status
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 
 ASLEEP: Final = "the deployment sleeps"
 SHUT_DOWN: Final = "the deployment is shut down"
@@ -180,6 +180,6 @@ def unconfirmed(facts: Facts, now: datetime) -> Iterator[Action]:
             continue
         why = f"{part.name} could not be reached ({part.trouble}): it will be told to stop as soon as it answers"
         if not part.tries:
-            limit = span(NUMBERS.part_stop_max_s)
+            limit = format_time_span(NUMBERS.part_stop_max_s)
             why = f"{part.name} has not stopped its part within {limit}: it is asked again"
         yield WriteOff(why, there, Cause.UNCONFIRMED)

@@ -19,7 +19,7 @@ from deployments.engine.subjects import Instance, Part
 from deployments.remote.rules.leases import patience
 from deployments.rules.failures import Cause
 from deployments.storage.recovery.rules import lease_over
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 
 
 def silent_sites(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -35,7 +35,7 @@ def silent_sites(facts: Facts, now: datetime) -> Iterator[Action]:
         silent = now - part.heard_at
         listened = now - max(part.heard_at, facts.awake_at or part.heard_at)
         if part.lost_at is None and listened > patience(starts=starts, slack=part.slack):
-            why = f"silent for {span(silent.total_seconds())}: {part.trouble or 'no reports'}"
+            why = f"silent for {format_time_span(silent.total_seconds())}: {part.trouble or 'no reports'}"
             yield MarkLost(why, site, part.name)
 
 

@@ -14,7 +14,7 @@ from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Machine
 from deployments.rules.reasons import Line, queued_for, sentence
 from deployments.rules.states import Desired, Status
-from node.pages.rules.formats import count
+from node.pages.rules.formats import format_count
 
 
 def place(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -142,7 +142,7 @@ def waited(facts: Facts, since: datetime, now: datetime) -> bool:
 
 def _bid(machines: dict[str, Machine], nodes: tuple[str, ...]) -> str:
     names = sorted({machines[node].name for node in nodes})
-    return f"{', '.join(names)} {'bids' if len(names) == 1 else 'bid'} for {count(len(nodes), 'node')}"
+    return f"{', '.join(names)} {'bids' if len(names) == 1 else 'bid'} for {format_count(len(nodes), 'node')}"
 
 
 def _wait(facts: Facts, unplaced: Unplaced, now: datetime) -> Iterator[Action]:

@@ -16,7 +16,7 @@ from deployments.remote.rules.offline import describe_wait
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import Line
 from deployments.rules.states import TERMINAL, AllocationStatus, Desired, Status
-from node.pages.rules.formats import count
+from node.pages.rules.formats import format_count
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +162,7 @@ def _placed(facts: Facts, now: datetime) -> Standing:
             return Standing(status, "starting again" if again else "provisioning", reason)
         if facts.launching and restless:
             return Standing(Status.PROVISIONING, "provisioning", trouble, started=True)
-        started = count(len(facts.current), "allocation")
+        started = format_count(len(facts.current), "allocation")
         news = f"{started} started" if facts.launching else "everything is up"
         return Standing(Status.RUNNING, _describe_failures(facts) or news, "", (), started=True)
     if not facts.live:
@@ -178,7 +178,7 @@ def _placed(facts: Facts, now: datetime) -> Standing:
 def _describe_failures(facts: Facts) -> str:
     """Return how many allocations have failed, or "". The status passes through Running even if none could start."""
     failed = sum(instance.status is AllocationStatus.FAILED for instance in facts.current.values())
-    return f"{failed} of {count(len(facts.current), 'allocation')} failed" if failed else ""
+    return f"{failed} of {format_count(len(facts.current), 'allocation')} failed" if failed else ""
 
 
 def _starting(facts: Facts, now: datetime) -> bool:

@@ -14,7 +14,7 @@ from deployments.engine.subjects import Instance, Move, Update
 from deployments.rules.reasons import Line, not_placed
 from deployments.rules.states import GOING_BACK, AllocationStatus, Desired, TransferState, UpdateState
 from deployments.spec.ensemble.model import PAUSE
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 
 
 def judge(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -46,7 +46,9 @@ def judge(facts: Facts, now: datetime) -> Iterator[Action]:
         if update.move and update.move.copying is not TransferState.DONE:
             why, lines = f"the volumes were not copied ({update.move.trouble or 'no progress'})", ()
         begun = next((one for one in unready if not one.new), None)
-        yield _give_up(facts, update, f"not ready within {span(update.patience_s)}: {why}", lines, begun)
+        yield _give_up(
+            facts, update, f"not ready within {format_time_span(update.patience_s)}: {why}", lines, begun
+        )
     elif isinstance(bids, Unplaced) and update.state is UpdateState.ROLLING:
         yield _give_up(facts, update, not_placed(bids.nodes, bids.lines), bids.lines, None)
     elif isinstance(bids, Uncommitted) and bids.final and not update.back:

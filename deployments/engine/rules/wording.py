@@ -12,8 +12,8 @@ from deployments.engine.subjects import Instance, Machine, Update
 from deployments.rules.failures import explain, failed, failure_line
 from deployments.rules.reasons import Line, complete, sentence
 from deployments.rules.states import AllocationStatus, Desired, HealthState, Status, UpdateState
-from node.machine.rules.instances import instance_id
-from node.pages.rules.formats import count
+from node.machine.rules.instances import to_instance_id
+from node.pages.rules.formats import format_count
 
 MORE_TIME = "give it more time (--deadline)"
 
@@ -33,7 +33,7 @@ def unwelcome(machine: Machine) -> str:
 def shortfall(lacking: Mapping[str, tuple[int, int]], lines: Sequence[Line]) -> str:
     """Return which ensemble nodes lack standbys, with the first reason."""
     short = ", ".join(
-        f"{node} has {has} of {count(needs, 'standby')}" for node, (has, needs) in lacking.items()
+        f"{node} has {has} of {format_count(needs, 'standby')}" for node, (has, needs) in lacking.items()
     )
     return f"{short}: {sentence(lines[0])}" if short and lines else short
 
@@ -91,7 +91,7 @@ def failure_lines(facts: Facts, instances: Iterable[Instance]) -> tuple[Line, ..
             cause=one.cause,
             detail=one.detail,
             exit_code=one.exit_code,
-            instance=instance_id(one.key).partition("_")[2] if facts.update else "",
+            instance=to_instance_id(one.key).partition("_")[2] if facts.update else "",
             resources=wanted.spec.resources if (wanted := facts.version.get(one.name)) else None,
         )
         for one in instances

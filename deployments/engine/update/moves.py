@@ -31,9 +31,9 @@ from deployments.storage.transfer.services import (
 )
 from deployments.storage.volume.places import shown
 from deployments.storage.volume.removal import volume_delete
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from node.models import Node, Peer, Volume
-from node.peers.services.remote_nodes import peer_keys
+from node.peers.services.remote_nodes import map_peer_signing_keys
 
 # The state of several transfers is the first of these that one of them has.
 WORST_FIRST: Final = (
@@ -92,7 +92,12 @@ def routed(ensemble: Ensemble, update: models.Update) -> Ensemble:
     if all(ensemble.nodes[name].peer for name in update.origins):
         return ensemble
     left = Node.known.filter(pk__in=update.origins.values()).values_list("peer_id", flat=True)
-    older = (key for peer in Peer.objects.all() if not peer.reaches(COPY_SINCE) for key in peer_keys(peer))
+    older = (
+        key
+        for peer in Peer.objects.all()
+        if not peer.has_min_release(COPY_SINCE)
+        for key in map_peer_signing_keys(peer)
+    )
     return replace(ensemble, exclude_peers=(*ensemble.exclude_peers, *left, *older))
 
 
@@ -157,7 +162,7 @@ def copy_volumes(deployment: Deployment, update: models.Update) -> None:
         for volume, node in wanted:
             if (volume.pk, node.pk) not in transfers:
                 transfer_open(volume, node, update=update, replace=back)
-                text = f"copying the volume {shown(volume)} ({show_bytes(volume.used_bytes)}) to {node.name}"
+                text = f"copying the volume {shown(volume)} ({format_byte_size(volume.used_bytes)}) to {node.name}"
                 record(deployment, EventKind.UPDATE, text)
 
 
@@ -214,9 +219,7 @@ def clear_up(deployment: Deployment, update: models.Update) -> None:
             elif update.state == UpdateState.DONE:
                 backups_follow(source, copy)
                 source_delete(transfer)
-                sizes = (
-                    f"{show_bytes(transfer.sent_bytes)} sent, {show_bytes(transfer.final_bytes)} in the pause"
-                )
+                sizes = f"{format_byte_size(transfer.sent_bytes)} sent, {format_byte_size(transfer.final_bytes)} in the pause"
                 record(
                     deployment,
                     EventKind.UPDATE,

@@ -43,10 +43,10 @@ from deployments.selectors import (
 )
 from deployments.spec.formats.answers import GivenPort
 from deployments.storage.files.views import results_answer
-from node.machine.services.kept import kept_size
+from node.machine.services.kept_containers import build_kept_size_expression
 from node.models import DOCUMENTS as NODE_DOCUMENTS
-from node.pages.lists import listed, page_of
-from node.pages.verbs import Members, Verb, Verbs
+from node.pages.lists import build_paginated_response, paginated_action
+from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
 from node.peers.selectors.names import SiteNames
 
 
@@ -235,8 +235,8 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
         "": "/dms/node/allocations/list",
     }
     verbs: ClassVar = {
-        "stop": Verb("/dms/node/allocation/stop"),
-        "restart": Verb("/dms/node/allocation/restart"),
+        "stop": BehaviorAction("/dms/node/allocation/stop"),
+        "restart": BehaviorAction("/dms/node/allocation/restart"),
     }
     addressed = ("id", "allocation_name")
     serializer_class = AllocationSerializer
@@ -259,7 +259,9 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
         rows = allocations_visible_to(get_caller_identity(self.request)).select_related(
             "owner", "node", "deployment"
         )
-        rows = with_version(rows).annotate(kept_bytes=kept_size(), copy_of=KT("spec__copy_of"))
+        rows = with_version(rows).annotate(
+            kept_bytes=build_kept_size_expression(), copy_of=KT("spec__copy_of")
+        )
         if self.action != "list":
             return rows
         asked = AllocationListSerializer(data=self.request.query_params)
@@ -276,7 +278,7 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
         """Return the instance that the address means."""
         return get_object_or_404(self.get_queryset(), with_id(self.key))
 
-    def row(self) -> Members:
+    def row(self) -> RequestFields:
         """Name the allocation by its id, which begins with that of its deployment."""
         return {"id": self.key.partition("_")[0], "allocation_name": self.key}
 
@@ -348,15 +350,15 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
             allocation, get_caller_identity(request), place, int(offset[:19]) if offset.isdecimal() else 0
         )
 
-    @listed(AttemptSerializer)
+    @paginated_action(AttemptSerializer)
     def attempts(self, request: Request, pk: str = "") -> Response:
         """List the attempts of the allocation: why each was started and how it ended, newest first."""
-        return page_of(self, self.get_object().attempts.order_by("-number"))
+        return build_paginated_response(self, self.get_object().attempts.order_by("-number"))
 
-    @listed(AllocationSampleSerializer)
+    @paginated_action(AllocationSampleSerializer)
     def samples(self, request: Request, pk: str = "") -> Response:
         """List what the allocation used, newest first."""
-        return page_of(self, self.get_object().samples.order_by("-at"))
+        return build_paginated_response(self, self.get_object().samples.order_by("-at"))
 
 
 class TombstoneSerializer(serializers.ModelSerializer[AllocationTombstone]):

@@ -14,7 +14,7 @@ from deployments.access.browse.api import FILES_ACTIONS, FilesMixin
 from deployments.access.browse.services import Browsed
 from deployments.storage.volume.selectors import FILES, demand_on_volume, volumes_visible_to
 from node.models import Volume
-from node.pages.verbs import Members, Verb, Verbs
+from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
 
 
 class VolumeSerializer(serializers.ModelSerializer[Volume]):
@@ -53,7 +53,10 @@ class VolumeViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Volume]):
     """Volumes on all nodes of the site, and those of its people on other sites."""
 
     capability: ClassVar = {"": "/dms/node/volume/list", **dict.fromkeys(FILES_ACTIONS, FILES)}
-    verbs: ClassVar = {"destroy": Verb("/dms/node/volume/delete"), "copy": Verb("/dms/node/volume/copy")}
+    verbs: ClassVar = {
+        "destroy": BehaviorAction("/dms/node/volume/delete"),
+        "copy": BehaviorAction("/dms/node/volume/copy"),
+    }
     addressed = ("name", "node", "owner", "id")
     serializer_class = VolumeSerializer
     queryset = Volume.objects.none()
@@ -62,7 +65,7 @@ class VolumeViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Volume]):
     search_fields: ClassVar = ["name", "owner__name", "owner__did"]
     ordering: ClassVar = ["-used_bytes", "pk"]
 
-    def row(self) -> Members:
+    def row(self) -> RequestFields:
         """Name the volume by its id, too: several may have its name."""
         volume = self.get_object()
         return {"name": volume.name, "id": volume.pk}

@@ -22,11 +22,11 @@ from deployments.remote.services.leases import lease_of
 from deployments.remote.services.provider_messages import bids_arrived, job_reported
 from deployments.remote.services.received_requests import SEND_BIDS, request_answer
 from deployments.remote.services.reports import report_answered
-from node.actors.actor import local_actor
+from node.actors.actor import get_local_actor
 from node.actors.registry import Call, behavior
-from node.logger.rules.spans import label
-from node.peers.services.connections import bandwidth_to, rtt_to
-from node.wake import NETWORK, wake
+from node.logger.rules.spans import set_span_attributes
+from node.peers.services.connections import measure_peer_bandwidth_kbps, measure_peer_rtt_ms
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 STATE = "/dms/ensemble/{id}/state"
 REPORT = "/dms/ensemble/{id}/report"
@@ -44,17 +44,17 @@ def deployment_request(call: Call, request: messages.BidRequestMessage) -> messa
     A request by gossip asks only the sites drawn for its wave. After the first wave, sites that cannot bid do not
     answer. The bids then come in a message of their own.
     """
-    label(deployment=request.id)
+    set_span_attributes(deployment=request.id)
     document = request.wire()
     plan, sample = document.pop("Plan", False), document.pop("Sample", None)
     wave = _wave(sample) if sample else None
-    if wave and not wave.asks(request_key(request.id, request.nonce), local_actor().did):
+    if wave and not wave.asks(request_key(request.id, request.nonce), get_local_actor().did):
         return messages.BidsMessage(ensemble_id=request.id, nonce=request.nonce, bids=[])
     bids = request_answer(call.invoker, document, call.now, binding=not plan)
     # Refusals are useful from the first, small wave, but not from thousands of sites.
     first = wave is None or wave.number == 0
     if call.no_reply and not plan and (first or any("V1" in one for one in bids)):
-        wake(SEND_BIDS, call.invoker.did, request.id, request.nonce, queue=NETWORK)
+        enqueue_on_commit(SEND_BIDS, call.invoker.did, request.id, request.nonce, queue=NETWORK_QUEUE)
     return messages.BidsMessage(ensemble_id=request.id, nonce=request.nonce, bids=bids)
 
 
@@ -76,8 +76,12 @@ def deployment_bid(call: Call, request: messages.BidsMessage) -> messages.Taken:
 def deployment_edge(call: Call, request: messages.EdgeRequest) -> messages.EdgeResponse:
     """Measure the round trip from this site to another one, and the bandwidth if the request limits it."""
     try:
-        rtt_ms = round(rtt_to(request.did), 3)
-        bw_kbps = round(bandwidth_to(request.did, NUMBERS.edge_timeout_s / 2), 1) if request.bw else None
+        rtt_ms = round(measure_peer_rtt_ms(request.did), 3)
+        bw_kbps = (
+            round(measure_peer_bandwidth_kbps(request.did, NUMBERS.edge_timeout_s / 2), 1)
+            if request.bw
+            else None
+        )
     except Refusal as refusal:
         return messages.EdgeResponse(ok=False, error=refusal.detail)
     near = not request.rtt or rtt_ms <= request.rtt

@@ -16,7 +16,7 @@ from deployments.lifecycle.allocation.selectors import current
 from deployments.models import Allocation, Deployment
 from deployments.selectors import visible_to
 from node.machine.selectors import WINDOWS
-from node.pages.requests import demand, invoke
+from node.pages.requests import invoke_as_user, require_page_capabilities
 
 STATS = "/dms/node/allocation/stats"
 SHOWN = 50
@@ -34,7 +34,7 @@ def figures(deployment: Deployment) -> list[dict[str, Any]]:
 @login_required
 def deployment_stats(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the current resource use of the allocations. The page reloads this part with every new sample."""
-    demand(request, STATS)
+    require_page_capabilities(request, STATS)
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     context = {"it": deployment, "figures": figures(deployment)}
     return render(request, "deployments/stats_now.html", context)
@@ -53,6 +53,6 @@ def deployment_series(request: HttpRequest, pk: str) -> JsonResponse:
         "Limit": 1,
     }
     try:
-        return JsonResponse(invoke(request, STATS, payload))
+        return JsonResponse(invoke_as_user(request, STATS, payload))
     except Refusal as refusal:
         return JsonResponse(refusal.to_problem(), status=refusal.status)

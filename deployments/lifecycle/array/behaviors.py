@@ -30,7 +30,7 @@ from deployments.placement.consent.rules import Machines
 from deployments.rules.states import ArrayState, TaskState
 from deployments.spec.ensemble.document import ensemble_document, ensemble_of
 from node.actors.registry import Call, behavior
-from node.machine.rules.instances import public_id
+from node.machine.rules.instances import to_public_allocation_id
 
 PATH = "/dms/node/deployment/array"
 
@@ -213,7 +213,7 @@ def _tasks(tasks: Sequence[ArrayTask], grid: Grid) -> list[messages.TaskView]:
     placed = defaultdict[str | None, dict[str, str]](dict)
     rows = Allocation.objects.filter(deployment__in=[task.deployment_id for task in tasks], current=True)
     for deployment, key, machine in rows.order_by("pk").values_list("deployment", "pk", "node__name"):
-        placed[deployment][public_id(key)] = machine
+        placed[deployment][to_public_allocation_id(key)] = machine
     return [
         messages.TaskView(
             index=task.index,

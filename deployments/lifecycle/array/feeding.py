@@ -36,7 +36,7 @@ from deployments.spec.ensemble.document import ensemble_document
 from deployments.submit import deployment_submit
 from node.models import Node
 from node.notice.rules.kinds import Kind
-from node.notice.services import notify
+from node.notice.services import notify_person
 
 NEW: Final = "/dms/node/deployment/new"
 
@@ -140,7 +140,7 @@ def _end(array: Array, now: datetime) -> None:
     watched = array.watched_at is not None and now < array.watched_at + 3 * WATCH_STEP
     if not (array.stopping or watched):
         # The reason stays on the site: it may quote an ensemble.
-        notify(
+        notify_person(
             array.owner,
             Kind.FAILED if array.state == ArrayState.FAILED else Kind.ENDED,
             key=f"{array.series}:{now.timestamp()}",

@@ -40,7 +40,7 @@ from deployments.storage.dataset.selectors import with_datasets
 from deployments.storage.volume.network_shares import refuse_new_shares
 from deployments.submit import deadline_seconds, refuse_unready
 from node.models import Node
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 
 COUNTED: Final = (TaskState.RUNNING, TaskState.DONE, TaskState.FAILED, TaskState.CANCELLED)
 WATCH_STEP: Final = timedelta(seconds=5)
@@ -257,4 +257,6 @@ def recount(array: Array) -> None:
 def announce(array: Array) -> None:
     """Update the open pages that show the array."""
     team = [f"team.{array.team_id}"] if array.team_id else []
-    changed(f"array.{array.pk}", f"identity.{array.owner_id}", f"node.{array.orchestrator_id}", *team)
+    publish_live_update(
+        f"array.{array.pk}", f"identity.{array.owner_id}", f"node.{array.orchestrator_id}", *team
+    )

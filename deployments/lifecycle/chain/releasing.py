@@ -39,7 +39,7 @@ from deployments.services.timeline import announce, begun_at, record
 from deployments.spec.ensemble.copies import with_copies
 from deployments.spec.ensemble.document import ensemble_document, ensemble_of
 from node.storage.rules import UNAVAILABLE
-from node.wake import wake
+from node.wake import enqueue_on_commit
 
 # Stores the results of allocations, each below its folder, as one bundle of an owner. Returns its digest.
 Gather = Callable[[Identity, Sequence[tuple[str, Allocation]]], str]
@@ -162,7 +162,7 @@ def _deployment_release(deployment: Deployment, waits: Sequence[Wait], now: date
     )
     record(deployment, EventKind.NOTICE, ", and ".join(map(str, waits)))
     announce(deployment)
-    wake(ADVANCE, deployment.pk, queue="orchestrator")
+    enqueue_on_commit(ADVANCE, deployment.pk, queue="orchestrator")
 
 
 @transaction.atomic

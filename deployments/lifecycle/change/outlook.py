@@ -32,10 +32,10 @@ from deployments.rules.reasons import Line, line
 from deployments.spec.ensemble.copies import with_copies
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.volume.places import names_mounted
-from node.capability.rules.money import Total, money_or_none
+from node.capability.rules.money import HourlyTotal, parse_money_or_none
 from node.machine.services.hardware import usage_of
 from node.models import Node
-from node.pages.rules.formats import count
+from node.pages.rules.formats import format_count
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,8 +48,8 @@ class Outlook:
     difference: Difference
     fits: bool = True
     reasons: tuple[Line, ...] = ()
-    price_before: Total = Total()
-    price_after: Total = Total()
+    price_before: HourlyTotal = HourlyTotal()
+    price_after: HourlyTotal = HourlyTotal()
     ask: str = ""
     consent: tuple[Stranger, ...] = ()
     lent: bool = False
@@ -61,7 +61,7 @@ def outlook_of_first(owner: Identity, node: Node, given: Given, name: str, machi
     found = Difference(difference(Ensemble(), made.trial.ensemble).allocations)
     ask = question_about(limit_of(owner), made).why
     consent, lent = tuple(made.consent), any(one["site"] for one in made.placements)
-    return Outlook(found, made.placeable, tuple(made.reasons), Total(), made.price, ask, consent, lent)
+    return Outlook(found, made.placeable, tuple(made.reasons), HourlyTotal(), made.price, ask, consent, lent)
 
 
 def outlook_of(change: Change) -> Outlook:
@@ -98,11 +98,11 @@ def outlook_of(change: Change) -> Outlook:
     elif fits:
         made = gate.Work.of(deployment, ensemble).planned()
         fits, reasons, consent = made.placeable and not made.consent, made.reasons, tuple(made.consent)
-        prices |= {one["subject"]: money_or_none(one["price"]) for one in made.placements}
+        prices |= {one["subject"]: parse_money_or_none(one["price"]) for one in made.placements}
         lent |= any(one["site"] for one in made.placements)
-    after = Total.of(with_standbys(prices, ensemble).values()) if fits else Total()
+    after = HourlyTotal.from_prices(with_standbys(prices, ensemble).values()) if fits else HourlyTotal()
     limit = limit_of(change.author)
-    asks = limit is not None and after.above(limit) and (ended or after.exceeds(before))
+    asks = limit is not None and after.is_above_limit(limit) and (ended or after.exceeds(before))
     ask = f"it costs {after.words}; your limit is {limit.words} an hour" if limit and asks else ""
     found = with_gaps(found, change.ensemble, gaps) if running else found
     return Outlook(found, fits, tuple(reasons), before, after, ask, consent, lent)
@@ -131,6 +131,6 @@ def what_stays(change: Change) -> list[str]:
     if deployment.team_id or deployment.with_people:
         found.append("with whom it is shared")
     if kept := sorted(old & new):
-        found.append(f"{count(len(kept), 'volume')}: {', '.join(kept)}")
+        found.append(f"{format_count(len(kept), 'volume')}: {', '.join(kept)}")
     found += (f"the volume {name}, which is no longer mounted" for name in sorted(old - new))
     return found

@@ -42,8 +42,8 @@ from deployments.storage.volume.places import names_mounted
 from deployments.storage.volume.services import refuse_second_writer
 from deployments.storage.volume.told import Told, volumes_told
 from deployments.submit import notices_record, refuse_unready
-from node.machine.rules.resources import Resources, sum_of
-from node.machine.rules.succession import excess
+from node.machine.rules.resources import Resources, sum_resource_amounts
+from node.machine.rules.succession import compute_resource_excess
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +151,10 @@ def change_apply(
         if base is not None and base != deployment.version.number:
             raise _conflict(deployment, base)
         work = gate.Work.of(deployment, ensemble)
-        grown = excess(sum_of(demand_of(work.ensemble).parts), sum_of(demand_in(deployment).parts))
+        grown = compute_resource_excess(
+            sum_resource_amounts(demand_of(work.ensemble).parts),
+            sum_resource_amounts(demand_in(deployment).parts),
+        )
         gate.admit(work, now, predecessors=replaced_by(deployment), charged=grown != Resources())
         version = version_next(
             deployment, ensemble, source=change.source, author=author.did, note=note, restores=change.restores

@@ -25,7 +25,7 @@ from deployments.storage.image.rules import ALWAYS, BUILT, ID, NEVER, OWN, PULLE
 from deployments.storage.secret.rules.registries import HUB, login_for, registry_of
 from deployments.storage.secret.services import registries_of, values_of
 from node.models import Image
-from node.workers.rules import is_here
+from node.workers.rules import is_local_node
 
 DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
 
@@ -71,7 +71,7 @@ def built_again(spec: AllocationSpec, instances: Sequence[Allocation]) -> bool:
     """
     if spec.executor != "docker" or spec.workload.build or _is_fixed(spec.workload.image):
         return False
-    ran = {Ran.parse(row.image).image_id for row in instances if row.image and is_here(row.node_id)}
+    ran = {Ran.parse(row.image).image_id for row in instances if row.image and is_local_node(row.node_id)}
     now = OUTSIDE.image_id(spec.workload.image) if ran and OUTSIDE.image_id else ""
     return bool(now and ran - {now}) and not Image.objects.filter(image_id=now, brought=True).exists()
 

@@ -26,9 +26,9 @@ from deployments.lifecycle.hook.selectors import HELD, void_of
 from deployments.models import Hook, HookCall
 from deployments.rules import states
 from deployments.services.timeline import announce, page_of
-from node.notice.rules.causes import cause_of
+from node.notice.rules.causes import fingerprint_errors
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended_except, notify
+from node.notice.services import mark_causes_resolved_except, notify_person
 from node.workers.stopping import Interrupted
 
 State = HookCall.State
@@ -104,7 +104,7 @@ def _applied(hook: Hook, calls: QuerySet[HookCall], newest: HookCall) -> bool:
             reason = "; ".join(filter(None, (found, "it starts again" if ended else "")))
             _settle(hook, calls, State.APPLIED, reason, version.number if version else None)
             _audit(hook, newest, AuditEntry.Outcome.ALLOWED)
-        mended_except(Kind.FAILED, keys=(), prefix=f"hook:{hook.pk}:")
+        mark_causes_resolved_except(Kind.FAILED, keys=(), prefix=f"hook:{hook.pk}:")
     return True
 
 
@@ -131,10 +131,10 @@ def _fail(hook: Hook, calls: QuerySet[HookCall], newest: HookCall, reason: str) 
     _settle(hook, calls, State.FAILED, reason)
     _audit(hook, newest, AuditEntry.Outcome.REFUSED, reason)
     deployment = hook.deployment
-    notify(
+    notify_person(
         deployment.owner if void_of(hook, timezone.now()) else hook.maker,
         Kind.FAILED,
-        key=f"hook:{hook.pk}:{cause_of(reason)}",
+        key=f"hook:{hook.pk}:{fingerprint_errors(reason)}",
         title=f"The hook of {deployment.name} could not apply it",
         text="The deployment stays as it was. The hook's calls have the reason.",
         path=f"{page_of(deployment.pk)}settings/",

@@ -15,7 +15,7 @@ from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
-from node.site.selectors import site_address
+from node.site.selectors import get_site_address
 
 
 class HookSetRequest(DeploymentRequest):
@@ -128,7 +128,7 @@ def _set(call: Call, request: HookSetRequest, *, renew: bool) -> HookAddress:
         deployment, by=call.invoker, pull=request.pull, workflow=request.workflow, renew=renew, now=call.now
     )
     info = dict(hook_info(deployment, call.now))
-    return HookAddress(**info, path=f"/hooks/{secret}", site=site_address().rstrip("/"))
+    return HookAddress(**info, path=f"/hooks/{secret}", site=get_site_address().rstrip("/"))
 
 
 def hook_info(deployment: Deployment, now: datetime, calls: int = NUMBERS.hook_calls_kept) -> HookInfo:

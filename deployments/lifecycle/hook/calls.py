@@ -15,7 +15,7 @@ from deployments.lifecycle.hook.rules import Event
 from deployments.lifecycle.hook.selectors import origins_of, void_of
 from deployments.models import Hook, HookCall
 from deployments.services.timeline import announce
-from node.wake import NETWORK, wake
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 APPLY: Final = "workers.tasks.orchestrate.hook"
 CALLS: Final = SharedBuckets("hooks", 1 / NUMBERS.hook_call_s, NUMBERS.hook_calls_burst)
@@ -69,7 +69,7 @@ def call_take(hook: Hook, event: Event, *, remote_addr: str, now: datetime) -> H
         call.save()
         announce(hook.deployment)
         if call.due_at is not None and in_limit:  # the others wait for the sweep, which bounds their rate
-            wake(APPLY, hook.pk, queue=NETWORK)
+            enqueue_on_commit(APPLY, hook.pk, queue=NETWORK_QUEUE)
     if void is not None:
         raise void
     return call

@@ -25,7 +25,7 @@ from deployments.storage.transfer.moving import demand_movable, volumes_on
 from deployments.storage.transfer.services import demand_possible
 from deployments.storage.volume.places import places_of
 from node.models import Node, Volume
-from node.peers.services.remote_nodes import machine_named
+from node.peers.services.remote_nodes import resolve_any_site_node
 
 NAMES_SHOWN = 20
 
@@ -67,7 +67,7 @@ def route_of(deployment: Deployment, to: str, nodes: Collection[str] = ()) -> Ro
     Raise Refusal if it cannot work. Nothing moves if all are there already.
     """
     refuse_move(deployment)
-    ensemble, target = ensemble_in(deployment.version_id), machine_named(to) if to else None
+    ensemble, target = ensemble_in(deployment.version_id), resolve_any_site_node(to) if to else None
     if unknown := sorted(set(nodes) - ensemble.nodes.keys()):
         hint = f"its nodes are {', '.join(list(ensemble.nodes)[:NAMES_SHOWN])}"
         raise Refusal(

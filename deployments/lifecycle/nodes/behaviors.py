@@ -9,8 +9,8 @@ from deployments.lifecycle.nodes.services.drain import node_drain, node_work
 from deployments.lifecycle.nodes.services.removal import node_give_up
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
-from node.actors.rules.phrases import Either
-from node.machine.services.drain import undrain
+from node.actors.rules.phrases import ConditionalPhrase
+from node.machine.services.drain import clear_node_draining
 from node.models import Node
 
 NOTICE_MAX_S = 30 * 86_400
@@ -58,7 +58,7 @@ class DrainResponse(Message):
     request=DrainRequest,
     response=DrainResponse,
     changes=True,
-    audit=Either(
+    audit=ConditionalPhrase(
         "Drain",
         True,
         "drain [{Node:node}|the node][: {Reason}]",
@@ -81,7 +81,7 @@ def drain(call: Call, request: DrainRequest) -> DrainResponse:
             notice_s=request.notice_s,
         )
     else:
-        undrain(call.node, actor=call.invoker.did)
+        clear_node_draining(call.node, actor=call.invoker.did)
     node = Node.objects.get(pk=call.node.pk)
     allocations, deployments = node_work(node)
     return DrainResponse(

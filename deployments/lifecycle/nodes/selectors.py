@@ -15,7 +15,7 @@ from deployments.lifecycle.version.selectors import wanted_in
 from deployments.models import Allocation, Deployment, Part
 from deployments.remote.rules.offline import describe_wait
 from deployments.rules import states
-from node.hosts.selectors import leader_node
+from node.hosts.selectors import get_leader_node
 from node.models import Node
 from node.peers.models import Peer
 
@@ -37,7 +37,7 @@ class OfflineWork:
 
 def find_offline_time(node: Node) -> datetime | None:
     """Return since when a node is lost or stopped. A leader that is stopped is about to start, or nobody would ask."""
-    if node.left_at is not None and node.pk != leader_node().pk:
+    if node.left_at is not None and node.pk != get_leader_node().pk:
         return node.left_at
     return node.lost_at
 

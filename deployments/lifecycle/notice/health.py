@@ -11,7 +11,7 @@ from deployments.models import STOPPING, Allocation
 from deployments.rules.states import AllocationStatus, HealthState
 from deployments.services.timeline import page_of
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended_except, notify
+from node.notice.services import mark_causes_resolved_except, notify_person
 
 PREFIX: Final = "unhealthy:"
 SEEN: Final = "unhealthy-since"
@@ -35,7 +35,7 @@ def unhealthy_tell(now: datetime) -> None:
     if since != before:
         cache.set(SEEN, since, timeout=None)
     for row in (row for row in ill if since[row.pk] <= (now - STAYS).timestamp()):
-        notify(
+        notify_person(
             row.owner,
             Kind.FAILED,
             key=PREFIX + row.pk,
@@ -43,4 +43,4 @@ def unhealthy_tell(now: datetime) -> None:
             text=f"{row.name} runs, but fails its health check. Nothing restarts it.",
             path=page_of(row.deployment_id),
         )
-    mended_except(Kind.FAILED, keys=(PREFIX + key for key in since), prefix=PREFIX)
+    mark_causes_resolved_except(Kind.FAILED, keys=(PREFIX + key for key in since), prefix=PREFIX)

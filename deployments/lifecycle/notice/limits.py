@@ -21,8 +21,8 @@ from deployments.selectors import launched
 from deployments.services.timeline import page_of
 from node.notice.models import Notice
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended_except, notify
-from node.pages.rules.formats import span
+from node.notice.services import mark_causes_resolved_except, notify_person
+from node.pages.rules.formats import format_time_span
 
 QUOTA: Final = "quota:"
 QUOTA_PAGE: Final = "/account/quota/"
@@ -41,12 +41,12 @@ def times_tell(now: datetime) -> None:
         if (left_s := rules.time_left_s(began, limit_s, now)) is None or _watched([deployment_id], now):
             continue
         if deployment := going.select_related("owner").filter(pk=deployment_id).first():
-            notify(
+            notify_person(
                 deployment.owner,
                 Kind.NEARLY_USED,
                 key=f"time:{deployment_id}:{deployment.running_at}",
                 title=f"{deployment.name} has nearly used its time",
-                text=f"{subject} is stopped in {span(left_s)}, when it has run for {span(limit_s)}.",
+                text=f"{subject} is stopped in {format_time_span(left_s)}, when it has run for {format_time_span(limit_s)}.",
                 path=page_of(deployment_id),
             )
 
@@ -83,8 +83,8 @@ def quotas_tell(now: datetime) -> None:
             if share.reaches(rules.QUOTA_NEAR_PERCENT) and not _at_work(person, now):
                 title = f"Your quota of {share.kind.noun} is nearly used"
                 text = f"You use {share.kind.of(share.used, share.limit)}. Work beyond that is refused."
-                notify(person, Kind.NEARLY_USED, key=key, title=title, text=text, path=QUOTA_PAGE)
-    mended_except(Kind.NEARLY_USED, keys=lasting, prefix=QUOTA)
+                notify_person(person, Kind.NEARLY_USED, key=key, title=title, text=text, path=QUOTA_PAGE)
+    mark_causes_resolved_except(Kind.NEARLY_USED, keys=lasting, prefix=QUOTA)
 
 
 def _limits() -> dict[Identity, Limits]:

@@ -25,10 +25,10 @@ from deployments.rules.events import EventKind, News
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import AllocationStatus, Desired, UpdateState
 from deployments.services.timeline import page_of
-from node.notice.rules.causes import cause_of
+from node.notice.rules.causes import fingerprint_errors
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended, mended_except, notify
-from node.pages.rules.formats import span
+from node.notice.services import mark_cause_resolved, mark_causes_resolved_except, notify_person
+from node.pages.rules.formats import format_time_span
 
 AT_ONCE: Final = 500
 MOVES: Final = (News.EVICTED, News.DISPLACED, News.GPU_FAILED)
@@ -68,7 +68,7 @@ def line_tell(key: int) -> None:
         if told is None or deployment.delete_wanted or seen_since(line.at, [deployment.pk]):
             return
         title, path = f"{deployment.name} {told.what}", page_of(deployment.pk)
-        notify(deployment.owner, told.kind, key=told.key, title=title, text=told.text, path=path)
+        notify_person(deployment.owner, told.kind, key=told.key, title=title, text=told.text, path=path)
 
 
 def _of_run(line: DeploymentEvent) -> Told | None:
@@ -77,12 +77,12 @@ def _of_run(line: DeploymentEvent) -> Told | None:
     if line.news != News.END:
         return None
     if run.outcome == Outcome.COMPLETED:
-        mended_except(Kind.FAILED, keys=(), prefix=f"{run.series}:")
+        mark_causes_resolved_except(Kind.FAILED, keys=(), prefix=f"{run.series}:")
     if run.outcome != Outcome.FAILED:
         return None
     why = _why_failed(run)
     text = f"{why} Further runs that fail in this way send nothing until one has completed."
-    return Told(Kind.FAILED, f"{run.series}:{cause_of(why)}", "has failed", text)
+    return Told(Kind.FAILED, f"{run.series}:{fingerprint_errors(why)}", "has failed", text)
 
 
 def _end(line: DeploymentEvent) -> Told | None:
@@ -98,7 +98,7 @@ def _end(line: DeploymentEvent) -> Told | None:
     if asked is not None:
         return Told(Kind.ENDED, key, "was stopped", f"Cause: {asked.text}.")
     ran_s = (deployment.completed_at - (deployment.running_at or deployment.created_at)).total_seconds()
-    return Told(Kind.ENDED, key, "has completed", f"It ran for {span(ran_s)}.")
+    return Told(Kind.ENDED, key, "has completed", f"It ran for {format_time_span(ran_s)}.")
 
 
 def _asked_for_end(deployment: Deployment) -> DeploymentEvent | None:
@@ -134,8 +134,8 @@ def _crash(line: DeploymentEvent) -> Told | None:
     deployment, row = line.deployment, line.allocation
     key, attended = _unattended(line)
     if _after_calm(line, News.CRASH):
-        mended(Kind.RESTARTING, key=key)
-        mended(Kind.FAILED, key=key)
+        mark_cause_resolved(Kind.RESTARTING, key=key)
+        mark_cause_resolved(Kind.FAILED, key=key)
     if row is None or not deployment.launched or deployment.stopping:
         return None
     if row.status == AllocationStatus.FAILED and row.current and row.desired == Desired.RUN:
@@ -148,7 +148,7 @@ def _crash(line: DeploymentEvent) -> Told | None:
     if not rules.is_loop(crashes):
         return None
     why = Failure(row.name, line.data.get("cause", ""), line.data.get("exit_code")).why
-    took = span((line.at - min(crashes)).total_seconds())
+    took = format_time_span((line.at - min(crashes)).total_seconds())
     text = f"{row.name} has failed {len(crashes)} times in {took}, most recently: {why}."
     return Told(Kind.RESTARTING, key, "keeps restarting", text)
 
@@ -187,7 +187,7 @@ def _move(line: DeploymentEvent) -> Told | None:
     """Judge a step of a move that the owner did not ask for. All steps and tries are one notice."""
     deployment = line.deployment
     if _after_calm(line, *MOVES):
-        mended(Kind.MUST_MOVE, key=deployment.pk)
+        mark_cause_resolved(Kind.MUST_MOVE, key=deployment.pk)
     if deployment.stopping or not deployment.launched:
         return None
     if line.news == News.GPU_FAILED:
@@ -225,7 +225,7 @@ def _limit(line: DeploymentEvent) -> Told | None:
     if percent := line.data.get("disk_percent"):
         text = f"{row.name} has written {percent} % of the disk that it may use. At the limit it ends."
         return Told(Kind.NEARLY_USED, f"disk:{row.pk}", "has nearly filled its disk", text)
-    left = span(line.data["idle_gpus"]["end_after_h"] * 3_600)
+    left = format_time_span(line.data["idle_gpus"]["end_after_h"] * 3_600)
     text = f"{row.name} does not use its GPUs. It ends in {left} unless it computes by then."
     return Told(Kind.NEARLY_USED, f"line:{line.pk}", "is about to lose its GPUs", text)
 

@@ -20,7 +20,7 @@ from deployments.services.timeline import page_of
 from node.models import Node
 from node.notice.models import Notice
 from node.notice.rules.kinds import Kind
-from node.notice.services import notify
+from node.notice.services import notify_person
 from node.pages.rules.local_time import format_local_time
 from node.peers.models import Peer
 
@@ -52,7 +52,7 @@ def _notify_owner(key: str, own_work: Sequence[OfflineWork], now: datetime) -> N
     listed = ", ".join(sorted(names)[:NAMED_MOST])
     if len(names) > NAMED_MOST:
         listed += f" and {len(names) - NAMED_MOST} more"
-    notify(
+    notify_person(
         first.instance.owner,
         Kind.SITE_LOST if first.whole_site else Kind.NODE_LOST,
         key=key,
@@ -68,7 +68,7 @@ def _notify_of_returns(awaited: Collection[str]) -> None:
     for notice in notices.exclude(key__in=awaited).select_related("to"):
         if name := _find_name_if_online(notice):
             text = "Work that has waited for it continues."
-            notify(
+            notify_person(
                 notice.to,
                 Kind.BACK_ONLINE,
                 key=str(notice.pk),

@@ -13,7 +13,7 @@ from typing import Final
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.model import AllocationSpec
 from deployments.spec.ensemble.problems import Problem
-from node.allowance.rules import DEFAULT_RIGHTS, EVERYBODY, Way
+from node.allowance.rules import DEFAULT_RIGHTS, EVERYBODY, AllowanceHint
 
 DROPPED: Final = ("AUDIT_WRITE", "MKNOD", "NET_RAW", "SYS_CHROOT")
 # The path of the warnings. They have no line, because the placement causes them and not the text.
@@ -40,7 +40,7 @@ MAY_BE_TIGHT: Final = Problem(
     0,
     0,
     f"if another site runs them, containers get tight rights: they run {LACKS}",
-    f"its administrator lifts that with {Way(EVERYBODY).command([DEFAULT_RIGHTS])}; "
+    f"its administrator lifts that with {AllowanceHint(EVERYBODY).format_command([DEFAULT_RIGHTS])}; "
     f"{DMS} plan shows where they would run",
 )
 
@@ -50,7 +50,7 @@ def feels_rights(spec: AllocationSpec) -> bool:
     return spec.executor == "docker" and not spec.workload.privileged
 
 
-def tight_warning(machine: str, way: Way) -> Problem:
+def tight_warning(machine: str, way: AllowanceHint) -> Problem:
     """Return the warning that containers have the tight set on a machine."""
     said = f"containers have tight rights on {machine}: they run {LACKS}"
     return Problem(

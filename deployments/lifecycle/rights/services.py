@@ -13,7 +13,7 @@ from deployments.lifecycle.rights.rules import Rights, tight_warning
 from deployments.models import Deployment
 from deployments.spec.ensemble.problems import Problem
 from node.allowance.rules import DEFAULT_RIGHTS
-from node.allowance.services import allowed_to, way_for_guests, way_to
+from node.allowance.services import build_allowance_hint, build_guest_allowance_hint, load_allowance_names
 from node.capability.rules.preferences import CONTAINER_RIGHTS, TIGHT
 from node.models import Node
 
@@ -22,7 +22,7 @@ def rights_on(node: Node, owner: Identity) -> Rights:
     """Return the set that a node of this site gives to new containers of an owner."""
     if owner.kind == Identity.Kind.USER and node.preferences.get(CONTAINER_RIGHTS) != TIGHT:
         return Rights.DEFAULT
-    return Rights.ALLOWED if DEFAULT_RIGHTS in allowed_to(node, owner) else Rights.TIGHT
+    return Rights.ALLOWED if DEFAULT_RIGHTS in load_allowance_names(node, owner) else Rights.TIGHT
 
 
 def rights_placed(deployment: Deployment, nodes: Iterable[Node]) -> dict[Node, Rights]:
@@ -39,6 +39,9 @@ def rights_placed(deployment: Deployment, nodes: Iterable[Node]) -> dict[Node, R
 def tight_warnings(nodes: Collection[Node], owner: Identity) -> list[Problem]:
     """Return a warning for each of these nodes, which give the tight set to the owner's containers."""
     return [
-        tight_warning(node.name, way_for_guests(node.name) if node.site else way_to(node, owner))
+        tight_warning(
+            node.name,
+            build_guest_allowance_hint(node.name) if node.site else build_allowance_hint(node, owner),
+        )
         for node in sorted(nodes, key=lambda node: node.name)
     ]

@@ -28,7 +28,7 @@ from deployments.rules.events import EventKind
 from deployments.services.timeline import announce, record
 from deployments.spec.ensemble.copies import with_copies
 from deployments.spec.ensemble.model import AutoscaleSpec
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 
 
 def copies_follow(deployment: Deployment, activities: Mapping[str, Activity], now: datetime) -> None:
@@ -85,7 +85,7 @@ def _cpu_load(deployment: Deployment, service: str, activities: Mapping[str, Act
 
 def _why(spec: AutoscaleSpec, load: float, grows: bool) -> str:
     if not grows:
-        return f"no more were needed for {span(spec.shrink_after_s)}"
+        return f"no more were needed for {format_time_span(spec.shrink_after_s)}"
     if spec.cpu:
         return f"the load is {load:.0f} % of one copy's cores, and each should use {spec.cpu} %"
     return f"{load:g} requests are in flight, and each copy should have {spec.requests}"

@@ -23,12 +23,12 @@ from deployments.rules.references import NameOwners
 from deployments.selectors import deployment_get
 from deployments.spec.ensemble import Parsed
 from deployments.spec.ensemble.document import ensemble_of
-from node.capability.rules.money import ABOVE_LIMIT, Money, Total
+from node.capability.rules.money import ABOVE_LIMIT, HourlyTotal, Money
 from node.models import Node
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended_except, notify
-from node.pages.live import changed
-from node.pages.rules.formats import span
+from node.notice.services import mark_causes_resolved_except, notify_person
+from node.pages.live import publish_live_update
+from node.pages.rules.formats import format_time_span
 
 NEW: Final = "/dms/node/deployment/new"
 RUN: Final = "/dms/node/deployment/run"
@@ -69,13 +69,13 @@ def work_of(schedule: Schedule, *, dependencies: bool = True) -> Work:
 def price_unknown(schedule: Schedule, node: Node, work: Work) -> str:
     """Return why a run has to wait for a price; raise Refusal if that is above its owner's limit. It may ask sites."""
     question = question_of(schedule.owner, node, work.given, machines=work.machines, team=schedule.team)
-    if question.total is None or question.limit is None or not question.total.above(question.limit):
+    if question.total is None or question.limit is None or not question.total.is_above_limit(question.limit):
         return question.why
-    demand_price(schedule, question.total, Total(tuple(map(Money.parse, schedule.agreed_price))))
+    demand_price(schedule, question.total, HourlyTotal(tuple(map(Money.parse, schedule.agreed_price))))
     return ""
 
 
-def demand_price(schedule: Schedule, total: Total, agreed: Total) -> None:
+def demand_price(schedule: Schedule, total: HourlyTotal, agreed: HourlyTotal) -> None:
     """Raise Refusal if a price is above the owner's limit, unless they have `agreed` to it under that limit."""
     if why := price_fault(total, limit_of(schedule.owner), schedule.agreed_limit, agreed):
         raise Refusal(ABOVE_LIMIT, why, status=409, hint="raise the limit, or apply it again and agree")
@@ -83,7 +83,7 @@ def demand_price(schedule: Schedule, total: Total, agreed: Total) -> None:
 
 def refusal_tell(schedule: Schedule, refusal: Refusal) -> None:
     """Tell each cause once until a run has started again. The reason stays on the page: it may quote the ensemble."""
-    notify(
+    notify_person(
         schedule.owner,
         Kind.FAILED,
         key=_refused(schedule) + refusal.code,
@@ -95,7 +95,7 @@ def refusal_tell(schedule: Schedule, refusal: Refusal) -> None:
 
 def refusal_over(schedule: Schedule) -> None:
     """Note that a run has started, so that the next refusal is a new notice."""
-    mended_except(Kind.FAILED, keys=(), prefix=_refused(schedule))
+    mark_causes_resolved_except(Kind.FAILED, keys=(), prefix=_refused(schedule))
 
 
 def _refused(schedule: Schedule) -> str:
@@ -110,8 +110,8 @@ def hung_tell(schedule: Schedule, now: datetime) -> None:
     completed = Deployment.objects.filter(series=schedule.series, outcome=Outcome.COMPLETED)
     earlier = [end - begin for begin, end in completed.values_list("created_at", "completed_at") if end]
     if hangs(now - run.created_at, earlier):
-        took = span((now - run.created_at).total_seconds())
-        notify(
+        took = format_time_span((now - run.created_at).total_seconds())
+        notify_person(
             schedule.owner,
             Kind.FAILED,
             key=f"hung:{run.pk}",
@@ -123,4 +123,6 @@ def hung_tell(schedule: Schedule, now: datetime) -> None:
 
 def schedule_announce(schedule: Schedule) -> None:
     """Update the open pages that show a schedule."""
-    changed(f"identity.{schedule.owner_id}", *([f"team.{schedule.team_id}"] if schedule.team_id else []))
+    publish_live_update(
+        f"identity.{schedule.owner_id}", *([f"team.{schedule.team_id}"] if schedule.team_id else [])
+    )

@@ -13,7 +13,7 @@ from deployments.lifecycle.schedule.rules import CORRECTION
 from deployments.lifecycle.schedule.runs import run_start, runs_note
 from deployments.models import Schedule, ScheduleRun
 from deployments.rules.states import RunState
-from node.wake import wake
+from node.wake import enqueue_on_commit
 
 STEP: Final = "workers.tasks.orchestrate.schedule_step"
 
@@ -28,7 +28,7 @@ def schedules_sweep(now: datetime) -> None:
         for key, at in due.values_list("pk", "next_at")
     }
     for key, delay in sorted(delays):
-        wake(STEP, key, queue="orchestrator", after_s=delay)
+        enqueue_on_commit(STEP, key, queue="orchestrator", after_s=delay)
 
 
 def schedule_advance(key: str, now: datetime) -> None:

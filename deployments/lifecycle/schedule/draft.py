@@ -122,7 +122,7 @@ def _refuse_untimed(timing: Timing) -> None:
 
 def _price_agree(schedule: Schedule, node: Node, work: checks.Work, *, agreed: bool) -> None:
     question = question_of(schedule.owner, node, work.given, machines=work.machines, team=schedule.team)
-    if question.total is None or question.limit is None or not question.total.above(question.limit):
+    if question.total is None or question.limit is None or not question.total.is_above_limit(question.limit):
         return
     if not agreed:
         raise Refusal(ABOVE_LIMIT, question.why, status=409, hint=AGREE)

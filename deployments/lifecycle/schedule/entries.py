@@ -12,8 +12,8 @@ from deployments.lifecycle.schedule.selectors import last_runs
 from deployments.models import Schedule, ScheduleRun
 from deployments.rules.states import RunState
 from deployments.spec.ensemble.model import IfMissed, IfRunning
-from node.pages.rules.states import shown_state
-from node.periodic.hours import Hours
+from node.pages.rules.states import derive_display_state
+from node.periodic.hours import WeeklyHours
 from node.periodic.rules import Recurrence
 
 NEXT_SHOWN: Final = 5
@@ -31,11 +31,14 @@ def entries_of(
 
 def _entry(schedule: Schedule, runs: list[RunEntry], now: datetime) -> ScheduleEntry:
     if schedule.service_id:
-        hours = Hours.parse(schedule.when, schedule.time_zone)
-        words, times = hours.words, [one.begin for one in hours.periods(now) if one.begin > now]
+        hours = WeeklyHours.parse(schedule.when, schedule.time_zone)
+        words, times = hours.words, [one.begin for one in hours.list_periods(now) if one.begin > now]
     else:
         recurrence = Recurrence.parse(schedule.when, schedule.time_zone)
-        words, times = recurrence.words, [schedule.next_at, *recurrence.coming(schedule.next_at, NEXT_SHOWN)]
+        words, times = (
+            recurrence.words,
+            [schedule.next_at, *recurrence.list_next_due(schedule.next_at, NEXT_SHOWN)],
+        )
     return ScheduleEntry(
         id=schedule.pk,
         name=schedule.name,
@@ -61,7 +64,7 @@ def run_entry(run: ScheduleRun) -> RunEntry:
         return RunEntry(due_at=run.due_at, state=run.state, reason=reason, asked_by=run.asked_by)
     return RunEntry(
         due_at=run.due_at,
-        state=shown_state(made.status, made.outcome, queued=made.queued_at is not None).lower(),
+        state=derive_display_state(made.status, made.outcome, queued=made.queued_at is not None).lower(),
         reason=made.reason,
         asked_by=run.asked_by,
         deployment=made.pk,

@@ -20,7 +20,7 @@ from deployments.rules import states
 from deployments.rules.states import RunState, UpdateState
 from deployments.services.sleep import set_off_hours
 from deployments.services.stop import stop_ask
-from node.periodic.hours import Hours
+from node.periodic.hours import WeeklyHours
 
 # A version that comes outside the hours runs for so long, so that its author sees whether it works.
 TRIAL: Final = timedelta(minutes=1)
@@ -38,7 +38,7 @@ def hours_keep(key: str, service_id: str, now: datetime) -> None:
             return
         if not schedule.agreed_limit:  # its version is new, and its author has just agreed to the price
             schedule.agreed_limit = str(limit_of(schedule.owner) or "none")
-        period = Hours.parse(schedule.when, schedule.time_zone).periods(now)[0]
+        period = WeeklyHours.parse(schedule.when, schedule.time_zone).list_periods(now)[0]
         if period.begin <= now:
             done, edge = _open(schedule, service, period.begin, now), period.end
         else:

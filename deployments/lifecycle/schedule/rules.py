@@ -12,8 +12,8 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import RunState
 from deployments.spec.ensemble.model import AllocationType, Ensemble, IfMissed, IfRunning, Timing
-from node.capability.rules.money import Money, Total
-from node.periodic.rules import Recurrence, zone_named
+from node.capability.rules.money import HourlyTotal, Money
+from node.periodic.rules import Recurrence, parse_time_zone
 
 # As in Debian's cron, a clock that goes back further has been corrected, and its new time counts at once.
 CORRECTION: Final = timedelta(hours=3)
@@ -63,7 +63,7 @@ def same_times(written: Timing, stored: Timing) -> bool:
 
 def in_zone(moments: Iterable[datetime], zone: str) -> list[tuple[datetime, str]]:
     """Return each moment with its text by the clock of a time zone: "Sun 28 Mar 2027, 03:00 CEST"."""
-    local = (moment.astimezone(zone_named(zone)) for moment in moments)
+    local = (moment.astimezone(parse_time_zone(zone)) for moment in moments)
     return [
         (one, f"{one:%a} {one.day} {one:%b %Y, %H:%M}{f'{one::%S}' * bool(one.second)} {one:%Z}")
         for one in local
@@ -76,7 +76,7 @@ def dues(timing: Timing, first: datetime, now: datetime, *, running: bool, waiti
     `running`: an earlier run has not ended. `waiting`: so many wait for their start.
     """
     recurrence = Recurrence.parse(timing.schedule, timing.time_zone)
-    last = recurrence.latest(first, now) or first
+    last = recurrence.find_latest_due(first, now) or first
     late = now - last > timedelta(seconds=NUMBERS.schedule_late_s)
     room = max(0, NUMBERS.schedule_waiting_max - waiting)
     if timing.if_missed is IfMissed.ALL and (late or last > first):
@@ -101,7 +101,7 @@ def _newest(recurrence: Recurrence, first: datetime, last: datetime, most: int) 
     at: datetime | None = last
     while at is not None and len(found) < most:
         found.append(at)
-        at = recurrence.latest(first - _TICK, at - _TICK) if at > first else None
+        at = recurrence.find_latest_due(first - _TICK, at - _TICK) if at > first else None
     return found[::-1]
 
 
@@ -110,7 +110,7 @@ def _missed(recurrence: Recurrence, first: datetime, wanted: Sequence[datetime],
     if until < first:
         return []
     most = 1_000
-    more = sum(1 for _ in islice(recurrence.between(first, until), most))
+    more = sum(1 for _ in islice(recurrence.iter_due_between(first, until), most))
     times = f"this time and {'at least ' * (more == most)}{more} more" if more else "this time"
     return [Due(first, RunState.MISSED, f"the site was down, or its clock jumped, at {times}")]
 
@@ -120,9 +120,13 @@ def hangs(lasted: timedelta, earlier: Iterable[timedelta]) -> bool:
     return lasted > max([timedelta(minutes=1), *(2 * one for one in earlier)])
 
 
-def price_fault(total: Total, limit: Money | None, agreed_limit: str, agreed: Total) -> str:
+def price_fault(total: HourlyTotal, limit: Money | None, agreed_limit: str, agreed: HourlyTotal) -> str:
     """Return why a run is too dear; empty if it is not. An agreement holds until the limit changes."""
-    if limit is None or not total.above(limit) or (agreed_limit == str(limit) and not total.exceeds(agreed)):
+    if (
+        limit is None
+        or not total.is_above_limit(limit)
+        or (agreed_limit == str(limit) and not total.exceeds(agreed))
+    ):
         return ""
     return f"it costs {total.words}; the owner's limit is {limit.words} an hour"
 

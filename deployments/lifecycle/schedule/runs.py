@@ -58,7 +58,7 @@ def runs_note(key: str, now: datetime) -> None:
             schedule.runs.filter(due_at__gt=now).exclude(state=RunState.STARTED).delete()
         else:
             return
-        schedule.next_at = Recurrence.parse(schedule.when, schedule.time_zone).after(now)
+        schedule.next_at = Recurrence.parse(schedule.when, schedule.time_zone).compute_next_due(now)
         schedule.reckoned_at = now
         schedule.save(update_fields=["next_at", "reckoned_at"])
         checks.schedule_announce(schedule)

@@ -47,7 +47,7 @@ def times_put(schedule: Schedule, timing: Timing, now: datetime) -> None:
     recurrence = rules.recurrence_of(timing)
     if (recurrence.text, recurrence.zone) != (schedule.when, schedule.time_zone):
         schedule.when, schedule.time_zone = recurrence.text, recurrence.zone
-        schedule.next_at, schedule.reckoned_at = recurrence.after(now), now
+        schedule.next_at, schedule.reckoned_at = recurrence.compute_next_due(now), now
     schedule.if_running, schedule.if_missed = timing.if_running, timing.if_missed
 
 
@@ -112,7 +112,9 @@ def schedule_pause(schedule: Schedule, now: datetime, *, paused: bool) -> Schedu
     schedule = _lock(schedule)
     if schedule.paused != paused:
         schedule.paused, schedule.reckoned_at = paused, now
-        schedule.next_at = now if schedule.service_id else rules.recurrence_of(schedule.timing).after(now)
+        schedule.next_at = (
+            now if schedule.service_id else rules.recurrence_of(schedule.timing).compute_next_due(now)
+        )
         schedule.save()
         if paused:
             waiting_of(schedule).update(state=RunState.SKIPPED, reason="the schedule was paused")

@@ -18,9 +18,9 @@ from deployments.lifecycle.schedule.entries import ALL_RUNS, entries_of
 from deployments.lifecycle.schedule.rules import CHOICES, in_zone
 from deployments.lifecycle.schedule.selectors import lacks, schedules_listed_for, schedules_visible_to
 from deployments.rules.states import RunState
-from node.actors.invocation import may
-from node.pages.requests import demand, invoke, refusals_told
-from node.pages.stored import PAGE_ROWS
+from node.actors.invocation import can_invoke
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.pages.storage_lists import PAGE_ROWS
 
 DONE = {
     "run": "runs now",
@@ -36,13 +36,13 @@ TIMES = ("when", "time_zone", "if_running", "if_missed")
 @login_required
 def schedule_list(request: HttpRequest) -> HttpResponse:
     """Show the schedules that the person may see."""
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
     page = Paginator(schedules_listed_for(identity), PAGE_ROWS).get_page(request.GET.get("page"))
     context = {
         "page": page,
         "schedules": entries_of(list(page.object_list), timezone.now()),
-        "may_set": may(identity, f"{SCHEDULE}/set"),
+        "may_set": can_invoke(identity, f"{SCHEDULE}/set"),
     }
     return render(request, "deployments/schedule/list.html", context)
 
@@ -55,7 +55,7 @@ def schedule_page(request: HttpRequest, pk: str) -> HttpResponse:
 
 
 def _page(request: HttpRequest, pk: str, fault: Refusal | None = None) -> HttpResponse:
-    demand(request, INFO)
+    require_page_capabilities(request, INFO)
     identity = get_caller_identity(request)
     row = get_object_or_404(schedules_visible_to(identity), pk=pk)
     if why := lacks(identity, row, INFO):
@@ -68,7 +68,9 @@ def _page(request: HttpRequest, pk: str, fault: Refusal | None = None) -> HttpRe
         "row": row,
         "next_times": in_zone(shown.next_times, shown.time_zone),
         "runs": zip(shown.runs, in_zone((run.due_at for run in shown.runs), shown.time_zone), strict=True),
-        "can": {act: may(identity, path) and not lacks(identity, row, path) for act, path in paths.items()},
+        "can": {
+            act: can_invoke(identity, path) and not lacks(identity, row, path) for act, path in paths.items()
+        },
         "editable": row.owner_id == identity.pk and not (row.service_id or row.one_off),
         "choices": CHOICES,
         "options": request.POST if fault else shown,
@@ -83,12 +85,12 @@ def schedule_act(request: HttpRequest, pk: str) -> HttpResponse:
     """Run, pause, resume, change or delete a schedule."""
     row = get_object_or_404(schedules_visible_to(get_caller_identity(request)), pk=pk)
     act = request.POST.get("act", "")
-    with refusals_told(request):
+    with flash_refusals(request):
         if act not in DONE:
             raise Refusal("invalid_request", "the form names no action", hint="load the page again")
         times = {name: request.POST.get(name, "").strip() or None for name in TIMES if act == "change"}
         try:
-            answer = invoke(request, f"{SCHEDULE}/{act}", {"ID": row.pk, **times})
+            answer = invoke_as_user(request, f"{SCHEDULE}/{act}", {"ID": row.pk, **times})
         except Refusal as refusal:
             if refusal.code in ("invalid_schedule", "invalid_time_zone"):
                 return _page(request, pk, refusal)

@@ -10,7 +10,7 @@ from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 
 SLEEP_SINCE: Final = "0.4.0"
 # The owner is told when this part of the time is left before the first sleep.
@@ -74,7 +74,9 @@ def with_sleep(ensemble: Ensemble, *, default_s: float, most_s: float) -> tuple[
         if after_s != ensemble.sleep_after_s:
             ensemble = replace(ensemble, sleep_after_ns=int(after_s * 1e9))
             which = "default" if after_s == asked_s else "longest idle time"
-            notices.append(f"sleep_after: {span(after_s)}, this site's {which} for work with GPUs")
+            notices.append(
+                f"sleep_after: {format_time_span(after_s)}, this site's {which} for work with GPUs"
+            )
     if not ensemble.sleep_after_ns:
         return ensemble, notices
     if any(node.ports for node in ensemble.nodes.values()):

@@ -31,8 +31,8 @@ from deployments.services.sleep import sleep_begin
 from deployments.services.stop import stop_ask
 from deployments.services.timeline import announce, page_of, record
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended, notify
-from node.pages.rules.formats import span
+from node.notice.services import mark_cause_resolved, notify_person
+from node.pages.rules.formats import format_time_span
 
 
 def idle_among(
@@ -81,7 +81,7 @@ def sleep_if_due(seen: Deployment, now: datetime) -> None:
         if deployment.copies:  # it wakes with its fewest
             want_copies(deployment, None, now)
             advance_without_bids(deployment)
-        stop_ask(deployment, f"it sleeps, because it was idle for {span(after_s)}")
+        stop_ask(deployment, f"it sleeps, because it was idle for {format_time_span(after_s)}")
         sleep_begin(deployment, now)
 
 
@@ -115,16 +115,16 @@ def _told_at(deployment: Deployment) -> datetime | None:
 
 
 def _tell(deployment: Deployment, after_s: float) -> None:
-    soon = f"sleeps in {span(after_s * rules.NOTICE)}, unless somebody uses it"
+    soon = f"sleeps in {format_time_span(after_s * rules.NOTICE)}, unless somebody uses it"
     record(deployment, EventKind.NOTICE, f"it {soon}", sleeps_soon=True)
     announce(deployment)
-    notify(
+    notify_person(
         deployment.owner,
         Kind.NEARLY_USED,
         key=f"sleep:{deployment.pk}",
         title=f"{deployment.name} {soon}",
         text="Its files stay, and what is only in its memory is lost. The next use wakes it. "
-        f"From now on it sleeps after {span(after_s)} without use, and you get no further notice.",
+        f"From now on it sleeps after {format_time_span(after_s)} without use, and you get no further notice.",
         path=page_of(deployment.pk),
     )
 
@@ -150,7 +150,7 @@ def deployment_wake(deployment_id: str, by: str) -> None:
         except Refusal as refusal:
             cache.set(key, why := refusal.detail, NUMBERS.wake_again_s)
             title = f"{deployment.name} cannot wake"
-            notify(
+            notify_person(
                 deployment.owner,
                 Kind.FAILED,
                 key=key,
@@ -160,7 +160,7 @@ def deployment_wake(deployment_id: str, by: str) -> None:
             )
     if why:
         raise _not_woken(why)
-    mended(Kind.FAILED, key=key)
+    mark_cause_resolved(Kind.FAILED, key=key)
 
 
 def _require_online_machines(deployment: Deployment) -> None:

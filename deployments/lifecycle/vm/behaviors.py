@@ -33,9 +33,9 @@ from deployments.spec.ensemble.model import AllocationType
 from deployments.storage.image.services import VM, image_add, image_delete
 from deployments.submit import deployment_submit
 from node.actors.registry import Call, behavior
-from node.hosts.selectors import leader_node
+from node.hosts.selectors import get_leader_node
 from node.machine.services.ledger import IMAGES
-from node.wake import node_queue, wake
+from node.wake import enqueue_on_commit, format_node_queue
 
 
 @behavior(
@@ -104,7 +104,7 @@ def vm_image_add(call: Call, request: VmImageAddRequest) -> VmImageItem:
         bundle=request.bundle,
     )
     if request.url:
-        wake(IMAGES, queue=node_queue(leader_node().pk))
+        enqueue_on_commit(IMAGES, queue=format_node_queue(get_leader_node().pk))
     return _item(row)
 
 

@@ -9,7 +9,7 @@ from django.shortcuts import get_object_or_404, redirect
 from django.views.decorators.http import require_POST
 
 from deployments.models import VmImage
-from node.pages.requests import invoke, refusals_told
+from node.pages.requests import flash_refusals, invoke_as_user
 
 ADD = "/dms/node/vm/image/add"
 DELETE = "/dms/node/vm/image/delete"
@@ -19,9 +19,11 @@ DELETE = "/dms/node/vm/image/delete"
 @login_required
 def vm_image_add(request: HttpRequest) -> HttpResponse:
     """Keep an image from the web under a name."""
-    with refusals_told(request):
+    with flash_refusals(request):
         asked = {"Name": "name", "URL": "url", "Checksum": "checksum"}
-        answer = invoke(request, ADD, {key: request.POST.get(of, "").strip() for key, of in asked.items()})
+        answer = invoke_as_user(
+            request, ADD, {key: request.POST.get(of, "").strip() for key, of in asked.items()}
+        )
         messages.info(request, f"The site downloads {answer['Name']}. The list shows the progress.")
     return redirect("images")
 
@@ -31,7 +33,7 @@ def vm_image_add(request: HttpRequest) -> HttpResponse:
 def vm_image_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete the name of an image."""
     row = get_object_or_404(VmImage, pk=pk)
-    with refusals_told(request):
-        invoke(request, DELETE, {"Name": row.full_name})
+    with flash_refusals(request):
+        invoke_as_user(request, DELETE, {"Name": row.full_name})
         messages.info(request, f"The disk image {row} is deleted.")
     return redirect("images")

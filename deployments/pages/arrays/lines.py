@@ -11,7 +11,7 @@ from deployments.lifecycle.array.rules.words import progress
 from deployments.models import Array
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import ArrayState, Status
-from node.pages.rules.meters import Segment
+from node.pages.rules.meters import MeterSegment
 
 # The state that a deployment would have in its place. Lists filter, count and sort both by it.
 SHOWN: Final = Case(
@@ -53,12 +53,12 @@ class ArrayLine:
         return progress(it.total, done=it.done, failed=it.failed, cancelled=it.cancelled, running=it.running)
 
     @property
-    def segments(self) -> list[Segment]:
+    def segments(self) -> list[MeterSegment]:
         """The parts of its bar."""
         found, start = [], 0.0
         for state, count in self.counts.items():
             width = 100 * count / self.array.total
-            found.append(Segment(state, round(start, 2), round(width, 2)))
+            found.append(MeterSegment(state, round(start, 2), round(width, 2)))
             start += width
         return found
 

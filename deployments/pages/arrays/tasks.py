@@ -16,7 +16,7 @@ from deployments.lifecycle.array.rules.grid import Grid
 from deployments.models import Allocation, ArrayTask
 from deployments.pages.arrays.lines import ArrayLine
 from deployments.rules.states import TaskState
-from node.pages.stored import PAGE_ROWS, SEARCH_MAX
+from node.pages.storage_lists import PAGE_ROWS, SEARCH_MAX
 from node.peers.selectors.names import SiteNames
 
 # People see one state for a task that waits in its array and for one that waits in the queue.

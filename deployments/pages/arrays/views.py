@@ -24,10 +24,10 @@ from deployments.pages.arrays.lines import array_lines
 from deployments.pages.arrays.results import archive_answer
 from deployments.pages.arrays.tasks import task_page
 from deployments.spec.ensemble.document import ensemble_of
-from node.actors.invocation import may
+from node.actors.invocation import can_invoke
 from node.capability.rules.money import ABOVE_LIMIT
-from node.pages.requests import demand, invoke, refusals_told
-from node.pages.rules.formats import count
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.pages.rules.formats import format_count
 
 INFO: Final = "/dms/node/deployment/info/array"
 CANCEL: Final = "/dms/node/deployment/array/cancel"
@@ -49,7 +49,7 @@ register_converter(KeyConverter, "array")
 @login_required
 def array_page(request: HttpRequest, array: str) -> HttpResponse:
     """Show the progress of an array, and a page of its tasks."""
-    demand(request, INFO)
+    require_page_capabilities(request, INFO)
     identity = get_caller_identity(request)
     lines = array_lines(arrays_visible_to(identity).filter(pk=array).defer(None).select_related("team"))
     if not lines:
@@ -61,7 +61,9 @@ def array_page(request: HttpRequest, array: str) -> HttpResponse:
         "it": it,
         "line": line,
         "tasks": task_page(line, request.GET.dict()),
-        "may": {key: may(identity, one) and not lacks_on(identity, it, one) for key, one in PATHS.items()},
+        "may": {
+            key: can_invoke(identity, one) and not lacks_on(identity, it, one) for key, one in PATHS.items()
+        },
         "has_results": any(spec.results for spec in ensemble_of(it.ensemble).allocations.values()),
         "again": it.failed + it.cancelled if it.ended or not it.stopping else 0,
     }
@@ -76,8 +78,8 @@ def _array(request: HttpRequest, key: str) -> Array:
 @login_required
 def array_results(request: HttpRequest, array: str) -> HttpResponseBase:
     """Download the logs and results of the tasks."""
-    demand(request, LOGS, EXEC)
-    with refusals_told(request):
+    require_page_capabilities(request, LOGS, EXEC)
+    with flash_refusals(request):
         return archive_answer(_array(request, array), get_caller_identity(request))
     return redirect("array", array)
 
@@ -87,8 +89,8 @@ def array_results(request: HttpRequest, array: str) -> HttpResponseBase:
 def array_cancel(request: HttpRequest, array: str) -> HttpResponse:
     """Cancel the tasks that wait, and stop those that run."""
     it = _array(request, array)
-    with refusals_told(request):
-        invoke(request, CANCEL, {"ID": it.pk})
+    with flash_refusals(request):
+        invoke_as_user(request, CANCEL, {"ID": it.pk})
         messages.info(request, f"{it.name} is stopping.")
     return redirect("array", array)
 
@@ -99,13 +101,15 @@ def array_retry(request: HttpRequest, array: str) -> HttpResponse:
     """Run the failed and cancelled tasks again, or ask first because of their price."""
     it = _array(request, array)
     try:
-        again = invoke(request, RETRY, {"ID": it.pk, "Agreed": bool(request.POST.get("agreed"))})["Again"]
+        again = invoke_as_user(request, RETRY, {"ID": it.pk, "Agreed": bool(request.POST.get("agreed"))})[
+            "Again"
+        ]
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT and it.owner_id == get_caller_identity(request).pk:
             return render(request, "deployments/array/price.html", {"it": it, "question": refusal.detail})
         messages.error(request, refusal.detail_with_hint)
     else:
-        messages.info(request, f"{it.name} runs {count(again, 'task')} again.")
+        messages.info(request, f"{it.name} runs {format_count(again, 'task')} again.")
     return redirect("array", array)
 
 
@@ -114,8 +118,8 @@ def array_retry(request: HttpRequest, array: str) -> HttpResponse:
 def array_delete(request: HttpRequest, array: str) -> HttpResponse:
     """Delete an ended array."""
     it = _array(request, array)
-    with refusals_told(request):
-        invoke(request, DELETE, {"ID": it.pk})
+    with flash_refusals(request):
+        invoke_as_user(request, DELETE, {"ID": it.pk})
         messages.info(request, f"{it.name} is deleted.")
         return redirect("deployments")
     return redirect("array", array)

@@ -16,7 +16,7 @@ from deployments.pages.tabs.head import Head
 from deployments.placement.consent.rules import CONSENT_NEEDED
 from deployments.placement.consent.views import accept_posted
 from node.capability.rules.money import ABOVE_LIMIT
-from node.pages.requests import invoke
+from node.pages.requests import invoke_as_user
 from node.selectors import nodes_visible_to, peers_visible_to
 
 MOVE = "/dms/node/deployment/move"
@@ -43,10 +43,10 @@ def deployment_move(request: HttpRequest, pk: str) -> HttpResponse:
         asked = {"ID": pk, "To": form.get("to", ""), "Nodes": form.getlist("node")}
         try:
             accept_posted(request)
-            context["route"] = invoke(request, MOVE, asked | {"DryRun": True})
+            context["route"] = invoke_as_user(request, MOVE, asked | {"DryRun": True})
             if (
                 "move" in form
-                and invoke(request, MOVE, asked | {"Agreed": bool(form.get("agreed"))})["Nodes"]
+                and invoke_as_user(request, MOVE, asked | {"Agreed": bool(form.get("agreed"))})["Nodes"]
             ):
                 messages.info(request, f"{deployment.name} begins to move.")
                 return redirect("deployment", pk=pk)

@@ -27,7 +27,12 @@ from deployments.pages.tabs.head import Head
 from deployments.placement.consent.views import accept_posted
 from deployments.selectors import lacks_on, visible_to
 from node.capability.rules.money import ABOVE_LIMIT
-from node.pages.requests import demand, invoke, refusals_told, response_of
+from node.pages.requests import (
+    flash_refusals,
+    invoke_as_user,
+    invoke_as_user_typed,
+    require_page_capabilities,
+)
 
 HISTORY, DIFFERENCE = "/dms/node/deployment/info/history", "/dms/node/deployment/info/difference"
 ROLLBACK = f"{UPDATE}/rollback"
@@ -39,7 +44,7 @@ RECENT_SHOWN = 5
 
 def allowed(request: HttpRequest, pk: str, path: str) -> Deployment:
     """Return a deployment of this site on which the person may invoke the behavior `path`."""
-    demand(request, path)
+    require_page_capabilities(request, path)
     identity = get_caller_identity(request)
     deployment = get_object_or_404(visible_to(identity).filter(site=""), pk=pk)
     if why := lacks_on(identity, deployment, path):
@@ -88,14 +93,14 @@ def deployment_rollback(request: HttpRequest, pk: str, number: int) -> HttpRespo
     version = _version(deployment, str(number)) or deployment.version
     refusal = None
     if "accept" in request.POST:
-        with refusals_told(request):
+        with flash_refusals(request):
             accept_posted(request)
     elif request.method == "POST":
         refusal = _apply(request, deployment, ROLLBACK, {"ID": pk, "To": version.number})
         if refusal is None:
             return redirect("deployment", pk=pk)
         deployment.refresh_from_db()
-    with refusals_told(request):
+    with flash_refusals(request):
         draft = Draft(version.source, deployment.version.number)
         return _review(request, deployment, draft, {"To": version.number}, refusal)
     return redirect("deployment-versions", pk=pk)
@@ -107,7 +112,7 @@ def deployment_update(request: HttpRequest, pk: str) -> HttpResponse:
     """Promote or cancel the update that the page has shown."""
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     act, shown = request.POST.get("act", ""), _number(request.POST.get("version"))
-    with refusals_told(request):
+    with flash_refusals(request):
         if act not in UPDATE_ACTS:
             raise Refusal("invalid_request", f"there is no action {act[:20]!r}", hint="promote or cancel")
         course = selectors.course_of(deployment)
@@ -115,7 +120,7 @@ def deployment_update(request: HttpRequest, pk: str) -> HttpResponse:
             raise Refusal(
                 CONFLICT, f"the update is one to version {course.version} by now", hint="Look at it first."
             )
-        invoke(request, f"{UPDATE}/{act}", {"ID": deployment.pk})
+        invoke_as_user(request, f"{UPDATE}/{act}", {"ID": deployment.pk})
         messages.info(request, UPDATE_ACTS[act])
     return redirect("deployment", pk=pk)
 
@@ -125,7 +130,7 @@ def deployment_update(request: HttpRequest, pk: str) -> HttpResponse:
 def deployment_versions(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the history, and the difference between two versions; by default, what the wanted one has changed."""
     deployment, identity = allowed(request, pk, HISTORY), get_caller_identity(request)
-    demand(request, DIFFERENCE)
+    require_page_capabilities(request, DIFFERENCE)
     versions = deployment.versions.order_by("-number")
     page = Paginator(selectors.listed(versions), VERSIONS_SHOWN).get_page(request.GET.get("page"))
     after = _version(deployment, request.GET.get("after")) or deployment.version
@@ -159,7 +164,7 @@ def _apply(
         "Agreed": bool(form.get("agreed")),
     }
     try:
-        answer = invoke(request, path, payload | options)
+        answer = invoke_as_user(request, path, payload | options)
     except Refusal as refusal:
         return refusal
     if not answer["Changed"]:
@@ -174,7 +179,7 @@ def _review(
     asked: dict[str, object],
     refusal: Refusal | None,
 ) -> HttpResponse:
-    plan = response_of(request, f"{UPDATE}/plan", {"ID": deployment.pk} | asked)
+    plan = invoke_as_user_typed(request, f"{UPDATE}/plan", {"ID": deployment.pk} | asked)
     assert isinstance(plan, ChangePlanResponse)
     lines = lines_of(plan.difference)
     wanted = ensemble_in(deployment.version_id).allocations

@@ -10,7 +10,7 @@ from deployments.pages.form import rules
 from deployments.pages.form.draft import Draft
 from deployments.placement.bids.rules.signed import GpuKind
 from deployments.placement.services.choice import Priced
-from node.capability.rules.money import Rates, Unclear
+from node.capability.rules.money import InvalidSettingError, Rates
 from node.machine.rules.quantities import GIB
 from node.machine.rules.resources import Gpu, Resources
 
@@ -65,8 +65,10 @@ def _describe_lowest_price(size: rules.Size, bids: Sequence[Priced]) -> str:
         return "No charge"
     resources = Resources(size.cores * 100, size.ram * GIB, size.disk * GIB, (Gpu(),))
     try:
-        prices = {Rates.parse(bid.terms.rates or bid.terms.price).hour(resources) for bid in bids}
-    except Unclear:
+        prices = {
+            Rates.parse(bid.terms.rates or bid.terms.price).compute_hourly_price(resources) for bid in bids
+        }
+    except InvalidSettingError:
         return ""
     lowest = min(prices, key=lambda price: price.amount)
     if not lowest.amount:

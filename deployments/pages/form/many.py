@@ -11,7 +11,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.lifecycle.array.messages import RETRIES_MAX
 from deployments.lifecycle.array.rules.tasks import Tasks, demand_tasks
 from deployments.spec.ensemble.model import Ensemble
-from node.pages.rules.formats import count
+from node.pages.rules.formats import format_count
 
 ARRAY_NEW: Final = "/dms/node/deployment/array/new"
 # The file in which the shown command expects the lines.
@@ -57,8 +57,8 @@ class Many:
         if ensemble is not None:
             demand_tasks(ensemble)
         at_once = f", {tasks.at_once} at once" if tasks.at_once else ""
-        again = f"; a failed one runs again up to {count(retries, 'time')}" if retries else ""
-        return f"{count(len(tasks.lines), 'task')}{at_once}{again}"
+        again = f"; a failed one runs again up to {format_count(retries, 'time')}" if retries else ""
+        return f"{format_count(len(tasks.lines), 'task')}{at_once}{again}"
 
     @property
     def members(self) -> dict[str, object]:

@@ -32,9 +32,9 @@ from deployments.spec.template.library import FIRST, catalogued
 from deployments.spec.template.rules import FOLDER, MORE, Field, Kind, Template
 from deployments.storage.secret.selectors import usable_by
 from deployments.storage.volume.told import names_there
-from node.actors.invocation import may
+from node.actors.invocation import can_invoke
 from node.models import Peer
-from node.selectors import own_site_name
+from node.selectors import get_own_site_name
 
 NEW: Final = "/dms/node/deployment/new"
 PLAN: Final = "/dms/node/deployment/plan"
@@ -95,7 +95,7 @@ def answers(request: HttpRequest, draft: Draft, options: Options, *, asks: bool)
         "glyph": ICONS.get(draft.template.name, "box") if draft.mode == FORM else "code",
         "where": rules.first_of(draft.template, Kind.NODE),
         "takes_secrets": any(one.kind in (Kind.VARIABLES, Kind.SECRET) for one in draft.template.fields),
-        "site_name": own_site_name(),
+        "site_name": get_own_site_name(),
         "sizes": [SizeOffer(size) for size in rules.sizes_of(draft.template)],
         "wrong": draft.fault.members.get("field", "") if draft.fault else "",
     }
@@ -104,7 +104,7 @@ def answers(request: HttpRequest, draft: Draft, options: Options, *, asks: bool)
     with suppress(Refusal):
         words = options.words if options.when else [*options.words, "--wait"]
         context["command"] = rules.command_for(draft.ensemble(), words)
-    if not may(identity, PLAN):
+    if not can_invoke(identity, PLAN):
         return context
     planner = Planner(identity, options, RecentBids(asks=asks))
     context |= {"summary": planner.summary(draft), "own_only": planner.own_only}
@@ -135,7 +135,10 @@ def _foreseen(options: Options) -> dict[str, object]:
         found = recurrence_of(Timing(options.when, time_zone=options.time_zone))
     except Refusal as refusal:
         return {"when_fault": refusal}
-    return {"when_words": found.words, "when_next": in_zone(found.coming(timezone.now(), 3), found.zone)}
+    return {
+        "when_words": found.words,
+        "when_next": in_zone(found.list_next_due(timezone.now(), 3), found.zone),
+    }
 
 
 def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) -> dict[str, object]:
@@ -149,13 +152,13 @@ def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) ->
         "more_count": sum(not tile.template.catalogue for tile in tiles)
         + len(catalogued(own_folder()))
         - TILES,
-        "may_deploy": may(identity, NEW),
-        "may_array": may(identity, ARRAY_NEW),
-        "may_set_secret": may(identity, SECRET_SET),
+        "may_deploy": can_invoke(identity, NEW),
+        "may_array": can_invoke(identity, ARRAY_NEW),
+        "may_set_secret": can_invoke(identity, SECRET_SET),
         "teams": own_teams(identity, NEW),
         "pooled": Peer.objects.exists(),
         "secrets": usable,
-        "may_schedule": may(identity, SCHEDULE_SET),
+        "may_schedule": can_invoke(identity, SCHEDULE_SET),
         "scheduling": bool(options.when) or has_schedule(draft.text or ""),
         "choices": CHOICES,
         "start": request.POST.get("start", request.GET.get("start", "")),

@@ -11,12 +11,12 @@ from deployments.placement.bids.services.rounds import own_nodes, sites_to_ask
 from deployments.placement.plan.services import Plan
 from deployments.placement.services.choice import Priced, price_offered
 from deployments.rules.reasons import PASSING, Line, sentence
-from node.capability.rules.money import Money, Total
+from node.capability.rules.money import HourlyTotal, Money
 from node.machine.services.ledger import ledger
 from node.models import Node, Peer
-from node.pages.rules.formats import cores, count, gib
+from node.pages.rules.formats import format_core_number, format_count, format_gib
 from node.peers.selectors.names import SiteNames
-from node.peers.services.remote_nodes import node_name, peer_keys
+from node.peers.services.remote_nodes import choose_remote_node_name, map_peer_signing_keys
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class SizeOffer:
     def words(self) -> str:
         """Whether it fits, for people."""
         if self.fit is Fit.NOW and self.machines:
-            return f"Fits {count(self.machines, 'machine')}"
+            return f"Fits {format_count(self.machines, 'machine')}"
         return self.fit.word if self.fit else ""
 
 
@@ -70,7 +70,11 @@ def size_offer(size: Size, made: Plan | None, *, complete: bool) -> SizeOffer:
         return SizeOffer(size)
     bids = (_bids_of(made, peer_id) for peer_id in {one.node.peer_id for one in made.trial.bids})
     # A machine of this site costs its people nothing.
-    totals = [Total.of(price_offered(one) for one in whole if one.node.site) for whole in bids if whole]
+    totals = [
+        HourlyTotal.from_prices(price_offered(one) for one in whole if one.node.site)
+        for whole in bids
+        if whole
+    ]
     amounts = [money for total in totals for money in total.amounts]
     # Nothing is said if a machine asks no price, or if the currencies cannot be compared.
     comparable = len(amounts) == len(totals) and len({money.currency for money in amounts}) == 1
@@ -95,7 +99,9 @@ def _own(node: Node, made: Plan) -> MachineChoice:
         name=node.name,
         fit=fit,
         why=why,
-        free=_free(f"{cores(free)} of {cores(whole)}", whole, view.free.ram_bytes) if whole else "",
+        free=_free(f"{format_core_number(free)} of {format_core_number(whole)}", whole, view.free.ram_bytes)
+        if whole
+        else "",
         used=round(100 * (whole - free) / whole) if whole else None,
     )
 
@@ -106,8 +112,8 @@ def lent_places(made: Plan, unasked: Collection[str]) -> Iterator[MachineChoice]
     sites, known = SiteNames(), dict(Node.known.exclude(site="").values_list("peer_id", "name"))
     silent = {one["peer"]: one["message"] for one in made.trial.lines if one["check"] == "answer"}
     for peer in Peer.objects.filter(did__in=lenders):
-        for peer_id in peer_keys(peer):
-            name = known.get(peer_id) or node_name(peer, peer_id)
+        for peer_id in map_peer_signing_keys(peer):
+            name = known.get(peer_id) or choose_remote_node_name(peer, peer_id)
             fit, why = (Fit.ASKING, "") if peer.did in unasked else _fit_on(made, peer_id, name)
             if fit is Fit.SILENT:
                 why = silent.get(sites.name(peer.did), "")
@@ -120,7 +126,7 @@ def lent_places(made: Plan, unasked: Collection[str]) -> Iterator[MachineChoice]
                 owner=sites.name(peer.did),
                 fit=fit,
                 why=why,
-                free="" if free is None else _free(cores(free), free, spare.get("ram_bytes", 0)),
+                free="" if free is None else _free(format_core_number(free), free, spare.get("ram_bytes", 0)),
                 price=_hourly([price_offered(one) for one in bids]),
             )
 
@@ -128,7 +134,11 @@ def lent_places(made: Plan, unasked: Collection[str]) -> Iterator[MachineChoice]
 def machine_name(peer_id: str) -> str:
     """Return the name of a machine of any site."""
     known = Node.known.filter(peer_id=peer_id).values_list("name", flat=True).first()
-    named = (node_name(peer, peer_id) for peer in Peer.objects.all() if peer_id in peer_keys(peer))
+    named = (
+        choose_remote_node_name(peer, peer_id)
+        for peer in Peer.objects.all()
+        if peer_id in map_peer_signing_keys(peer)
+    )
     return known or next(named, "the machine that you chose")
 
 
@@ -149,9 +159,9 @@ def _fit_on(made: Plan, peer_id: str, name: str) -> tuple[Fit, str]:
 
 
 def _free(amount: str, centicores: int, ram_bytes: int) -> str:
-    return f"{amount} {'core' if centicores == 100 else 'cores'} · {gib(ram_bytes)} GiB free"
+    return f"{amount} {'core' if centicores == 100 else 'cores'} · {format_gib(ram_bytes)} GiB free"
 
 
 def _hourly(prices: Sequence[Money | None]) -> str:
-    amounts = Total.of(prices).amounts
+    amounts = HourlyTotal.from_prices(prices).amounts
     return " + ".join(money.words for money in amounts) + ("/h" if any(one.amount for one in amounts) else "")

@@ -17,8 +17,8 @@ from deployments.spec.formats.entries import FILE, FOLDER
 from deployments.spec.formats.repository import Repository, is_address
 from deployments.spec.translate import translate
 from deployments.storage.files.services import store_of
-from node.machine.services.ports import lowest_port
-from node.pages.requests import invoke
+from node.machine.services.ports import compute_lowest_public_port
+from node.pages.requests import invoke_as_user
 
 FETCH: Final = "/dms/node/deployment/files/git"
 
@@ -36,7 +36,7 @@ class Checkout:
         folder = posixpath.normpath(posixpath.join(self._repository.folder, name))
         below = replace(self._repository, folder="" if folder == "." else folder)
         address = name if is_address(name) else below.address
-        return str(invoke(self._request, FETCH, {"Address": address, **more})["Bundle"])
+        return str(invoke_as_user(self._request, FETCH, {"Address": address, **more})["Bundle"])
 
     def content(self, name: str) -> bytes | None:
         """Return the content of a file; None if there is none, or it is larger than an ensemble."""
@@ -96,7 +96,7 @@ def text_of_repository(request: HttpRequest, address: str) -> str:
         files=files.text,
         contents=files.content,
         beside=files,
-        numbers=replace(NUMBERS, port_own_from=lowest_port()),
+        numbers=replace(NUMBERS, port_own_from=compute_lowest_public_port()),
     )
     if done.text is None:
         fault = done.errors[0]

@@ -11,7 +11,7 @@ from typing import Final
 
 from capabilities.rules.product import DMS
 from deployments.spec.template.rules import RESOURCES, Field, Kind, Template
-from node.pages.rules.formats import count
+from node.pages.rules.formats import format_count
 
 CUSTOM: Final = "own"
 NO_GPUS: Final = "0"
@@ -58,7 +58,7 @@ class Size:
     @property
     def words(self) -> str:
         """Its cores and memory for people."""
-        return f"{count(self.cores, 'core')} · {self.ram} GiB"
+        return f"{format_count(self.cores, 'core')} · {self.ram} GiB"
 
 
 # All sizes fit the default offer of a PC with 32 GB, and this one also that of a PC with 16 GB.

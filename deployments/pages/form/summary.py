@@ -36,12 +36,12 @@ from deployments.spec.ensemble.secrets import names_in
 from deployments.storage.secret.rules.generated import is_generated
 from deployments.storage.secret.selectors import usable_by
 from deployments.storage.volume.told import Told, volumes_told
-from node.capability.rules.money import Total, money_or_none
-from node.machine.rules.resources import sum_of
+from node.capability.rules.money import HourlyTotal, parse_money_or_none
+from node.machine.rules.resources import sum_resource_amounts
 from node.machine.services.hardware import usage_of
 from node.models import Peer
-from node.pages.rules.formats import cores, count, gib
-from node.selectors import host_node, own_site_name
+from node.pages.rules.formats import format_core_number, format_count, format_gib
+from node.selectors import get_own_site_name, host_node
 
 NOTES_MAX = 3
 
@@ -116,7 +116,7 @@ class Summary:
     missing_secrets: Sequence[str] = ()
 
     # The sum for the machines of other sites. Those of this site cost its people nothing.
-    price: Total = Total()
+    price: HourlyTotal = HourlyTotal()
 
     @property
     def costs(self) -> str:
@@ -171,12 +171,12 @@ class Planner:
 
     def _placed(self, made: Plan) -> Summary:
         ensemble = made.trial.ensemble
-        needed = sum_of(demand_of(ensemble).parts)
+        needed = sum_resource_amounts(demand_of(ensemble).parts)
         amounts = [
-            f"{cores(needed.cpu_centicores)} {'core' if needed.cpu_centicores == 100 else 'cores'}",
-            f"{gib(needed.ram_bytes)} GiB",
-            f"{gib(needed.disk_bytes)} GiB disk",
-            *([count(len(needed.gpus), "GPU")] if needed.gpus else []),
+            f"{format_core_number(needed.cpu_centicores)} {'core' if needed.cpu_centicores == 100 else 'cores'}",
+            f"{format_gib(needed.ram_bytes)} GiB",
+            f"{format_gib(needed.disk_bytes)} GiB disk",
+            *([format_count(len(needed.gpus), "GPU")] if needed.gpus else []),
         ]
         fit = fit_of(made, complete=not self.bids.unasked)
         if ensemble.edges and fit in (Fit.WAITS, Fit.NOWHERE) and self.lent and Peer.objects.exists():
@@ -195,8 +195,8 @@ class Planner:
         )
         placements = made.placements if made.placeable else []
         standbys = [one for listed in made.trial.standbys.values() for one in listed if one.node.site]
-        prices = [money_or_none(one["price"]) for one in placements if one["site"]]
-        here = own_site_name()
+        prices = [parse_money_or_none(one["price"]) for one in placements if one["site"]]
+        here = get_own_site_name()
         return Summary(
             fit,
             list(notes)[:NOTES_MAX],
@@ -205,7 +205,7 @@ class Planner:
             owners=list(dict.fromkeys((one["site_name"] or here, bool(one["site"])) for one in placements)),
             size=" · ".join(amounts),
             volumes=volumes_told(self.owner, ensemble, made.trial.deployment.name),
-            price=Total.of([*prices, *map(price_offered, standbys)] if placements else ()),
+            price=HourlyTotal.from_prices([*prices, *map(price_offered, standbys)] if placements else ()),
         )
 
     def sizes(self, draft: Draft) -> list[SizeOffer]:

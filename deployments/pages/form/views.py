@@ -38,7 +38,7 @@ from deployments.storage.secret.selectors import usable_by
 from deployments.storage.secret.services import secrets_missing
 from node.capability.rules.money import ABOVE_LIMIT
 from node.machine.rules.ledger import STORED
-from node.pages.requests import invoke
+from node.pages.requests import invoke_as_user
 
 PLAN_ORDER = ("needed", "free", "allocated", "committed", *STORED, "used_by_others", "onboarded")
 PLAN_WORDS = {
@@ -224,7 +224,7 @@ def _with_new_secret(request: HttpRequest, draft: Draft) -> Draft:
         hint = "choose it here, or change its value on the page Secrets"
         raise Refusal("secret_exists", f"you have a secret {name} already", status=409, hint=hint)
     # Browsers send line breaks as CR LF, which no key file has.
-    stored = invoke(request, SECRET_SET, {"Name": name, "Secret": value.replace("\r\n", "\n")})
+    stored = invoke_as_user(request, SECRET_SET, {"Name": name, "Secret": value.replace("\r\n", "\n")})
     return draft.with_secret(stored["Name"])
 
 
@@ -270,7 +270,7 @@ def _deploy(request: HttpRequest, draft: Draft) -> HttpResponse:
             return _schedule(request, payload | options.times, options.many)
         if options.many:
             return _run_array(request, payload, options.many)
-        answer = invoke(request, NEW, payload)
+        answer = invoke_as_user(request, NEW, payload)
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
             return _shown(request, draft, question=refusal.detail)
@@ -289,7 +289,7 @@ def _run_array(request: HttpRequest, payload: dict[str, object], many: Many) -> 
             "invalid_array", "an array cannot take the place of a deployment", status=422, hint=hint
         )
     shared = {key: value for key, value in payload.items() if key not in ("Queue", "Replace")}
-    return redirect("array", invoke(request, ARRAY_NEW, shared | many.members)["Array"]["ID"])
+    return redirect("array", invoke_as_user(request, ARRAY_NEW, shared | many.members)["Array"]["ID"])
 
 
 def _schedule(request: HttpRequest, payload: dict[str, object], many: Many) -> HttpResponse:
@@ -301,7 +301,7 @@ def _schedule(request: HttpRequest, payload: dict[str, object], many: Many) -> H
         hint = 'empty the fields of "After" or of "Schedule"'
         raise Refusal("invalid_request", "a schedule cannot wait for other work", status=422, hint=hint)
     del payload["Queue"]  # every run waits for room
-    answer = invoke(request, SCHEDULE_SET, {"Machines": Machines.ACCEPTED} | payload)
+    answer = invoke_as_user(request, SCHEDULE_SET, {"Machines": Machines.ACCEPTED} | payload)
     for warning in answer["Warnings"]:
         messages.warning(request, warning)
     return redirect("schedule", answer["Schedule"]["ID"])
@@ -311,7 +311,7 @@ def _plan(request: HttpRequest, draft: Draft) -> HttpResponse:
     identity = get_caller_identity(request)
     try:
         give_posted(request, identity)
-        answer = invoke(request, PLAN, _payload(request, draft))
+        answer = invoke_as_user(request, PLAN, _payload(request, draft))
     except Refusal as refusal:
         return _refused(request, draft, refusal)
     amounts = [(f"{item['subject']} needs", item["needed"]) for item in answer["allocations"]]

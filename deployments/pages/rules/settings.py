@@ -13,7 +13,7 @@ from deployments.spec.ensemble.copies import services_of
 from deployments.spec.ensemble.parse import parse
 from deployments.spec.ensemble.text.editing import Path, data_of, json_of, top_of, with_values
 from deployments.spec.ensemble.text.shorthand import Unclear, port_of, volume_of
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 
 SERVICES_MAX: Final = 50
 _SIZES: Final = {"cores": ("cpu", "cores"), "ram": ("ram", "size"), "disk": ("disk", "size")}
@@ -53,7 +53,7 @@ def settings_in(text: str) -> list[Settings]:
         if copies := running.get(service):
             size = copies[0].resources
             values["cores"] = f"{size.cpu_centicores / 100:g}"
-            values |= {"ram": show_bytes(size.ram_bytes), "disk": show_bytes(size.disk_bytes)}
+            values |= {"ram": format_byte_size(size.ram_bytes), "disk": format_byte_size(size.disk_bytes)}
         runs_a_command = first.get("executor") in ("docker", "containerd", "process")
         fixed = {
             "image": "build" in params or "image" not in params,

@@ -28,7 +28,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment
 from deployments.selectors import ID_LENGTH, ID_SHORT, deployment_get, visible_to
 from node.actors import invocation
-from node.pages.requests import demand
+from node.pages.requests import require_page_capabilities
 
 INFO = "/dms/node/deployment/info"
 PLAIN = re.compile(r"\w[\w.@+-]*", re.ASCII)
@@ -106,7 +106,7 @@ def by_id(tail: str, view: View, route: str) -> URLPattern:
 def _target(request: HttpRequest, key: str, route: str, *more: object, looks: bool) -> str:
     """Return the address to which a request is led; empty if it stays."""
     identity = get_caller_identity(request)
-    if not invocation.may(identity, INFO):
+    if not invocation.can_invoke(identity, INFO):
         return ""
     whole = request.path.removeprefix(reverse("deployments")).strip("/")
     # `bob/logs` is the tab of a deployment called bob, or else bob's deployment called logs.
@@ -131,7 +131,7 @@ def by_name(tail: str, view: View, route: str) -> URLPattern:
     @require_safe
     @login_required
     def page(request: HttpRequest, owner: str, name: str, **more: object) -> HttpResponse:
-        demand(request, INFO)
+        require_page_capabilities(request, INFO)
         try:
             found = _named(get_caller_identity(request), owner, name)
         except Refusal as refusal:

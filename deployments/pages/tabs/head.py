@@ -28,7 +28,7 @@ from deployments.rules.sharing import Level
 from deployments.selectors import lacks_on, levels_of
 from node.actors import invocation
 from node.pages.rules.states import ACTIONS
-from node.periodic.hours import Hours
+from node.periodic.hours import WeeklyHours
 
 SHARE: Final = "/dms/node/deployment/share"
 PATHS: Final = {
@@ -74,7 +74,9 @@ class Rights:
     def of(cls, identity: Identity, deployment: Deployment) -> Rights:
         """Return the rights of a person on a deployment that they see."""
         paths = (PATHS[one.name] for one in fields(cls))
-        found = cls(*(invocation.may(identity, p) and not lacks_on(identity, deployment, p) for p in paths))
+        found = cls(
+            *(invocation.can_invoke(identity, p) and not lacks_on(identity, deployment, p) for p in paths)
+        )
         # Its array runs a task again, and deletes it.
         return replace(found, start=False, change=False, delete=False) if deployment.is_array_task else found
 
@@ -155,7 +157,7 @@ class Head:
         if row is None:
             return None
         state = "Hours paused" if row.paused else "Starts again" if row.resting else "Hours"
-        return row.pk, f"{state}: {Hours.parse(row.when, row.time_zone).words}"
+        return row.pk, f"{state}: {WeeklyHours.parse(row.when, row.time_zone).words}"
 
     @cached_property
     def tabs(self) -> list[Tab]:
@@ -275,7 +277,7 @@ class Head:
         """The content of the form Share; None for people who may not share the deployment."""
         identity = self.identity
         owns = self.deployment.owner_id == identity.pk or is_root(identity)
-        if not owns or not invocation.may(identity, SHARE):
+        if not owns or not invocation.can_invoke(identity, SHARE):
             return None
         known = [*own_teams(identity, SHARE), *colleagues(identity)]
         return Sharing(parties(self.deployment), list(Level), known)

@@ -11,7 +11,7 @@ from django.views.decorators.http import require_http_methods
 
 from deployments.lifecycle.hook.selectors import HOOK
 from deployments.pages.tabs.views import head_of, show_settings
-from node.pages.requests import invoke, refusals_told
+from node.pages.requests import flash_refusals, invoke_as_user
 
 
 @never_cache
@@ -22,12 +22,12 @@ def hook_set(request: HttpRequest, pk: str) -> HttpResponse:
     head, act = head_of(request, pk, "settings"), request.POST.get("act")
     if request.method != "POST":
         return show_settings(head)
-    with refusals_told(request):
+    with flash_refusals(request):
         if act == "remove":
-            invoke(request, f"{HOOK}/remove", {"ID": pk})
+            invoke_as_user(request, f"{HOOK}/remove", {"ID": pk})
             messages.info(request, "The hook is removed.")
         else:
             asked = {"ID": pk, "Pull": "pull" in request.POST, "Workflow": request.POST.get("workflow")}
-            made = invoke(request, f"{HOOK}/{'renew' if act == 'renew' else 'new'}", asked)
+            made = invoke_as_user(request, f"{HOOK}/{'renew' if act == 'renew' else 'new'}", asked)
             return show_settings(head, request.build_absolute_uri(made["Site"] + made["Path"]))
     return redirect("deployment-settings", pk=pk)

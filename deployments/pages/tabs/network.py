@@ -20,7 +20,7 @@ from deployments.access.subnet.clients.services import network_refused
 from deployments.access.subnet.overview import overview_of
 from deployments.pages.tabs.views import head_of, show_tab
 from deployments.selectors import visible_to
-from node.pages.requests import invoke, refusals_told
+from node.pages.requests import flash_refusals, invoke_as_user
 
 NAMES_SHOWN: Final = 500
 
@@ -51,9 +51,11 @@ def connect(request: HttpRequest, pk: str) -> HttpResponse:
     """Add a computer by its public key, and lead to its configuration."""
     get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     address, form = reverse("deployment-network", args=[pk]), request.POST
-    with refusals_told(request):
+    with flash_refusals(request):
         asked = {"PublicKey": form.get("public_key", ""), "Name": form.get("name", "").strip()}
-        made = invoke(request, f"{CLIENT}/new", {"ID": pk, "ForS": form.get("for_s") or None, **asked})
+        made = invoke_as_user(
+            request, f"{CLIENT}/new", {"ID": pk, "ForS": form.get("for_s") or None, **asked}
+        )
         address += f"?{urlencode({'computer': made['ID']})}"
     return redirect(address)
 
@@ -63,7 +65,7 @@ def connect(request: HttpRequest, pk: str) -> HttpResponse:
 def disconnect(request: HttpRequest, pk: str) -> HttpResponse:
     """Take a computer out of the network."""
     get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
-    with refusals_told(request):
-        invoke(request, f"{CLIENT}/end", {"ID": pk, "Client": request.POST.get("computer", "")})
+    with flash_refusals(request):
+        invoke_as_user(request, f"{CLIENT}/end", {"ID": pk, "Client": request.POST.get("computer", "")})
         messages.info(request, "The computer is disconnected.")
     return redirect("deployment-network", pk=pk)

@@ -36,9 +36,9 @@ from deployments.rules import states
 from deployments.selectors import lacks_on, visible_to
 from deployments.services.succession import succession_of
 from node.actors import invocation
-from node.capability.rules.money import Total
+from node.capability.rules.money import HourlyTotal
 from node.machine.selectors import WINDOWS
-from node.pages.requests import demand
+from node.pages.requests import require_page_capabilities
 from node.selectors import SEES_PEERS
 
 # The tabs whose pages fetch only their head again: each request of theirs would reach into a container or plan.
@@ -48,7 +48,7 @@ HOOK_CALLS_SHOWN = 20
 
 def head_of(request: HttpRequest, pk: str, tab: str, *paths: str, alone: bool = False) -> Head:
     """Return the head of a tab of a deployment on which the person may invoke `paths`."""
-    demand(request, INFO, *paths)
+    require_page_capabilities(request, INFO, *paths)
     identity = get_caller_identity(request)
     rows = visible_to(identity).select_related("owner", "orchestrator", "team__organisation")
     deployment: Deployment = get_object_or_404(rows, pk=pk)
@@ -86,7 +86,7 @@ def overview(request: HttpRequest, pk: str) -> HttpResponse:
         followed=followed_of(page, cards),
         activity=activity_of(page),
         costs=(costs := costs_of(page)),
-        price=Total.of(one.price for one in costs),
+        price=HourlyTotal.from_prices(one.price for one in costs),
         lacking=lacking,
         succession=succession_of(deployment, head.identity),
         **consent,
@@ -129,7 +129,7 @@ def show_settings(head: Head, hook_address: str = "") -> HttpResponse:
 def details(request: HttpRequest, pk: str) -> HttpResponse:
     """Show ids, allocations, the whole timeline, the graph, the bids and the manifest."""
     head = head_of(request, pk, "details")
-    return show_tab(head, "details", sees_peers=invocation.may(head.identity, SEES_PEERS))
+    return show_tab(head, "details", sees_peers=invocation.can_invoke(head.identity, SEES_PEERS))
 
 
 @require_safe
@@ -168,7 +168,7 @@ def terminal(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
     identity = get_caller_identity(request)
     found = allocation_or_404(identity, pk, allocation)
     deployment = found.deployment
-    if not invocation.may(identity, EXEC):
+    if not invocation.can_invoke(identity, EXEC):
         raise PermissionDenied(f"you need the capability {EXEC} to open a terminal")
     if why := lacks_on(identity, deployment, EXEC):
         raise PermissionDenied(f"you need the capability {EXEC} to open a terminal here: {why}")
@@ -203,7 +203,7 @@ def allocation_files(request: HttpRequest, pk: str, allocation: str) -> HttpResp
     identity = get_caller_identity(request)
     found = allocation_or_404(identity, pk, allocation)
     deployment = found.deployment
-    if not invocation.may(identity, EXEC):
+    if not invocation.can_invoke(identity, EXEC):
         raise PermissionDenied(f"you need the capability {EXEC} to see files")
     if why := lacks_on(identity, deployment, EXEC):
         raise PermissionDenied(f"you need the capability {EXEC} to see these files: {why}")

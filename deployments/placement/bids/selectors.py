@@ -75,7 +75,7 @@ def received(identity: Identity, number: str, now: datetime) -> tuple[list[Recei
             Received(
                 request=row,
                 site=names.name(row.site),
-                peer=names.peer(row.site),
+                peer=names.find_peer(row.site),
                 nodes=count.get("nodes", 0),
                 total=count.get("total", 0),
                 answers=tuple(answers.get(row.pk, ())),

@@ -12,7 +12,7 @@ from deployments.placement.consent.selectors import accepted_by
 from deployments.placement.consent.services import own_machines_set, site_accept
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
-from node.actors.rules.phrases import Either
+from node.actors.rules.phrases import ConditionalPhrase
 from node.peers.selectors.names import SiteNames
 
 CONSENT = "/dms/node/deployment/consent"
@@ -58,7 +58,7 @@ def consent_get(call: Call, request: Empty) -> ConsentResponse:
     request=AcceptSiteRequest,
     response=ConsentResponse,
     changes=True,
-    audit=Either(
+    audit=ConditionalPhrase(
         "Accept", True, "accept the site {Site} for their work", "take back the acceptance of the site {Site}"
     ),
 )
@@ -73,7 +73,7 @@ def consent_accept(call: Call, request: AcceptSiteRequest) -> ConsentResponse:
     request=OwnMachinesRequest,
     response=ConsentResponse,
     changes=True,
-    audit=Either(
+    audit=ConditionalPhrase(
         "Only",
         True,
         "choose own machines only[ for {Team:team}]",

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple, TypedDict
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.reasons import PASSING, Line, complete
-from node.capability.rules.money import Money, Total
+from node.capability.rules.money import HourlyTotal, Money
 
 CONSENT_NEEDED: Final = "consent_needed"
 OWN_ONLY: Final = "own_machines_only"
@@ -52,7 +52,7 @@ class AllowedSites:
         where = {"subject": offer.subject, "peer": offer.machine}
         if self.own_only:
             return complete(where | {"check": OWN_ONLY, "message": self.own_only})
-        price = Total.of([offer.price]).words
+        price = HourlyTotal.from_prices([offer.price]).words
         text = f"{name} could run it{f' ({price})' if price else ''}, but {self.person} has not accepted that site"
         hint = f"{self.person} can accept it: {DMS} accept-site {offer.site}"
         # A deployment in the queue keeps waiting, because the person may still accept.
@@ -90,7 +90,10 @@ def stranger_of(site: str, name: str, offers: Iterable[Offered]) -> Stranger:
     dearest = {one.subject: one for one in its}.values()
     machines = sorted({one.machine for one in dearest})
     return Stranger(
-        site=site, name=name, machines=machines, price=Total.of(one.price for one in dearest).words
+        site=site,
+        name=name,
+        machines=machines,
+        price=HourlyTotal.from_prices(one.price for one in dearest).words,
     )
 
 

@@ -25,7 +25,7 @@ from deployments.placement.consent.rules import (
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.secrets import names_in
 from deployments.storage.dataset.selectors import staying_here
-from node.capability.rules.money import money_or_none
+from node.capability.rules.money import parse_money_or_none
 from node.models import Node
 from node.peers.selectors.names import SiteNames
 
@@ -129,4 +129,4 @@ def _offers(bids: QuerySet[Bid]) -> list[Offered]:
     """Return the bids of other sites, the newest first."""
     rows = bids.exclude(node__site="").order_by("-pk")
     listed = rows.values_list("ensemble_node", "node__site", "node__name", "bid__Terms__Price")[:OFFERS_READ]
-    return [Offered(subject, site, name, money_or_none(price)) for subject, site, name, price in listed]
+    return [Offered(subject, site, name, parse_money_or_none(price)) for subject, site, name, price in listed]

@@ -15,7 +15,7 @@ from deployments.services.stop import ADVANCE
 from deployments.services.timeline import record
 from node.models import Peer
 from node.peers.selectors.names import SiteNames
-from node.wake import wake
+from node.wake import enqueue_on_commit
 
 
 def site_accept(person: Identity, key: str, *, accepted: bool) -> None:
@@ -37,7 +37,7 @@ def _ask_again(person: Identity) -> None:
     """Let the person's queued deployments ask for bids now: accepting a site ends their pause."""
     queued = Deployment.objects.filter(in_queue(), owner=person, machines=Machines.ACCEPTED)
     for key in queued.values_list("pk", flat=True):
-        wake(ADVANCE, key, queue="orchestrator")
+        enqueue_on_commit(ADVANCE, key, queue="orchestrator")
 
 
 def own_machines_set(whose: Identity | Team, *, only: bool) -> None:

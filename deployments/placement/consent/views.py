@@ -16,7 +16,7 @@ from deployments.placement.consent.behaviors import CONSENT
 from deployments.placement.consent.rules import Stranger
 from deployments.placement.consent.selectors import awaited_by, offered_to
 from deployments.selectors import visible_to
-from node.pages.requests import demand, invoke, refusals_told
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 
 SITES_MAX = 50
 
@@ -24,7 +24,7 @@ SITES_MAX = 50
 def accept_posted(request: HttpRequest) -> None:
     """Accept the sites that the person has ticked in `deployments/consent.html`. Raise Refusal if that fails."""
     for site in request.POST.getlist("accept")[:SITES_MAX]:
-        invoke(request, f"{CONSENT}/accept", {"Site": site})
+        invoke_as_user(request, f"{CONSENT}/accept", {"Site": site})
 
 
 def banner_of(request: HttpRequest, deployment: Deployment) -> dict[str, list[Stranger]]:
@@ -38,9 +38,9 @@ def banner_of(request: HttpRequest, deployment: Deployment) -> dict[str, list[St
 @login_required
 def work_places(request: HttpRequest) -> HttpResponse:
     """Show whose machines may run the person's work. A POST changes one choice."""
-    demand(request, f"{CONSENT}/get")
+    require_page_capabilities(request, f"{CONSENT}/get")
     if request.method == "POST":
-        with refusals_told(request):
+        with flash_refusals(request):
             messages.success(request, _choose(request))
         waiting = (
             visible_to(get_caller_identity(request))
@@ -49,7 +49,7 @@ def work_places(request: HttpRequest) -> HttpResponse:
         )
         return redirect("deployment", pk=waiting.pk) if waiting else redirect("work-places")
     person = get_caller_identity(request)
-    chosen, root = invoke(request, f"{CONSENT}/get", {}), is_root(person)
+    chosen, root = invoke_as_user(request, f"{CONSENT}/get", {}), is_root(person)
     teams = [
         (team["Name"], team["Name"] in chosen["Teams"], root or one["Level"] in MANAGERS)
         for one in list_visible_organisations(person)
@@ -63,13 +63,13 @@ def _choose(request: HttpRequest) -> str:
     """Store the posted choice, and return what follows from it."""
     form = request.POST
     if "withdraw" in form:
-        invoke(request, f"{CONSENT}/accept", {"Site": form["withdraw"], "Accept": False})
+        invoke_as_user(request, f"{CONSENT}/accept", {"Site": form["withdraw"], "Accept": False})
         return "Pages ask you again before work goes to that site. What runs there keeps running."
     if "only" not in form:
         accept_posted(request)
         return "Your work may run there now." if "accept" in form else "Nothing has changed."
     team, only = form.get("team", ""), form["only"] == "1"
-    invoke(request, f"{CONSENT}/own", {"Only": only, "Team": team})
+    invoke_as_user(request, f"{CONSENT}/own", {"Only": only, "Team": team})
     whose = f"The work of {team}" if team else "Your work"
     if only:
         return f"{whose} stays on the machines of this site. What runs elsewhere already keeps running."

@@ -15,7 +15,7 @@ from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
 from node.graph.rules import HERE, EdgeDocument, Graph
-from node.graph.selectors import node_vertices, sites_graph
+from node.graph.selectors import build_node_vertices, build_sites_graph
 from node.models import Node
 from node.selectors import peers_visible_to
 
@@ -54,8 +54,10 @@ class GraphResponse(Message):
 def node_graph(call: Call, request: GraphRequest) -> GraphResponse:
     """Return sites, nodes and ensemble nodes as one graph, with the latency and bandwidth measured between them."""
     peers = list(peers_visible_to(call.invoker).only("did", "name", "rtt_ms"))
-    graph = sites_graph({peer.did: peer.rtt_ms for peer in peers}, {peer.did: str(peer) for peer in peers})
-    graph.add(node_vertices(Node.objects.all()))
+    graph = build_sites_graph(
+        {peer.did: peer.rtt_ms for peer in peers}, {peer.did: str(peer) for peer in peers}
+    )
+    graph.add(build_node_vertices(Node.objects.all()))
     if request.ensemble_id:
         listed = [deployment_get(call.invoker, request.ensemble_id, to=call.path)]
     else:

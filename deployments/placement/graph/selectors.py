@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from deployments.models import Allocation, Deployment
 from deployments.placement.graph.rules import LinkMeasure, bandwidth_of, state_of
 from node.graph.rules import ENSEMBLE_NODE, Edge, Graph, Vertex
-from node.graph.selectors import node_vertices, sites_graph
+from node.graph.selectors import build_node_vertices, build_sites_graph
 from node.models import Node, Peer
 
 
@@ -20,8 +20,8 @@ def providers_graph(
 
     These are the ones of bidding rounds (`links`), or else this site's own round trips to other sites.
     """
-    graph = sites_graph(round_trips)
-    graph.add(node_vertices(nodes))
+    graph = build_sites_graph(round_trips)
+    graph.add(build_node_vertices(nodes))
     for link in links:
         source, target, rtt_ms = str(link["source"]), str(link["target"]), link.get("rtt_ms")
         back = graph.edges.get((target, source))
@@ -69,7 +69,7 @@ def ensemble_graph(
     )
     for edge in edges:
         ends = edge_ends(deployment, edge)
-        known = graph.between(*ends)
+        known = graph.resolve_edge(*ends)
         limits = edge.get("rtt", 0), edge.get("bw", 0)
         graph.edges[ends] = Edge(*ends, known.rtt_ms, known.bw_kbps, known.error, *limits)
     return graph

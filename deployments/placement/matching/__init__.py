@@ -14,7 +14,7 @@ same bids and seed give the same placement, in any order of the bids. `why` expl
 
 from __future__ import annotations
 
-from deployments.placement.matching.cost import TERMS, WEIGHTS, Traits, cost_of, weights_of
+from deployments.placement.matching.cost import TERMS, WEIGHTS, NodeTraits, cost_of, weights_of
 from deployments.placement.matching.links import Link, Links
 from deployments.placement.matching.model import NodeDemand, Offer, Placement, Problem
 from deployments.placement.matching.search import place
@@ -28,7 +28,7 @@ __all__ = [
     "Offer",
     "Placement",
     "Problem",
-    "Traits",
+    "NodeTraits",
     "NodeDemand",
     "Why",
     "conflicts",

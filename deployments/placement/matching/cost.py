@@ -6,17 +6,25 @@ from collections.abc import Mapping
 from decimal import Decimal
 
 from capabilities.rules.refusal import Reason
-from node.capability.rules.comparator import TERMS, WEIGHT_MAX, WEIGHTS, Job, Traits, counted, weights_read
+from node.capability.rules.comparator import (
+    TERMS,
+    WEIGHT_MAX,
+    WEIGHTS,
+    JobRequirements,
+    NodeTraits,
+    compute_weighted_penalties,
+    parse_weights,
+)
 
-__all__ = ["TERMS", "WEIGHTS", "WEIGHT_MAX", "Traits", "cost_of", "weights_of"]
+__all__ = ["TERMS", "WEIGHTS", "WEIGHT_MAX", "NodeTraits", "cost_of", "weights_of"]
 
 
-def cost_of(traits: Traits, dearest: Decimal, weights: Mapping[str, float] = WEIGHTS) -> dict[str, float]:
+def cost_of(traits: NodeTraits, dearest: Decimal, weights: Mapping[str, float] = WEIGHTS) -> dict[str, float]:
     """Return the weighted terms of a bid, whose sum is its cost; `dearest` is the highest price of all bids."""
-    return counted(Job(dearest=dearest), traits, weights)
+    return compute_weighted_penalties(JobRequirements(dearest=dearest), traits, weights)
 
 
 def weights_of(text: Mapping[str, object], path: str = "weights") -> tuple[dict[str, float], list[Reason]]:
     """Return the default weights with those that an ensemble sets, and the reasons why some are invalid."""
-    found, faults = weights_read(text, path)
+    found, faults = parse_weights(text, path)
     return {**WEIGHTS, **found}, faults

@@ -11,17 +11,20 @@ from capabilities.rules.refusal import Reason
 from deployments.placement.matching.model import Offer, Placement, Problem
 from deployments.placement.matching.search import NEVER, place
 from deployments.spec.ensemble.model import EdgeSpec
-from node.pages.rules.formats import cores, count, gib
+from node.pages.rules.formats import format_core_number, format_count, format_gib
 
 # To find the constraints that prevent a placement, the search is repeated without each of them, up to this number.
 RELAXED_MAX = 32
 RELAXED_STEPS = 20_000
 WORDS: Mapping[str, tuple[str, Callable[[int], str]]] = {
-    "cpu_centicores": ("CPU", lambda amount: f"{cores(amount)} core{'' if amount == 100 else 's'}"),
-    "ram_bytes": ("memory", lambda amount: f"{gib(amount)} GiB"),
-    "disk_bytes": ("disk", lambda amount: f"{gib(amount)} GiB"),
+    "cpu_centicores": (
+        "CPU",
+        lambda amount: f"{format_core_number(amount)} core{'' if amount == 100 else 's'}",
+    ),
+    "ram_bytes": ("memory", lambda amount: f"{format_gib(amount)} GiB"),
+    "disk_bytes": ("disk", lambda amount: f"{format_gib(amount)} GiB"),
     "ports": ("ports", str),
-    "gpu nodes": ("its GPUs", lambda number: f"the GPUs of {count(number, 'node')}"),
+    "gpu nodes": ("its GPUs", lambda number: f"the GPUs of {format_count(number, 'node')}"),
 }
 
 
@@ -102,7 +105,7 @@ def conflicts(
                 "the providers that bid have too little for all nodes together",
                 "nodes",
                 needed=_together([node.demand for node in problem.nodes]),
-                available=f"{free}, on {count(len(problem.capacity), 'provider')}",
+                available=f"{free}, on {format_count(len(problem.capacity), 'provider')}",
                 hint="each node fits somewhere, but not all at once: request less, or add a machine",
             )
         )

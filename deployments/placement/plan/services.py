@@ -73,17 +73,17 @@ from deployments.storage.dataset.selectors import Travel, with_datasets
 from deployments.storage.recovery.told import recovery_warnings
 from deployments.storage.volume.places import request_of
 from deployments.storage.volume.services import volumes_adopted
-from node.capability.rules.comparator import Compared
-from node.capability.rules.money import Money, Total
+from node.capability.rules.comparator import NodeComparison
+from node.capability.rules.money import HourlyTotal, Money
 from node.machine.rules.hardware import UsageDocument
-from node.machine.rules.resources import sum_of
-from node.machine.services.capacity import Fitting
-from node.machine.services.ledger import NOBODY_AHEAD, Ahead, ledger
+from node.machine.rules.resources import sum_resource_amounts
+from node.machine.services.capacity import CapacityChecker
+from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead, ledger
 from node.models import Node, Peer
-from node.pages.rules.formats import count, span
+from node.pages.rules.formats import format_count, format_time_span
 from node.peers.selectors.names import SiteNames
-from node.peers.services.remote_nodes import node_name, peer_keys
-from node.peers.services.sending import ask, of_peer
+from node.peers.services.remote_nodes import choose_remote_node_name, map_peer_signing_keys
+from node.peers.services.sending import build_peer_destination, invoke_peer
 
 # The ensemble id in bid requests for plans. No ensemble has it, so nothing can be committed with the answers.
 NOBODY = "plan0000"
@@ -93,7 +93,9 @@ Send = Callable[[Peer, Mapping[str, object]], Any]
 
 def bids_from(peer: Peer, request: Mapping[str, object]) -> Any:
     """Send a bid request to a site, and return its answer."""
-    return ask(of_peer(peer), REQUEST, dict(request), timeout_s=NUMBERS.bid_window_s, rounds=2).payload
+    return invoke_peer(
+        build_peer_destination(peer), REQUEST, dict(request), timeout_s=NUMBERS.bid_window_s, rounds=2
+    ).payload
 
 
 def previews(
@@ -101,7 +103,7 @@ def previews(
     usage: UsageDocument | None,
     *,
     owner: Identity,
-    ahead: Ahead,
+    ahead: QueueAhead,
     own_site: bool = False,
     own_only: str = "",
     send: Send = bids_from,
@@ -117,9 +119,11 @@ def previews(
     hosts = hosts_of(nodes, nodes[0]) if nodes else {}
     for number, node in enumerate(nodes):
         measured = usage if number == 0 else None
-        first = ahead if number == 0 else ahead.on(node)
-        fitting = Fitting(node, measured, ahead=first, claimant=requested.claimant)
-        bidder = Bidder(node, NOBODY, 0, now, fitting.spare(), hosts[node.pk], rights_on(node, owner))
+        first = ahead if number == 0 else ahead.get_for_node(node)
+        fitting = CapacityChecker(node, measured, ahead=first, claimant=requested.claimant)
+        bidder = Bidder(
+            node, NOBODY, 0, now, fitting.compute_spare_capacity(), hosts[node.pk], rights_on(node, owner)
+        )
         found = offers(node, requested, measured, owner=owner, fitting=fitting)
         instead = alternatives(node, requested, measured, found, owner=owner, ahead=first)
         for asked in requested.nodes:
@@ -157,7 +161,7 @@ def answers_of(
     # A site finds the instances of a deployment by its id.
     key = requested.claimant.holder.deployment_id or NOBODY
     document = requested.document(key, 0) | {"Plan": True, **predecessors}
-    keys = peer_keys(peer)
+    keys = map_peer_signing_keys(peer)
     items = [item for item in document["Request"] if item["V1"].get("Peer", "") in {"", *keys}]
     try:
         answer = send(peer, document | {"Request": items})
@@ -182,7 +186,7 @@ def _taken(peer: Peer, answers: list[Answer], priced: list[Priced]) -> list[Line
         node = Node.known.filter(peer_id=answer.peer).first() or Node(
             site=peer.did,
             peer_id=answer.peer,
-            name=node_name(peer, answer.peer),
+            name=choose_remote_node_name(peer, answer.peer),
             location=dict(answer.location),
         )
         if not answer.reasons:
@@ -269,7 +273,7 @@ class Plan:
     placements: list[PlannedPlace] = field(default_factory=list)
     reasons: list[Line] = field(default_factory=list)
     allocations: list[PlannedNeed] = field(default_factory=list)
-    price: Total = Total()
+    price: HourlyTotal = HourlyTotal()
     warnings: list[Problem] = field(default_factory=list)
     consent: list[Stranger] = field(default_factory=list)
 
@@ -385,8 +389,8 @@ def plan(
         allocations=[
             _need(name, item, config) for name, spec in config.nodes.items() for item in spec.allocations
         ],
-        totals={"needed": sum_of(demand.parts).view(), **view},
-        price=Total.of(prices) if placement.complete else Total(),
+        totals={"needed": sum_resource_amounts(demand.parts).view(), **view},
+        price=HourlyTotal.from_prices(prices) if placement.complete else HourlyTotal(),
         warnings=apart_warnings(
             (key, nodes[key].name, item)
             for name, key in placement.providers.items()
@@ -452,9 +456,7 @@ def _storage_warnings(providers: Mapping[str, Node], priced: Sequence[Priced]) -
 
 
 def _short(spec: NodeSpec, found: int) -> Problem:
-    text = (
-        f"{spec.name} would have {found} of {count(spec.redundancy, 'standby')}, as no further machine bids"
-    )
+    text = f"{spec.name} would have {found} of {format_count(spec.redundancy, 'standby')}, as no further machine bids"
     return Problem(f"nodes.{spec.name}.redundancy", 0, 0, text, "it runs all the same, and keeps asking")
 
 
@@ -511,7 +513,7 @@ class _Placed:
         }
 
     @functools.cached_property
-    def _compared(self) -> dict[tuple[str, str], Compared]:
+    def _compared(self) -> dict[tuple[str, str], NodeComparison]:
         needed = {
             name: bidding.needed_by_node(spec, self._config) for name, spec in self._config.nodes.items()
         }
@@ -525,7 +527,7 @@ class _Placed:
 def _describe_conditions(node: Node, spec: NodeSpec, terms: Terms) -> list[str]:
     conditions = []
     if node.site and not spec.redeploys:
-        limit = span(resolve_offline_limit_s(terms.offline_limit_s))
+        limit = format_time_span(resolve_offline_limit_s(terms.offline_limit_s))
         conditions.append(f"{node.name} keeps it running for up to {limit} while your site is offline")
     if node.site and terms.interruptible:
         conditions.append(f"{node.name} is interruptible: guests leave a GPU when its owner uses it")

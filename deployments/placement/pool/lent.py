@@ -25,10 +25,10 @@ from deployments.placement.bids.services.rounds import sites_to_ask
 from deployments.placement.plan.services import answers_of, bids_from
 from deployments.placement.pool.messages import PoolGpus, PoolMachine, PoolSite
 from deployments.spec.ensemble import parse
-from node.capability.rules.money import FREE, Rates, Unclear
+from node.capability.rules.money import FREE, InvalidSettingError, Rates
 from node.models import Node, Peer
 from node.peers.selectors.names import SiteNames
-from node.peers.services.remote_nodes import node_name
+from node.peers.services.remote_nodes import choose_remote_node_name
 
 # All people of this site together ask one site at most once in so many seconds.
 ASK_EVERY_S: Final = 10
@@ -70,7 +70,9 @@ def _keep(peer: Peer, answers: list[Answer], why: str) -> None:
     if not why:
         known = dict(Node.known.filter(site=peer.did).values_list("peer_id", "name"))
         site.answered_at = now
-        site.machines = [_machine(known.get(one.peer) or node_name(peer, one.peer), one) for one in answers]
+        site.machines = [
+            _machine(known.get(one.peer) or choose_remote_node_name(peer, one.peer), one) for one in answers
+        ]
     cache.set(f"pool:{peer.did}", site.wire(), DAY_S)
 
 
@@ -104,6 +106,6 @@ def _price(terms: Terms) -> str:
         return "as in the contract"
     try:
         words = Rates.parse(rates).words if (rates := terms.rates or terms.price) else FREE
-    except Unclear:
+    except InvalidSettingError:
         return "not readable"
     return "" if words == FREE else words

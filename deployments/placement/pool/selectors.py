@@ -19,21 +19,21 @@ from deployments.placement.pool.messages import (
     PoolTotals,
 )
 from node.capability.rules.preferences import is_interruptible
-from node.hosts.rules.lease import own_term
-from node.hosts.selectors import leader_node
+from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.selectors import get_leader_node
 from node.machine.rules.gpu_state import find_gpu_states
 from node.machine.rules.hardware import GpuUse, GpuUseDocument
-from node.machine.services.balance import account_of
+from node.machine.services.balance import build_ledger_account
 from node.models import Node, UsageSample
-from node.selectors import amount_of, nodes_visible_to, own_site_name
-from node.workers.selectors import away_since, node_state
+from node.selectors import get_own_site_name, nodes_visible_to, read_row_resources
+from node.workers.selectors import compute_node_state, find_absence_start
 
 
 def pool_of(
     identity: Identity, request: PoolRequest, lenders: Sequence[PoolSite] = (), own_only: str = ""
 ) -> PoolResponse:
     """Return this site's machines and those of the `lenders`, as far as the request wants them."""
-    sites = [PoolSite(name=own_site_name(), machines=own_machines(nodes_visible_to(identity))), *lenders]
+    sites = [PoolSite(name=get_own_site_name(), machines=own_machines(nodes_visible_to(identity))), *lenders]
     totals = _totals(sites)
     if request.filters:
         for site in sites:
@@ -49,7 +49,9 @@ def own_machines(rows: QuerySet[Node]) -> list[PoolMachine]:
     sampled = rows.annotate(sampled_gpus=Subquery(samples.values("gpus")[:1]))
     nodes = list(sampled.select_related("onboarding").prefetch_related("reservations").order_by("name"))
     host = (
-        leader_node() if own_term() else min(nodes, key=lambda node: (node.created_at, node.pk), default=None)
+        get_leader_node()
+        if get_own_leader_term()
+        else min(nodes, key=lambda node: (node.created_at, node.pk), default=None)
     )
     return [_own(node, node.sampled_gpus or (), now, is_host=node == host) for node in nodes]
 
@@ -59,13 +61,16 @@ def _own(node: Node, sampled_gpus: Sequence[GpuUseDocument], now: datetime, *, i
         name=node.name,
         peer_id=node.peer_id,
         node_id=str(node.pk),
-        state=node_state(node, now),
-        away_since=away_since(node, now),
+        state=compute_node_state(node, now),
+        away_since=find_absence_start(node, now),
         is_host=is_host,
         interruptible=is_interruptible(node.preferences),
     )
     if hasattr(node, "onboarding"):
-        offered, held = amount_of(node.onboarding, node), account_of(node.reservations.all(), now).held()
+        offered, held = (
+            read_row_resources(node.onboarding, node),
+            build_ledger_account(node.reservations.all(), now).compute_peak_held(),
+        )
         machine.centicores, machine.memory_bytes = offered.cpu_centicores, offered.ram_bytes
         machine.centicores_free = max(0, offered.cpu_centicores - held.cpu_centicores)
         machine.memory_free_bytes = max(0, offered.ram_bytes - held.ram_bytes)

@@ -15,11 +15,11 @@ from capabilities.services import is_root
 from deployments.placement.pool.behaviors import POOL
 from deployments.placement.pool.messages import PoolRequest, PoolResponse
 from deployments.placement.pool.selectors import pool_of
-from node.actors.invocation import may
-from node.hosts.rules.lease import own_term
-from node.pages.requests import invoke, response_of
-from node.peers.services.peers import own_addresses
-from node.site.rules import invitation_warnings, only_here
+from node.actors.invocation import can_invoke
+from node.hosts.rules.lease import get_own_leader_term
+from node.pages.requests import invoke_as_user, invoke_as_user_typed
+from node.peers.services.peers import list_own_addresses
+from node.site.rules import find_loopback_only_host, list_invitation_warnings
 
 HOSTS = "/dms/node/hosts/list"
 INVITE = "/dms/node/workers/invite"
@@ -36,9 +36,9 @@ class Filters(forms.Form):
 
 def pool_shown(request: HttpRequest, asked: PoolRequest) -> PoolResponse:
     """Return the pool. Whoever may not plan sees only this site's machines."""
-    if not may(identity := get_caller_identity(request), POOL):
+    if not can_invoke(identity := get_caller_identity(request), POOL):
         return pool_of(identity, asked)
-    pool = response_of(request, POOL, asked.wire())
+    pool = invoke_as_user_typed(request, POOL, asked.wire())
     assert isinstance(pool, PoolResponse)
     return pool
 
@@ -64,8 +64,8 @@ def _page(request: HttpRequest, status: int = 200, **more: object) -> HttpRespon
         "lenders": lenders,
         "lent": sum(len(site.machines) for site in lenders),
         "may_invite": is_root(get_caller_identity(request)),
-        "hosts": response_of(request, HOSTS, {})
-        if own_term() and may(get_caller_identity(request), HOSTS)
+        "hosts": invoke_as_user_typed(request, HOSTS, {})
+        if get_own_leader_term() and can_invoke(get_caller_identity(request), HOSTS)
         else None,
     }
     return render(request, "node/list.html", context | more, status=status)
@@ -81,11 +81,13 @@ def machine_invite(request: HttpRequest) -> HttpResponse:
     name = request.POST.get("node", "").strip()
     try:
         made, addresses = (
-            invoke(request, INVITE, {"Node": name, "Host": "host" in request.POST}),
-            own_addresses(),
+            invoke_as_user(request, INVITE, {"Node": name, "Host": "host" in request.POST}),
+            list_own_addresses(),
         )
         # The page has its own words for this warning, with a link.
-        made["Warnings"] = [text for text in made["Warnings"] if text not in invitation_warnings(addresses)]
-        return _page(request, made=made, made_for=name, only_here=only_here(addresses))
+        made["Warnings"] = [
+            text for text in made["Warnings"] if text not in list_invitation_warnings(addresses)
+        ]
+        return _page(request, made=made, made_for=name, only_here=find_loopback_only_host(addresses))
     except Refusal as refusal:
         return _page(request, refusal.status, invite_refusal=refusal, made_for=name)

@@ -20,7 +20,7 @@ from deployments.placement.consent.rules import Machines
 from deployments.placement.plan.services import Plan, plan
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.standby import standby_name
-from node.capability.rules.money import Money, Rates, Total, Unclear, money_or_none
+from node.capability.rules.money import HourlyTotal, InvalidSettingError, Money, Rates, parse_money_or_none
 from node.machine.services.hardware import usage_of
 from node.models import Node
 
@@ -33,7 +33,7 @@ class Question:
     """Whether a person wants to be asked before an ensemble is deployed, and the sentence that says why."""
 
     limit: Money | None = None
-    total: Total | None = None
+    total: HourlyTotal | None = None
     why: str = ""
 
 
@@ -50,7 +50,7 @@ def limit_set(identity: Identity, value: Mapping[str, str]) -> Money | None:
         return None
     try:
         limit = Money.parse(value)
-    except Unclear as fault:
+    except InvalidSettingError as fault:
         reason = Reason("price", str(fault), "Limit", hint="write an amount with its currency, such as 1 EUR")
         raise Refusal("invalid_request", reason.message, hint=reason.hint, reasons=(reason,)) from None
     PriceLimit.objects.update_or_create(identity=identity, defaults=limit.document())
@@ -76,8 +76,8 @@ def question_about(limit: Money | None, made: Plan, times: int = 1) -> Question:
     """Return what to ask a person with this limit about a plan."""
     if limit is None:
         return Question()
-    why, price = "", made.price.times(times)
-    if price.above(limit):
+    why, price = "", made.price.multiply(times)
+    if price.is_above_limit(limit):
         costs = "it costs" if times == 1 else f"{times:,} tasks at once cost"
         why = f"{costs} {price.words}; your limit is {limit.words} an hour"
     elif not made.placeable and made.would_queue:
@@ -85,13 +85,13 @@ def question_about(limit: Money | None, made: Plan, times: int = 1) -> Question:
     return Question(limit, price, why)
 
 
-def total_of(deployment: Deployment) -> Total:
+def total_of(deployment: Deployment) -> HourlyTotal:
     """Return the sum for an hour of the bids on which a deployment runs; nothing for a job of another site."""
     try:
         ensemble = ensemble_now(deployment)
     except ValueError:
-        return Total.of(())  # its owner must still see it, to stop it
-    return Total.of(prices_of(deployment, ensemble).values())
+        return HourlyTotal.from_prices(())  # its owner must still see it, to stop it
+    return HourlyTotal.from_prices(prices_of(deployment, ensemble).values())
 
 
 def prices_of(deployment: Deployment, ensemble: Ensemble) -> dict[str, Money | None]:
@@ -127,10 +127,10 @@ def price_in(ensemble: Ensemble, name: str, offered: Any, rates: Any, contract: 
     for row in Contract.objects.filter(pk=contract) if contract else ():
         parts = [needed(ensemble.allocations[one].resources) for one in ensemble.nodes[name].allocations]
         return hour_under(row.paper.terms.payment_details, parts)
-    with suppress(Unclear):
+    with suppress(InvalidSettingError):
         if rates:
-            return Rates.parse(rates).hour(needed_by_node(ensemble.nodes[name], ensemble))
-    return money_or_none(offered)
+            return Rates.parse(rates).compute_hourly_price(needed_by_node(ensemble.nodes[name], ensemble))
+    return parse_money_or_none(offered)
 
 
 def with_standbys(prices: Mapping[str, Money | None], ensemble: Ensemble) -> dict[str, Money | None]:

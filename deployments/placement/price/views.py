@@ -9,7 +9,7 @@ from django.shortcuts import redirect
 from django.views.decorators.http import require_POST
 
 from node.capability.rules.money import Money
-from node.pages.requests import invoke, refusals_told
+from node.pages.requests import flash_refusals, invoke_as_user
 
 LIMIT = "/dms/node/deployment/price/limit"
 
@@ -19,9 +19,9 @@ LIMIT = "/dms/node/deployment/price/limit"
 def price_limit(request: HttpRequest) -> HttpResponse:
     """Set the person's limit; an empty amount removes it."""
     amount, _, currency = request.POST.get("limit", "").strip().partition(" ")
-    with refusals_told(request):
+    with flash_refusals(request):
         wanted = {"amount": amount, "currency": currency.strip().upper()} if amount else {}
-        limit = invoke(request, LIMIT, {"Limit": wanted})["Limit"]
+        limit = invoke_as_user(request, LIMIT, {"Limit": wanted})["Limit"]
         said = f"You are asked above {Money.parse(limit).words} an hour." if limit else "You are never asked."
         messages.success(request, said)
     return redirect("quota")

@@ -11,7 +11,7 @@ from django.views.decorators.http import require_http_methods
 from capabilities.caller import get_caller_identity
 from deployments.placement.queue.selectors import groups_seen_by, queue_seen_by
 from node.actors import invocation
-from node.pages.requests import demand, invoke, refusals_told
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 
 LIST = "/dms/node/queue/list"
 SET_WEIGHT = "/dms/node/queue/share"
@@ -21,11 +21,11 @@ SET_WEIGHT = "/dms/node/queue/share"
 @require_http_methods(["GET", "POST"])
 def queue(request: HttpRequest) -> HttpResponse:
     """Show the queue. A POST sets the weight of a group."""
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
     if request.method == "POST":
-        with refusals_told(request):
-            set_to = invoke(
+        with flash_refusals(request):
+            set_to = invoke_as_user(
                 request,
                 SET_WEIGHT,
                 {"Name": request.POST.get("name", ""), "Weight": request.POST.get("weight", "")},
@@ -35,6 +35,6 @@ def queue(request: HttpRequest) -> HttpResponse:
     context = {
         "waiting": queue_seen_by(identity),
         "groups": groups_seen_by(identity),
-        "may_set": invocation.may(identity, SET_WEIGHT),
+        "may_set": invocation.can_invoke(identity, SET_WEIGHT),
     }
     return render(request, "deployments/queue.html", context)

@@ -16,7 +16,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from capabilities.rules.times import parse_span_seconds
 from deployments.rules.demand import Demand
-from node.machine.rules.quantities import parse_bytes, parse_centicores, show_bytes, show_cores
+from node.machine.rules.quantities import format_byte_size, format_cores, parse_bytes, parse_centicores
 
 UNLIMITED: Final = -1
 RUNTIME_MAX_S: Final = 100 * 365 * 86_400.0  # longer times would lead to dates beyond the calendar
@@ -99,9 +99,9 @@ class Kind:
     def show(self, value: int) -> str:
         """Return an amount as text."""
         if self.field == "cpu_centicores":
-            return show_cores(value)
+            return format_cores(value)
         if self.field.endswith("_bytes"):
-            return show_bytes(value)
+            return format_byte_size(value)
         unit = "s" if self.field == "running_time_s" else self.noun if value != 1 else self.noun.rstrip("s")
         return f"{value} {unit}"
 

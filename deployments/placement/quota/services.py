@@ -18,9 +18,9 @@ from deployments.placement.quota.rules import Amounts, Limits, broken
 from deployments.rules import states
 from deployments.rules.demand import Demand
 from deployments.spec.ensemble.document import ensemble_of
-from node.machine.services.kept import kept_counted
-from node.pages.live import changed
-from node.volume.services import volumes_of
+from node.machine.services.kept_containers import list_counted_kept_containers
+from node.pages.live import publish_live_update
+from node.volume.services import sum_volume_bytes_by_owner
 
 NOTHING = Limits()
 
@@ -46,7 +46,7 @@ def used_by(
     Do not count the deployment `without`, its `predecessors`, nor those called `succeeds` that are being stopped.
     """
     people = list(owners)
-    volumes, kept = volumes_of(people), _kept_by(people, without)
+    volumes, kept = sum_volume_bytes_by_owner(people), _kept_by(people, without)
     found = {one.pk: Amounts(disk_bytes=volumes.get(one.pk, 0) + kept[one.pk]) for one in people}
     rows = Deployment.objects.filter(owner__in=list(found), status__in=states.UNFINISHED, awaits=None)
     rows = rows.exclude(pk__in=[without, *predecessors])
@@ -65,7 +65,11 @@ def used_by(
 
 def _kept_by(owners: list[Identity], without: str) -> Counter[int]:
     """Return the bytes in each owner's kept containers, less what the demand of an unfinished deployment covers."""
-    rows = kept_counted().filter(owner__in=owners, node__left_at=None).exclude(deployment_id=without)
+    rows = (
+        list_counted_kept_containers()
+        .filter(owner__in=owners, node__left_at=None)
+        .exclude(deployment_id=without)
+    )
     sizes = rows.values_list("owner", "deployment_id").annotate(sum=Sum("size_bytes"))
     total = Counter[int]()
     if sizes:
@@ -100,7 +104,7 @@ def quota_reasons(
     if not limits:
         return ()
     used = used_by([owner], without=without, succeeds=succeeds, predecessors=predecessors)[owner.pk]
-    volumes = volumes_of([owner]).get(owner.pk, 0)
+    volumes = sum_volume_bytes_by_owner([owner]).get(owner.pk, 0)
     kept = _kept_by([owner], without)[owner.pk]
     return broken(limits, used, Amounts.of(demand), running_time_s, volumes_bytes=volumes, kept_bytes=kept)
 
@@ -154,5 +158,5 @@ def quota_set(identity: Identity | None, values: dict[str, int | None]) -> Quota
             setattr(row, name, value)
         row.save()
         if identity is not None:
-            changed(f"identity.{identity.pk}")
+            publish_live_update(f"identity.{identity.pk}")
     return row

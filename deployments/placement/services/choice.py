@@ -29,10 +29,10 @@ from deployments.placement.matching import (
     Link,
     Links,
     NodeDemand,
+    NodeTraits,
     Offer,
     Placement,
     Problem,
-    Traits,
     conflicts,
     cost_of,
     place,
@@ -43,11 +43,11 @@ from deployments.rules.states import Desired
 from deployments.spec.ensemble.copies import nodes_apart
 from deployments.spec.ensemble.model import EdgeSpec, Ensemble
 from deployments.storage.dataset.selectors import Travel
-from node.capability.rules.comparator import Compared, Job, compare
+from node.capability.rules.comparator import JobRequirements, NodeComparison, compare_job_with_node
 from node.capability.rules.location import COORDINATES_KM, Coordinates
-from node.capability.rules.money import Money, money_or_none
+from node.capability.rules.money import Money, parse_money_or_none
 from node.capability.rules.preferences import PREFER
-from node.capability.services import coordinates_of
+from node.capability.services import find_node_coordinates
 from node.machine.rules.resources import Resources
 from node.models import Node, Peer
 
@@ -282,7 +282,7 @@ def _costed(ensemble: Ensemble, priced: Sequence[Priced], peers: Mapping[str, Pe
     kept = _kept(peers)
     weights = weights_for(ensemble.weights)
     dearest: dict[str, Decimal] = {}
-    amounts = [price.within(currency) if price else None for price in prices]
+    amounts = [price.find_amount_in_currency(currency) if price else None for price in prices]
     for item, amount in zip(priced, amounts, strict=True):
         if amount is not None:
             dearest[item.ensemble_node] = max(dearest.get(item.ensemble_node, Decimal(0)), amount)
@@ -306,9 +306,9 @@ def weights_for(chosen: Mapping[str, float]) -> dict[str, float]:
 
 def traits_of(
     item: Priced, price: Decimal | None, peer: Peer | None, promises: Promises, travel: Travel
-) -> Traits:
+) -> NodeTraits:
     """Return the properties of a bid that the capability comparator uses; `peer` is None for a node of this site."""
-    return Traits(
+    return NodeTraits(
         price=price,
         rtt_ms=peer.rtt_ms if peer else 0.0,
         load=item.terms.load,
@@ -323,7 +323,7 @@ def traits_of(
 
 def comparison(
     priced: Sequence[Priced], needed: Mapping[str, Resources], weights: Mapping[str, float], travel: Travel
-) -> list[Compared]:
+) -> list[NodeComparison]:
     """Compare each bid with what its ensemble node needs."""
     peers = _peers(priced)
     kept = _kept(peers)
@@ -335,14 +335,14 @@ def comparison(
     for item, amount in zip(priced, prices, strict=True):
         peer = peers.get(item.node.site)
         traits = traits_of(item, amount, peer, kept[peer.did] if peer else OWN, travel)
-        job = Job(in_units(needed[item.ensemble_node]), dearest[item.ensemble_node])
-        rows.append(compare(job, traits, weights))
+        job = JobRequirements(in_units(needed[item.ensemble_node]), dearest[item.ensemble_node])
+        rows.append(compare_job_with_node(job, traits, weights))
     return rows
 
 
 def price_offered(item: Priced) -> Money | None:
     """Return the price of a bid for an hour; None if it names none."""
-    return money_or_none(item.terms.price)
+    return parse_money_or_none(item.terms.price)
 
 
 def offer_of(item: Priced) -> Offered:
@@ -381,7 +381,7 @@ def light_limits(priced: Iterable[Priced]) -> Links:
     """
     places: dict[str, Coordinates] = {}
     for item in priced:
-        place = item.terms.coordinates or coordinates_of(item.node)
+        place = item.terms.coordinates or find_node_coordinates(item.node)
         if place:
             places[str(item.node.pk)] = place
     return Links(places=places, blur_km=2 * COORDINATES_KM)

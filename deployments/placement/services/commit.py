@@ -30,7 +30,7 @@ from deployments.spec.ensemble.manifest import allocation_id
 from deployments.spec.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from deployments.spec.formats.answers import GivenPort
 from node.machine.rules.hardware import UsageDocument
-from node.machine.services.ledger import Granted, LedgerItem, commit, lock_all
+from node.machine.services.ledger import LedgerGrant, LedgerItem, commit, lock_all_ledgers
 from node.models import Node
 
 
@@ -154,7 +154,7 @@ def lock_for_commits(deployments: Sequence[Deployment]) -> None:
     )
     for rows in (before, owners):
         list(rows.select_for_update(no_key=True).values_list("pk", flat=True))
-    lock_all()
+    lock_all_ledgers()
 
 
 def commit_again(deployment: Deployment, rows: Sequence[Allocation]) -> None:
@@ -177,7 +177,9 @@ def promise_again(deployment: Deployment, rows: Sequence[Allocation], now: datet
     )
 
 
-def _commit_rows(deployment: Deployment, rows: Iterable[Allocation], until: datetime) -> dict[str, Granted]:
+def _commit_rows(
+    deployment: Deployment, rows: Iterable[Allocation], until: datetime
+) -> dict[str, LedgerGrant]:
     items: dict[Node, list[LedgerItem]] = {}
     neighbours = Neighbours(deployment, {}, NO_CHANGE)
     for row in rows:
@@ -191,9 +193,9 @@ def _commit(
     usage: UsageDocument | None,
     until: datetime,
     outdated: frozenset[str] = frozenset(),
-) -> dict[str, Granted]:
+) -> dict[str, LedgerGrant]:
     """Write the ledgers' lines, which expire at `until`; a repeated call renews them."""
-    granted: dict[str, Granted] = {}
+    granted: dict[str, LedgerGrant] = {}
     predecessors = claimant_of(deployment, outdated).predecessors
     # Lock the nodes in a fixed order, so that two deployments cannot deadlock.
     for node in sorted(items, key=lambda row: row.pk):

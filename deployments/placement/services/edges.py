@@ -29,11 +29,11 @@ from deployments.placement.services.choice import (
 )
 from deployments.rules.states import Desired
 from deployments.spec.ensemble.model import Ensemble
-from node.logger.rules.context import inheriting
+from node.logger.rules.context import wrap_with_current_context
 from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable
-from node.peers.services.connections import bandwidth_to, rtt_to
-from node.peers.services.sending import ask, of_peer
+from node.peers.services.connections import measure_peer_bandwidth_kbps, measure_peer_rtt_ms
+from node.peers.services.sending import build_peer_destination, invoke_peer
 
 logger = logging.getLogger(__name__)
 EDGE = "/dms/deployment/constraint/edge"
@@ -78,7 +78,7 @@ def links_between(
     pairs = sorted(_ways(nodes))
     if not pairs:
         return []
-    measure = inheriting(functools.partial(_one, ensemble_id, until, wide))
+    measure = wrap_with_current_context(functools.partial(_one, ensemble_id, until, wide))
     with ThreadPoolExecutor(min(len(pairs), NUMBERS.bid_requests_at_once), "edges") as pool:
         measured = dict(zip(pairs, pool.map(measure, pairs), strict=True))
     links = []
@@ -175,10 +175,10 @@ def _measured(
         raise Unreachable("answer", "no time was left to measure it")
     if not source:
         # Measure the bandwidth first: it opens the connection, so the round trip does not include that.
-        bw_kbps = round(bandwidth_to(target, left_s / 2), 1) if asked else None
-        return round(rtt_to(target), 3), bw_kbps
-    said: Any = ask(
-        of_peer(Peer.objects.get(did=source)),
+        bw_kbps = round(measure_peer_bandwidth_kbps(target, left_s / 2), 1) if asked else None
+        return round(measure_peer_rtt_ms(target), 3), bw_kbps
+    said: Any = invoke_peer(
+        build_peer_destination(Peer.objects.get(did=source)),
         EDGE,
         {"EnsembleID": ensemble_id, "DID": target, "BW": 1 if asked else 0},
         timeout_s=min(left_s, NUMBERS.edge_timeout_s),

@@ -15,10 +15,10 @@ from deployments.placement.bids.services.predecessors import Change
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.rules.versions import Wanted
 from deployments.spec.ensemble.model import START_FIRST, AllocationSpec, Ensemble, PortSpec
-from node.machine.rules.lending import lenders_foreseen
+from node.machine.rules.lending import predict_lenders
 from node.machine.services.ledger import LedgerItem
 from node.models import Volume
-from node.volume.people import keeper
+from node.volume.person_keys import build_keeper_id
 
 NO_ROOM: Final = "its node has no room for both"
 PORT: Final = "only one instance can hold its public port"
@@ -111,7 +111,7 @@ class Neighbours:
         former = tuple(had.get((port.private, port.protocol), 0) for port in drawn)
         # The same owner, names and port inside lead to the same public port, also in a later deployment.
         holder = new.spec.service if new.spec.balanced else name
-        same = (keeper(deployment.owner.did, deployment.person), deployment.name, new.node, holder)
+        same = (build_keeper_id(deployment.owner.did, deployment.person), deployment.name, new.node, holder)
         return LedgerItem(
             allocation_id=new.key,
             resources=needed(new.spec.resources),
@@ -154,7 +154,7 @@ class Neighbours:
         old = {
             one.key: one.row.resources for one in self._outdated if one.row and one.machine == new[0].machine
         }
-        lenders = lenders_foreseen(items, old, free)
+        lenders = predict_lenders(items, old, free)
         return [
             self.in_way(one, (*item.static_ports, *item.former_ports), lenders.get(one.key, ()))
             for one, item in zip(new, items, strict=True)

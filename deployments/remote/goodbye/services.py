@@ -23,11 +23,11 @@ from deployments.rules.events import EventKind
 from deployments.selectors import allocations_visible_to
 from deployments.services.stop import ADVANCE
 from deployments.services.timeline import record
-from node.hosts.rules.lease import own_term
+from node.hosts.rules.lease import get_own_leader_term
 from node.peers.models import Peer
-from node.peers.services.peers import peer_failed
-from node.peers.services.sending import Ask, ask_many
-from node.wake import wake
+from node.peers.services.peers import record_peer_failure
+from node.peers.services.sending import PeerRequest, ask_many
+from node.wake import enqueue_on_commit
 
 GOODBYE: Final = "/public/goodbye"
 # Somebody waits at a terminal, and some of the sites may be off themselves.
@@ -38,7 +38,7 @@ SHUT_DOWN: Final = "it has shut down"
 def announce_shutdown(viewer: Identity, now: datetime) -> GoodbyeResponse:
     """Tell the other sites, and return the running work that the viewer may see."""
     answer = GoodbyeResponse(here=[], elsewhere=[], informed=[])
-    if own_term():
+    if get_own_leader_term():
         return answer  # another host takes the lead, so the site stays
     live = allocations_visible_to(viewer).filter(
         deployment__status__in=states.UNFINISHED, desired=states.Desired.RUN
@@ -74,7 +74,7 @@ def _send_goodbyes() -> list[str]:
     peers = Peer.objects.filter(Q(did__in=work.values("site")) | Q(did__in=providers), blocked_at=None)
     # The message must not expire with the short wait, because clocks differ.
     ahead_ns = int(NUMBERS.part_ask_timeout_s * 1e9)
-    asks = [Ask(peer, GOODBYE, {}, ahead_ns) for peer in peers if peer.reaches(OFFLINE_SINCE)]
+    asks = [PeerRequest(peer, GOODBYE, {}, ahead_ns) for peer in peers if peer.has_min_release(OFFLINE_SINCE)]
     outcomes = ask_many(asks, timeout_s=ANSWER_TIMEOUT_S)
     return sorted(str(ask.to) for ask, outcome in outcomes if not isinstance(outcome, Refusal))
 
@@ -84,11 +84,11 @@ def record_goodbye(did: str, now: datetime) -> None:
     peer = Peer.objects.filter(did=did).first()
     if peer is None:
         return
-    peer_failed(peer, SHUT_DOWN)
+    record_peer_failure(peer, SHUT_DOWN)
     parts = Part.objects.filter(site=did, state=states.PartState.ALLOCATED, left_at=None)
     for key in list(parts.values_list("deployment", flat=True)):
         with transaction.atomic():
             for deployment in Deployment.objects.select_for_update(no_key=True).filter(pk=key):
                 parts.filter(deployment=deployment).update(left_at=now)
                 record(deployment, EventKind.RECOVERY, f"{peer} has shut down", site=did)
-                wake(ADVANCE, key, queue="orchestrator")
+                enqueue_on_commit(ADVANCE, key, queue="orchestrator")

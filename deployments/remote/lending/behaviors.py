@@ -10,7 +10,7 @@ from deployments.remote.lending.selectors import lending_of
 from deployments.remote.lending.services import pause_lending, resume_lending
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty
-from node.actors.rules.phrases import Either
+from node.actors.rules.phrases import ConditionalPhrase
 from node.selectors import node_named
 
 STATUS = "/dms/node/onboarding/lending/status"
@@ -28,7 +28,7 @@ def lending_status(call: Call, request: Empty) -> LendingResponse:
     request=LendingPauseRequest,
     response=LendingResponse,
     changes=True,
-    audit=Either("Pause", True, "pause lending", "resume lending"),
+    audit=ConditionalPhrase("Pause", True, "pause lending", "resume lending"),
 )
 def lending_paused(call: Call, request: LendingPauseRequest) -> LendingResponse:
     """Take no new work from other sites, or take it again. Work of this site's own people is not affected."""

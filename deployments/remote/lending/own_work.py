@@ -14,10 +14,10 @@ from deployments.storage.volume.places import request_of
 from node.capability.rules.preferences import INTERRUPTIBLE, get_guest_grace_s
 from node.machine.rules.gpu_state import make_gpu_key
 from node.machine.rules.resources import Resources
-from node.machine.rules.succession import Holder
+from node.machine.rules.succession import LedgerHolder
 from node.machine.services.capacity import would_fit_without
 from node.models import Node, Reservation
-from node.selectors import amount_of
+from node.selectors import read_row_resources
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,11 +51,11 @@ def find_guest_gpus_in_way(
 
 
 def _choose_cards(node: Node, parts: Sequence[Resources]) -> frozenset[str]:
-    cards: dict[Holder, set[str]] = {}
+    cards: dict[LedgerHolder, set[str]] = {}
     for line in Reservation.objects.filter(node=node).select_related("owner").order_by("created_at"):
         if line.gpus and is_guest_site(line.owner):
-            holder = Holder(line.owner_id, line.deployment_id)
-            cards.setdefault(holder, set()).update(map(make_gpu_key, amount_of(line).gpus))
+            holder = LedgerHolder(line.owner_id, line.deployment_id)
+            cards.setdefault(holder, set()).update(map(make_gpu_key, read_row_resources(line).gpus))
     leaving = set(cards)
     if not (parts and leaving and would_fit_without(node, parts, leaving)):
         return frozenset()

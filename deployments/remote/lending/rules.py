@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from node.pages.rules.formats import cores, gib
+from node.pages.rules.formats import format_core_number, format_gib
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,7 +19,13 @@ class Portion:
 
     def shown(self, value: int) -> str:
         """Return an amount without its unit."""
-        return cores(value) if self.unit == "cores" else gib(value) if self.unit else str(value)
+        return (
+            format_core_number(value)
+            if self.unit == "cores"
+            else format_gib(value)
+            if self.unit
+            else str(value)
+        )
 
     @property
     def text(self) -> str:

@@ -22,13 +22,13 @@ from deployments.remote.lending.pauses import list_pauses
 from deployments.rules import states
 from deployments.selectors import allocations_visible_to
 from node.capability.rules.preferences import is_interruptible
-from node.capability.services import rates_of
-from node.machine.rules.resources import Resources, sum_of
-from node.machine.services.kept import kept_counted
+from node.capability.services import find_node_rates
+from node.machine.rules.resources import Resources, sum_resource_amounts
+from node.machine.services.kept_containers import list_counted_kept_containers
 from node.models import Node, Onboarding, Peer, Reservation
-from node.peers.selectors.agreements import agreements
+from node.peers.selectors.agreements import load_peer_agreements
 from node.peers.selectors.names import SiteNames
-from node.selectors import amount_of
+from node.selectors import read_row_resources
 from node.volume.models import Volume
 
 INSTANCES_SHOWN = 1000
@@ -62,7 +62,7 @@ def list_borrowing_sites() -> list[str]:
     """Return the DIDs of the sites that may run work here."""
     allowed = [
         did
-        for did, rights in agreements().items()
+        for did, rights in load_peer_agreements().items()
         if any(implies(path, REQUEST) for path, _ in rights["they"])
     ]
     return list(Peer.objects.filter(did__in=allowed, blocked_at=None).values_list("did", flat=True))
@@ -75,18 +75,18 @@ def _describe_pause(pauses: Iterable[LendingPause], node: Node) -> str:
 def _machines(pauses: Sequence[LendingPause]) -> list[LentMachine]:
     held: dict[tuple[object, bool], list[Resources]] = defaultdict(list)
     for line in Reservation.objects.select_related("owner"):
-        held[line.node_id, line.owner.kind == PEER].append(amount_of(line))
+        held[line.node_id, line.owner.kind == PEER].append(read_row_resources(line))
     return [
         LentMachine(
             id=str(row.node_id),
             name=row.node.name,
-            price=rates.words if (rates := rates_of(row.node)) else "",
+            price=rates.words if (rates := find_node_rates(row.node)) else "",
             draining=row.node.draining_at is not None,
             interruptible=is_interruptible(row.node.preferences),
             pause=_describe_pause(pauses, row.node),
-            offered=Amount.of(amount_of(row)),
-            lent=Amount.of(sum_of(held[row.node_id, True])),
-            own=Amount.of(sum_of(held[row.node_id, False])),
+            offered=Amount.of(read_row_resources(row)),
+            lent=Amount.of(sum_resource_amounts(held[row.node_id, True])),
+            own=Amount.of(sum_resource_amounts(held[row.node_id, False])),
         )
         for row in Onboarding.objects.filter(node__site="")
         .select_related("node")
@@ -110,7 +110,7 @@ def _work(viewer: Identity) -> list[LentWork]:
             site=str(first.owner),
             person=people.get(first.deployment_id, ""),
             machine=first.node.name,
-            size=Amount.of(sum_of([row.resources for row in (first, *others)])),
+            size=Amount.of(sum_resource_amounts([row.resources for row in (first, *others)])),
             since=min(row.created_at for row in (first, *others)),
         )
         for first, *others in parts.values()
@@ -125,7 +125,11 @@ def _list_sleeping_work(viewer: Identity) -> list[SleepingWork]:
     rows = list(paused.select_related("deployment", "owner", "node").defer("spec")[:INSTANCES_SHOWN])
     keys = {row.pk for row in rows}
     disk_bytes = Counter(
-        dict(kept_counted().filter(allocation_id__in=keys).values_list("allocation_id", "size_bytes"))
+        dict(
+            list_counted_kept_containers()
+            .filter(allocation_id__in=keys)
+            .values_list("allocation_id", "size_bytes")
+        )
     )
     for key, size in Volume.objects.filter(last_allocation__in=keys).values_list(
         "last_allocation", "used_bytes"

@@ -13,11 +13,11 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, LendingPause
 from deployments.remote.lending.pauses import find_evictions, list_pauses
 from deployments.services.stop import ADVANCE
-from node.machine.services.hardware import node_event
-from node.machine.signals import freed
+from node.machine.services.hardware import record_node_event
+from node.machine.signals import capacity_freed
 from node.models import Node
 from node.pages.rules.local_time import format_local_time
-from node.wake import wake
+from node.wake import enqueue_on_commit
 
 
 @transaction.atomic
@@ -39,7 +39,7 @@ def pause_lending(
     action = "taken the machine back" if evicts else "paused lending"
     end = f" until {format_local_time(until, now)}" if until else ""
     for machine in [node] if node else Node.objects.all():
-        node_event(machine, "lending", f"{by} has {action}{end}", actor=by.did)
+        record_node_event(machine, "lending", f"{by} has {action}{end}", actor=by.did)
     _wake_evicted(now)
 
 
@@ -53,8 +53,8 @@ def resume_lending(by: Identity, now: datetime, *, node: Node | None = None) -> 
     LendingPause.objects.filter(pk__in=[pause.pk for pause in pauses]).delete()
     for machine in Node.objects.all():
         if any(pause.covers(machine.pk) for pause in pauses):
-            node_event(machine, "lending", f"{by} has resumed lending", actor=by.did)
-            freed.send(sender=None, node_id=machine.pk)
+            record_node_event(machine, "lending", f"{by} has resumed lending", actor=by.did)
+            capacity_freed.send(sender=None, node_id=machine.pk)
 
 
 @transaction.atomic
@@ -66,11 +66,11 @@ def reclaim_gpus(node: Node, gpu_keys: Iterable[str], now: datetime) -> None:
         if not earlier.filter(until__gt=now).update(until=until):
             earlier.delete()
             LendingPause.objects.create(node=node, gpu=key, until=until, evicts=True)
-            node_event(node, "lending", "its owner uses a GPU, so guests leave that card")
+            record_node_event(node, "lending", "its owner uses a GPU, so guests leave that card")
             _wake_evicted(now)
 
 
 def _wake_evicted(now: datetime) -> None:
     instances = Allocation.objects.filter(node__in=Node.objects.all())
     if keys := {instance.deployment_id for instance, _ in find_evictions(instances, now)}:
-        wake(ADVANCE, *sorted(keys), queue="orchestrator")
+        enqueue_on_commit(ADVANCE, *sorted(keys), queue="orchestrator")

@@ -26,11 +26,11 @@ from deployments.remote.lending.messages import LentMachine
 from deployments.remote.lending.pauses import list_pauses
 from deployments.remote.lending.selectors import core_hours_given, lending_of, list_borrowing_sites
 from node.actors import invocation
-from node.firewall.selectors import standings
+from node.firewall.selectors import list_firewall_statuses
 from node.models import Node, Reservation
-from node.pages.requests import demand, invoke, refusals_told
-from node.pages.rules.columns import Course, day_label
-from node.pages.rules.formats import in_unit
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.pages.rules.columns import ColumnChart, format_day_label
+from node.pages.rules.formats import format_rounded_number
 from node.selectors import host_node
 
 SHUTDOWN = "/dms/node/deployment/shutdown"
@@ -41,9 +41,9 @@ DAYS = 30
 @login_required
 def lending(request: HttpRequest) -> HttpResponse:
     """Show what runs here for other sites. A POST pauses, resumes, or stops one of their deployments."""
-    demand(request, STATUS)
+    require_page_capabilities(request, STATUS)
     if request.method == "POST":
-        with refusals_told(request):
+        with flash_refusals(request):
             _act(request)
         return redirect("overview" if request.POST.get("from") == "home" else "lending")
     now = lending_of(get_caller_identity(request))
@@ -51,14 +51,15 @@ def lending(request: HttpRequest) -> HttpResponse:
     context = {
         "now": now,
         "host": host_node(),
-        "firewalls": standings() if now.sites or now.work else (),
+        "firewalls": list_firewall_statuses() if now.sites or now.work else (),
         "machines": [(one, _portions(one)) for one in now.machines],
         "lends": any(not (machine.draining or machine.pause) for machine in now.machines),
         "prices": sorted({one.price for one in now.machines}),
         "days": DAYS,
-        "given": in_unit(sum(by_day.values())),
+        "given": format_rounded_number(sum(by_day.values())),
         "given_to": [
-            (name, in_unit(by_site[name])) for name in sorted(by_site, key=lambda one: -by_site[one])
+            (name, format_rounded_number(by_site[name]))
+            for name in sorted(by_site, key=lambda one: -by_site[one])
         ],
         "earned": _earned(request),
         "chart": _chart(by_day) if by_site else None,
@@ -68,12 +69,12 @@ def lending(request: HttpRequest) -> HttpResponse:
 
 def _act(request: HttpRequest) -> None:
     if key := request.POST.get("stop"):
-        invoke(request, SHUTDOWN, {"ID": key})
+        invoke_as_user(request, SHUTDOWN, {"ID": key})
         messages.info(request, "It is being stopped, and its site is told.")
     elif choice := request.POST.get("pause"):
         pauses = choice != "0"
         scope = {"Node": request.POST.get("node", ""), "ForSeconds": request.POST.get("for") or None}
-        invoke(request, PAUSE, {"Pause": pauses, "Now": choice == "now", **scope})
+        invoke_as_user(request, PAUSE, {"Pause": pauses, "Now": choice == "now", **scope})
         if not pauses:  # the page itself says that lending is paused
             messages.success(request, "Your machines take work from other sites again.")
 
@@ -88,7 +89,7 @@ class LendingBanner:
 
 def build_lending_banner(identity: Identity, node: Node) -> LendingBanner | None:
     """Return the banner for Home; None if the machine is not lent, or if the person may not take it back."""
-    if not invocation.may(identity, PAUSE):
+    if not invocation.can_invoke(identity, PAUSE):
         return None
     pause = next((pause for pause in list_pauses(timezone.now()) if pause.covers(node.pk)), None)
     lines = Reservation.objects.filter(node=node, owner__kind=Identity.Kind.PEER)
@@ -107,8 +108,8 @@ def _earned(request: HttpRequest) -> list[str]:
     return [in_words(one) for one in found.exact]
 
 
-def _chart(by_day: Mapping[date, float]) -> Course:
-    labels = [day_label(day) for day in by_day]
+def _chart(by_day: Mapping[date, float]) -> ColumnChart:
+    labels = [format_day_label(day) for day in by_day]
     series = [("other sites", list(by_day.values()))]
     return charts.columns(charts.RESOURCES["cores"], series, labels, each="day")
 

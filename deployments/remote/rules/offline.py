@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 from node.pages.rules.local_time import format_local_time
 
 OFFLINE_SINCE: Final = "0.5.0"
@@ -31,7 +31,7 @@ def find_pause_reason(silent_s: float, limit_s: float | None, budget_s: float | 
     """Return why a job may not continue after this silence of its site, or ""."""
     limit_s = resolve_offline_limit_s(limit_s)
     if silent_s > limit_s:
-        return f"its site was offline for more than {span(limit_s)}"
+        return f"its site was offline for more than {format_time_span(limit_s)}"
     if budget_s is not None and silent_s > max(budget_s, NUMBERS.job_away_s):
         return "it used up its share of the budget while its site was offline"
     return ""

@@ -22,8 +22,8 @@ from deployments.remote.messages import StateRequest
 from deployments.remote.services.leases import lease_of
 from deployments.rules.paths import ensemble_path
 from node.models import Peer
-from node.peers.selectors.names import site_name
-from node.peers.services.sending import ask, of_peer
+from node.peers.selectors.names import get_site_name
+from node.peers.services.sending import build_peer_destination, invoke_peer
 
 AT_ONCE = 16
 
@@ -35,7 +35,9 @@ def leases_extend(seconds: float) -> list[str]:
     """
     settings.DMS_HOME.absent_until.write_text(str(time.time() + seconds))
     with ThreadPoolExecutor(AT_ONCE, "absence") as pool:
-        return sorted({site_name(part.site) for part, heard in pool.map(_extended, _leased()) if not heard})
+        return sorted(
+            {get_site_name(part.site) for part, heard in pool.map(_extended, _leased()) if not heard}
+        )
 
 
 def parts_hold(seconds: float) -> None:
@@ -59,7 +61,7 @@ def _extended(part: Part) -> tuple[Part, bool]:
         if peer is None:
             return part, False
         path = f"{ensemble_path(part.deployment_id)}/state"
-        ask(of_peer(peer), path, question, timeout_s=NUMBERS.part_ask_timeout_s)
+        invoke_peer(build_peer_destination(peer), path, question, timeout_s=NUMBERS.part_ask_timeout_s)
     except Refusal:
         return part, False
     finally:

@@ -22,9 +22,9 @@ from deployments.rules.reasons import sentence
 from deployments.services.confinement import refuse_forbidden
 from deployments.spec.ensemble.model import Ensemble
 from deployments.spec.ensemble.parts import part_of
-from node.firewall.declining import firewall_reasons
+from node.firewall.decline_reasons import list_firewall_decline_reasons
 from node.models import Node
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 from node.selectors import host_node
 
 # The ledger checks these itself. It knows that an instance's kept container, and the ports of jobs, are special.
@@ -64,7 +64,9 @@ def bids_take(
         refuse_forbidden(part, node, invoker)
         # The firewall may have failed since the bid.
         executors = [(one.executor, f"allocations.{name}.executor") for name, one in part.allocations.items()]
-        if reasons := tuple(firewall_reasons(node, invoker, executors, sealed=bool(part.egress))):
+        if reasons := tuple(
+            list_firewall_decline_reasons(node, invoker, executors, sealed=bool(part.egress))
+        ):
             raise Refusal("declined", reasons[0].message, status=409, hint=reasons[0].hint, reasons=reasons)
     bid_unlock(invoker, chosen.ensemble_id)
     _bids_taken(request, providers)
@@ -78,7 +80,7 @@ def refuse_declined(invoker: Identity, deployment: Deployment, rows: Sequence[Al
             requested = replace(Requested.of(ensemble), claimant=claimant_of(deployment))
             parts = tuple(part for one in requested.nodes for part in one.parts)
             ahead = ahead_of(host_node(), Demand(parts), owner=None)
-            ahead = ahead if node == host_node() else ahead.on(node)
+            ahead = ahead if node == host_node() else ahead.get_for_node(node)
             for lines in offers(node, requested, None, owner=invoker, ahead=ahead).values():
                 if reasons := [one for one in lines if not one["check"].startswith(LEFT_TO_THE_LEDGER)]:
                     raise Refusal("declined", sentence(reasons[0]), status=409)
@@ -136,7 +138,7 @@ def _bids_taken(request: BidRequest, providers: Mapping[str, Node]) -> None:
     for row in request.bids.filter(verdict=Bid.Verdict.OFFERED):
         taken = row.ensemble_node in providers and providers[row.ensemble_node].pk == row.node_id
         Bid.objects.filter(pk=row.pk).update(verdict=Bid.Verdict.WON if taken else Bid.Verdict.LOST)
-    changed(RECEIVED)
+    publish_live_update(RECEIVED)
 
 
 # The members of a bid request that a commit must repeat exactly; pins and locations only mattered for the choice.

@@ -29,11 +29,11 @@ from deployments.rules.paths import ALLOCATE, COMMIT, PART
 from deployments.rules.states import Desired, PartState
 from deployments.services.unconfirmed_ends import ends_known, settle
 from deployments.storage.volume.remote.selectors import MISSING
-from node.peers.exclusions import CODE as PEER_ENDED
-from node.volume.people import COMPARE
-from node.wake import NETWORK, wake
-from node.workers.claims import free_abandoned, take
-from node.workers.rules import on_worker_node
+from node.peers.exclusions import PEER_ENDED_CODE
+from node.volume.person_keys import COMPARE
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
+from node.workers.claims import claim_row, free_abandoned_claims
+from node.workers.rules import is_on_worker_node
 
 # Codes of refusals that soon pass: the message is sent again.
 PASSING: Final = frozenset(
@@ -53,7 +53,7 @@ ENDING: Final = (PartState.REVERTING, PartState.ENDED)
 
 def part_claim(pk: int, now: datetime) -> Part | None:
     """Claim a part for sending messages to its site; return None if another worker has it."""
-    token = take(Part.objects.filter(pk=pk), now=now, lease_s=NUMBERS.part_lease_s)
+    token = claim_row(Part.objects.filter(pk=pk), now=now, lease_s=NUMBERS.part_lease_s)
     if not token:
         return None
     part = Part.objects.select_related("deployment__orchestrator", "deployment__owner").get(pk=pk)
@@ -63,8 +63,8 @@ def part_claim(pk: int, now: datetime) -> Part | None:
 
 def part_claims_drop() -> None:
     """Free the claims that ended workers of the host node have left."""
-    if not on_worker_node():
-        free_abandoned(Part.objects.all())
+    if not is_on_worker_node():
+        free_abandoned_claims(Part.objects.all())
 
 
 def part_moved_on(part: Part) -> bool:
@@ -181,16 +181,16 @@ def part_refused(claimed: Part, message: Due, refusal: Refusal, now: datetime) -
             pause_s = NUMBERS.part_backoff_max_s if part.state in ENDING else NUMBERS.part_poll_s
             _later(part, refusal.detail, now, pause_s)
     if refusal.code == MISSING:
-        wake(COMPARE, claimed.site, queue=NETWORK)
+        enqueue_on_commit(COMPARE, claimed.site, queue=NETWORK_QUEUE)
 
 
 def _note_refusal(part: Part, message: Due, refusal: Refusal, now: datetime) -> None:
     """Store what the refusal of a message that will be sent again tells about the part."""
     row, detail = Part.objects.filter(pk=part.pk), refusal.detail[:1000]
-    if refusal.code in {*UNKNOWN, PEER_ENDED}:
+    if refusal.code in {*UNKNOWN, PEER_ENDED_CODE}:
         row.update(
             problem={"detail": detail, "lost": True}
-            | ({"parted": detail} if refusal.code == PEER_ENDED else {})
+            | ({"parted": detail} if refusal.code == PEER_ENDED_CODE else {})
         )
     if message.behavior != PART:
         # A site that has lost the job has lost this site's right to it, too. Only the answer to a part tells which.

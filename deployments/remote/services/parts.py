@@ -28,9 +28,9 @@ from deployments.services.timeline import record
 from deployments.spec.ensemble.parts import addresses_of
 from deployments.spec.ensemble.workload.model import KEEP, KEEPING_SINCE, UNNAMED
 from node.models import Node, Peer
-from node.peers.selectors.names import site_name
-from node.wake import NETWORK, wake
-from node.workers.claims import unclaimed
+from node.peers.selectors.names import get_site_name
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
+from node.workers.claims import build_unclaimed_filter
 
 STEP = "workers.tasks.sites.step"
 WISH = ("epoch", "whole", "state", "generation", "observed_generation", "next_at")
@@ -54,7 +54,7 @@ def parts_open(
         if part.state == PartState.ENDED and (begun["whole"] or not part.sequence):
             Part.objects.filter(pk=part.pk).update(**begun)
         elif not new and part.whole and begun["whole"]:
-            raise Refusal("part_is_whole", f"{site_name(site)} cannot take a second part", status=409)
+            raise Refusal("part_is_whole", f"{get_site_name(site)} cannot take a second part", status=409)
         # Work with `redeploy` keeps the usual lease, as its owner counts on that time. A lease never gets shorter.
         quick = begun["whole"] or any(wanted_in(row.version_id)[row.name].redeploy for row in rows)
         if not quick and (slack := slack_for(bid.created_at - bid.request.created_at)) > part.slack:
@@ -139,7 +139,7 @@ def parts_retire(deployments: Sequence[Deployment], now: datetime) -> None:
 
 def part_wake(part: Part) -> None:
     """Wake a worker for the part."""
-    wake(STEP, part.pk, queue=NETWORK)
+    enqueue_on_commit(STEP, part.pk, queue=NETWORK_QUEUE)
 
 
 def parts_ask_end(deployment: Deployment) -> None:
@@ -152,7 +152,7 @@ def parts_ask_end(deployment: Deployment) -> None:
 
 def parts_due(now: datetime) -> QuerySet[Part, int]:
     """Return the parts with a message that is due, the longest waiting first."""
-    rows = Part.objects.filter(unclaimed(now), next_at__lte=now).exclude(SETTLED)
+    rows = Part.objects.filter(build_unclaimed_filter(now), next_at__lte=now).exclude(SETTLED)
     return rows.order_by("next_at").values_list("pk", flat=True)[:1000]
 
 
@@ -170,7 +170,7 @@ def note_unkept(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
         if KEEP in params or UNNAMED in params:
             names.setdefault(site, []).append(name)
     for peer in Peer.objects.filter(did__in=list(names)):
-        if not peer.reaches(KEEPING_SINCE):
+        if not peer.has_min_release(KEEPING_SINCE):
             lost = f"a restart of {', '.join(names[peer.did])} loses all files that are not in a named volume"
             record(deployment, EventKind.NOTICE, f"{peer} runs a release before {KEEPING_SINCE}: {lost}")
 

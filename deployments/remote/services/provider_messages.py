@@ -18,7 +18,7 @@ from deployments.remote.services.received_reports import report_take
 from deployments.rules import states
 from deployments.services.stop import ADVANCE
 from node.models import Peer
-from node.wake import wake
+from node.wake import enqueue_on_commit
 
 
 def bids_arrived(did: str, ensemble_id: str, nonce: int, document: Mapping[str, Any], now: datetime) -> str:
@@ -57,7 +57,7 @@ def job_reported(did: str, report: JobState, now: datetime) -> str:
         unreached = bool(part.tries)  # taking the report forgets the tries
         report_take(part, report, now)
         if deployment.unreconciled:
-            wake(ADVANCE, deployment.pk, queue="orchestrator")
+            enqueue_on_commit(ADVANCE, deployment.pk, queue="orchestrator")
         if part.state not in (Part.State.REVERTING, Part.State.ENDED, Part.State.REFUSED):
             ensemble_grant(did, deployment.pk)
         elif report.status not in states.TERMINAL:

@@ -38,9 +38,9 @@ from deployments.spec.ensemble.graph import far_dependencies
 from deployments.spec.formats.answers import GivenPort
 from deployments.storage.volume.remote.services import volumes_mounted_there
 from node.models import Node
-from node.peers.selectors.names import site_name
-from node.volume.people import COMPARE
-from node.wake import NETWORK, wake
+from node.peers.selectors.names import get_site_name
+from node.volume.person_keys import COMPARE
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 Status = Allocation.Status
 # The task that copies the log of an allocation that has ended on another site; a sweep finds those that it missed.
@@ -63,7 +63,9 @@ def part_heard(part: Part, now: datetime) -> None:
     if part.lost_at is not None or has_returned:
         part.left_at = None
         unreconciled(part.deployment)
-        record(part.deployment, EventKind.RECOVERY, f"{site_name(part.site)} reports again", site=part.site)
+        record(
+            part.deployment, EventKind.RECOVERY, f"{get_site_name(part.site)} reports again", site=part.site
+        )
         announce(part.deployment)
     waits = part.behind or part.state == PartState.REVERTING
     if waits and (part.tries or part.lost_at):
@@ -138,7 +140,7 @@ def _take_instances(part: Part, report: JobState, now: datetime) -> None:
         part_wake(part)
     if started or ended:
         volumes_mounted_there(started, now)
-        wake(COMPARE, part.site, queue=NETWORK)
+        enqueue_on_commit(COMPARE, part.site, queue=NETWORK_QUEUE)
     if changed:
         unreconciled(part.deployment)
         announce(part.deployment)
@@ -211,7 +213,7 @@ def _taken(deployment: Deployment, row: Allocation, observed: Observed) -> bool:
     for name, value in values.items():
         setattr(row, name, value)
     if row.status != before[0] and observed.ended:
-        wake(KEEP_LOG, row.pk, queue=NETWORK)
+        enqueue_on_commit(KEEP_LOG, row.pk, queue=NETWORK_QUEUE)
     if (row.status, row.attempt) != before:
         if before == (Status.RUNNING, row.attempt) and row.reason == Cause.START_FAILED:
             retract_start(row)

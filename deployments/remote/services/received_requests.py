@@ -23,7 +23,7 @@ from deployments.placement.bids.services.predecessors import (
 from deployments.placement.bids.services.rounds import own_answers, own_nodes
 from deployments.placement.queue.services.queue import ahead_of
 from deployments.rules.demand import Demand
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 from node.selectors import host_node
 
 SEND_BIDS = "workers.tasks.sites.send_bids"
@@ -63,7 +63,7 @@ def request_answer(
             if locks:
                 bids = own_answers(row, requested, None, owner=invoker, now=now, ahead=ahead)
             Bid.objects.bulk_create(bids)
-            changed(RECEIVED)
+            publish_live_update(RECEIVED)
     except IntegrityError:
         # The same request came twice at once, and the other one has been answered.
         return answered(invoker.did, ensemble_id, nonce) or []

@@ -20,11 +20,11 @@ from deployments.rules.paths import ensemble_path, path_at
 from deployments.selectors import with_id
 from node.actors.rules.envelope import Payload
 from node.models import Node, Peer
-from node.peers.rules.addresses import pinned
+from node.peers.rules.addresses import append_certificate_pin
 from node.peers.rules.delivery import Unreachable
 from node.peers.rules.multiaddr import is_multiaddr
-from node.peers.selectors.names import site_name
-from node.peers.services.sending import ask, of_peer
+from node.peers.selectors.names import get_site_name
+from node.peers.services.sending import build_peer_destination, invoke_peer
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +65,7 @@ def route_to_allocation(
     site = site_of(allocation)
     part = Part.objects.filter(deployment=allocation.deployment_id, site=site).first()
     if part is None:
-        raise Refusal("not_found", f"{site_name(site)} never had {allocation}", status=404)
+        raise Refusal("not_found", f"{get_site_name(site)} never had {allocation}", status=404)
     asked = naming(allocation, part).wire() | dict(payload)
     return route_to_site(site, path_at(allocation.deployment_id, what), asked, timeout_s=timeout_s)
 
@@ -77,10 +77,12 @@ def route_to_site(
     peer = Peer.objects.filter(did=site).first()
     if peer is None:
         raise Unreachable("address", f"{site} is no longer a known site")
-    to = of_peer(peer)
-    answer = ask(to, behavior, asked, timeout_s=timeout_s, rounds=2)
+    to = build_peer_destination(peer)
+    answer = invoke_peer(to, behavior, asked, timeout_s=timeout_s, rounds=2)
     addresses = dict.fromkeys((answer.address, *to.addresses))
-    https = (pinned(address, to.certificate) for address in addresses if not is_multiaddr(address))
+    https = (
+        append_certificate_pin(address, to.certificate) for address in addresses if not is_multiaddr(address)
+    )
     places = (*https, *itertools.islice(filter(is_multiaddr, addresses), 1))
     return Routed(answer.payload if isinstance(answer.payload, dict) else {}, places)
 

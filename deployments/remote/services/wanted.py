@@ -41,7 +41,7 @@ from deployments.spec.ensemble.parts import for_release, part_of
 from deployments.storage.volume.remote.selectors import as_stored
 from node.actors.rules.message import Message
 from node.models import Peer
-from node.volume.people import PEOPLE_SINCE, person_key
+from node.volume.person_keys import PEOPLE_SINCE, derive_person_key
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,5 +186,5 @@ def _described(part: Part, rows: Sequence[Allocation], now: datetime) -> tuple[P
     stored, expected = as_stored(deployment, part_of(ensemble, nodes), nodes)
     common.name, common.deadline = deployment.name, deadline_of(deployment, now)
     if is_version_at_least(release, PEOPLE_SINCE):
-        common.person, common.volumes = person_key(deployment.owner.did, part.site), expected
+        common.person, common.volumes = derive_person_key(deployment.owner.did, part.site), expected
     return common, for_release(stored, release)

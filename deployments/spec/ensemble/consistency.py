@@ -16,7 +16,7 @@ from deployments.spec.ensemble.text.tree import Mapping, Sequence, Tree
 from deployments.spec.ensemble.workload.machine import RAM_MIN_BYTES, first_disk_bytes
 from deployments.spec.ensemble.workload.networks import IN_NETWORKS, Network
 from deployments.spec.ensemble.workload.options import HOST
-from node.machine.rules.binding import Listeners
+from node.machine.rules.binding import PortListeners
 
 
 class Places:
@@ -111,7 +111,7 @@ def _node_of_each(ensemble: Ensemble, report: Report, places: Places) -> dict[st
 
 
 def _ports(ensemble: Ensemble, name: str, node: NodeSpec, report: Report, places: Places) -> None:
-    listeners, here = Listeners(), set(node.allocations)
+    listeners, here = PortListeners(), set(node.allocations)
     for index, port in enumerate(node.ports):
         path = join(join(join("nodes", name), "ports"), index)
         mark = places.mark("nodes", name, "ports", index)

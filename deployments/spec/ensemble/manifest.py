@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Network
 from typing import TYPE_CHECKING, Any
 
-from node.machine.rules.binding import written
+from node.machine.rules.binding import format_port_binding
 
 if TYPE_CHECKING:  # the command line reads ensembles, and handles would load the libraries for keys
     from deployments.spec.formats.manifest import AllocationManifest, Manifest, NodeManifest, SubnetManifest
@@ -71,7 +71,7 @@ def allocation_manifest(
 
 
 def _public(port: Json) -> str:
-    text = str(written(str(port.get("address") or ""), port["public"]))
+    text = str(format_port_binding(str(port.get("address") or ""), port["public"]))
     return text if port.get("protocol", "tcp") == "tcp" else f"{text}/udp"
 
 

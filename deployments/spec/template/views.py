@@ -9,7 +9,7 @@ from django.shortcuts import redirect
 from django.views.decorators.http import require_POST
 
 from deployments.spec.template.rules import some_of
-from node.pages.requests import invoke, refusals_told
+from node.pages.requests import flash_refusals, invoke_as_user
 
 ADD = "/dms/node/template/add"
 
@@ -18,8 +18,8 @@ ADD = "/dms/node/template/add"
 @login_required
 def template_add(request: HttpRequest) -> HttpResponse:
     """Add the templates of a Git repository to the site."""
-    with refusals_told(request):
-        added = invoke(request, ADD, {"Address": request.POST.get("address", "")})
+    with flash_refusals(request):
+        added = invoke_as_user(request, ADD, {"Address": request.POST.get("address", "")})
         messages.success(request, f"The site has the templates {some_of(added['Templates'])}.")
         for text in added["Wrong"]:
             messages.warning(request, f"Left out: {text}.")

@@ -10,7 +10,7 @@ from deployments.rules.confinement import allowances_missing
 from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.translate.notes import Section, Translation
-from node.allowance.rules import Way, covers
+from node.allowance.rules import AllowanceHint, has_allowance
 
 ALLOW = f"{DMS} allow "
 
@@ -32,11 +32,13 @@ def with_one_command(done: Translation, given: Collection[str] = ()) -> Translat
     missing = allowances_missing(ensemble_document(done.ensemble), given)
     rest = [note for note in done.not_carried if not allowance_of(note)]
     asking = [
-        note for note in done.not_carried if allowance_of(note) and not covers(given, allowance_of(note))
+        note
+        for note in done.not_carried
+        if allowance_of(note) and not has_allowance(given, allowance_of(note))
     ]
     if not missing:
         asking = []
     elif len(missing) > 1 and asking:
-        hint = f"one command gives all {len(missing)} allowances: {Way(whom='').command(missing)}"
+        hint = f"one command gives all {len(missing)} allowances: {AllowanceHint(whom='').format_command(missing)}"
         asking = [*(replace(note, hint="") for note in asking[:-1]), replace(asking[-1], hint=hint)]
     return replace(done, not_carried=(*rest, *asking))

@@ -18,7 +18,7 @@ from deployments.spec.translate.allowed import to_allow
 from deployments.spec.translate.notes import Section
 from deployments.spec.translate.sizing import shared_memory
 from deployments.spec.translate.storage.files import Carried
-from node.image.rules import full_name
+from node.image.rules import normalize_image_name
 
 WHERE = "to build it, name the folder and the Dockerfile as they lie beside the compose file"
 WHY: Final = {
@@ -99,9 +99,9 @@ def read_build(
 def share_builds(executions: Iterable[dict[str, Any]]) -> None:
     """Let services that name the image of another one, which is built, build the same."""
     listed = list(executions)
-    built = {full_name(one["image"]): one[BUILD] for one in listed if BUILD in one}
+    built = {normalize_image_name(one["image"]): one[BUILD] for one in listed if BUILD in one}
     for one in listed:
-        if BUILD not in one and (build := built.get(full_name(one["image"]))):
+        if BUILD not in one and (build := built.get(normalize_image_name(one["image"]))):
             one[BUILD] = build
 
 

@@ -12,7 +12,7 @@ from deployments.spec.ensemble.members.nodes import MAX_PORT
 from deployments.spec.ensemble.problems import Mark
 from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree
 from deployments.spec.translate.notes import Notes, Section
-from node.machine.rules.binding import Listeners, address_of, written
+from node.machine.rules.binding import PortListeners, format_port_binding, normalize_bind_address
 
 _SHORT = re.compile(
     r"(?:(?:(?P<host>\[[0-9A-Fa-f:.]*\]|[^:\[\]]+):)?(?P<published>[0-9-]*):)?(?P<target>[0-9-]+)(?:/(?P<protocol>\w+))?"
@@ -67,7 +67,7 @@ def _ports(notes: Notes, path: str, item: Tree, copies: int) -> Iterable[Port]:
         notes.lost(path, item.mark, f"{limits.PORT_RANGE.exceeded}: none is opened", "write several ranges")
         return []
     try:
-        address = address_of(host.strip("[]")) if host else ""
+        address = normalize_bind_address(host.strip("[]")) if host else ""
     except ValueError:
         # Without an address the port would be open on all of them, which the file does not ask for.
         notes.lost(
@@ -101,7 +101,7 @@ def public_ports(
 ) -> list[dict[str, int | str]]:
     """Return a node's ports in the form of the ensemble. A port that nodes do not offer becomes any free one (0)."""
     low, high = reach
-    listeners = Listeners()
+    listeners = PortListeners()
     found: list[dict[str, int | str]] = []
     for index, (allocation, port) in enumerate(ports):
         public = port.published
@@ -120,7 +120,7 @@ def public_ports(
             public = 0
         found.append(
             {
-                "public": written(port.address, public),
+                "public": format_port_binding(port.address, public),
                 "private": port.target,
                 "allocation": allocation,
                 "protocol": port.protocol,

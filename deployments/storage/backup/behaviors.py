@@ -19,9 +19,9 @@ from deployments.storage.volume.behaviors import volume_meant
 from deployments.storage.volume.messages import VolumeInfoRequest
 from node.actors.registry import Call, behavior
 from node.backup.models import Snapshot
-from node.backup.selectors import decides_on
+from node.backup.selectors import can_manage_volume_backups
 from node.models import Volume
-from node.peers.services.remote_nodes import machine_named
+from node.peers.services.remote_nodes import resolve_any_site_node
 
 SAVE: Final = "/dms/node/volume/backup"
 CHOOSE: Final = f"{SAVE}/choose"
@@ -139,7 +139,7 @@ def volume_restore(call: Call, request: messages.VolumeRestoreRequest) -> CopyIt
         )
     transfer = services.restore_open(
         selectors.snapshot_get(call.invoker, request.id),
-        target=machine_named(request.to) if request.to else None,
+        target=resolve_any_site_node(request.to) if request.to else None,
         name=request.new_name or "",
         replace=request.replace,
         path=request.path,
@@ -150,7 +150,7 @@ def volume_restore(call: Call, request: messages.VolumeRestoreRequest) -> CopyIt
 
 def _own(call: Call, request: VolumeInfoRequest) -> Volume:
     volume = volume_meant(call, request)
-    if not decides_on(call.invoker, volume):
+    if not can_manage_volume_backups(call.invoker, volume):
         text = f"only {volume.owner} and administrators deal with the backups of the volume {volume.name}"
         raise Refusal("not_authorized", text, status=403, capability=call.path)
     return volume

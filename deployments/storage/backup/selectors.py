@@ -20,7 +20,7 @@ from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.transfer.services import demand_able, why_not_copied
 from deployments.storage.volume.selectors import mounted_by
 from node.backup.models import Snapshot
-from node.backup.selectors import sees_all_backups
+from node.backup.selectors import can_see_all_backups
 from node.models import Volume
 
 
@@ -149,7 +149,7 @@ def snapshots_visible_to(identity: Identity) -> QuerySet[Snapshot]:
     rows = Snapshot.objects.exclude(name="").select_related("node", "owner")
     if get_scoped_deployment_id(identity):
         return rows.none()
-    return rows if sees_all_backups(identity) else rows.filter(owner=identity)
+    return rows if can_see_all_backups(identity) else rows.filter(owner=identity)
 
 
 def snapshots_called(identity: Identity, key: str) -> QuerySet[Snapshot]:

@@ -20,20 +20,20 @@ from deployments.storage.backup.selectors import find_unsavable_volumes, why_not
 from deployments.storage.transfer.progress import writers_of
 from deployments.storage.transfer.services import COPY, demand_able, demand_target, volume_at
 from node.backup.models import Snapshot
-from node.backup.selectors import repository_get
+from node.backup.selectors import require_backup_repository
 from node.models import Node, Volume
-from node.notice.rules.causes import cause_of
+from node.notice.rules.causes import fingerprint_errors
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended, mended_except, notify
-from node.pages.live import changed
-from node.wake import NETWORK, wake
+from node.notice.services import mark_cause_resolved, mark_causes_resolved_except, notify_person
+from node.pages.live import publish_live_update
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 SAVE: Final = "workers.tasks.transfers.save"
 
 
 def backups_ask(volumes: Sequence[Volume], *, reason: str, now: datetime) -> None:
     """Have volumes saved, also those that are left out. One that is being saved is saved once more afterwards."""
-    repository_get()
+    require_backup_repository()
     with transaction.atomic():
         for volume in volumes:
             if why := why_not_saved(volume):
@@ -41,7 +41,7 @@ def backups_ask(volumes: Sequence[Volume], *, reason: str, now: datetime) -> Non
             VolumeBackup.objects.update_or_create(volume=volume, defaults={"asked_at": now, "reason": reason})
             _announce(volume)
         for owner_id in {volume.owner_id for volume in volumes}:
-            wake(SAVE, owner_id, queue=NETWORK)
+            enqueue_on_commit(SAVE, owner_id, queue=NETWORK_QUEUE)
 
 
 def backup_ended(volume: Volume, *, answers: datetime | None, fault: str) -> None:
@@ -59,26 +59,26 @@ def _owner_tell(volume: Volume, fault: str) -> None:
     """Tell the owner of each cause once, however many of their volumes it concerns. The fault stays on the page."""
     prefix = f"backup:{volume.owner_id}:"
     if fault:
-        notify(
+        notify_person(
             volume.owner,
             Kind.FAILED,
-            key=prefix + cause_of(fault),
+            key=prefix + fingerprint_errors(fault),
             title=f"The volume {volume.name} has got no backup",
             text="The page of its backups says why. Your other volumes with the same trouble send nothing.",
             path=f"/volumes/{volume.pk}/backups/",
         )
     failing = VolumeBackup.objects.filter(volume__owner=volume.owner_id).exclude(fault="")
-    lasting = {prefix + cause_of(one) for one in failing.values_list("fault", flat=True)}
-    mended_except(Kind.FAILED, keys=lasting, prefix=prefix)
+    lasting = {prefix + fingerprint_errors(one) for one in failing.values_list("fault", flat=True)}
+    mark_causes_resolved_except(Kind.FAILED, keys=lasting, prefix=prefix)
 
 
 def report_completeness(volume: Volume, snapshot: Snapshot) -> None:
     """Tell the owner of an incomplete backup, once until the volume has had a complete one."""
     key = f"incomplete-backup:{volume.pk}"
     if not snapshot.incomplete:
-        mended(Kind.FAILED, key=key)
+        mark_cause_resolved(Kind.FAILED, key=key)
         return
-    notify(
+    notify_person(
         volume.owner,
         Kind.FAILED,
         key=key,
@@ -104,7 +104,7 @@ def volume_leave_out(volume: Volume, *, left_out: bool) -> None:
 
 
 def _announce(volume: Volume) -> None:
-    changed(f"node.{volume.node_id}", f"identity.{volume.owner_id}")
+    publish_live_update(f"node.{volume.node_id}", f"identity.{volume.owner_id}")
 
 
 def path_in_snapshot(text: str) -> str:
@@ -125,7 +125,7 @@ def restore_open(
 
     All default to where its volume is, or was last. Only with `replace` does anything that exists give way.
     """
-    repository_get()
+    require_backup_repository()
     if target is None and not name:
         _refuse_namesake(snapshot)
     name, target = name or snapshot.name, target or snapshot.node
@@ -155,8 +155,8 @@ def restore_open(
             new_path=new_path if path else "",
             total_bytes=0 if path else snapshot.disk_bytes,
         )
-        changed(f"identity.{owner.pk}")
-        wake(COPY, transfer.pk, queue=NETWORK)
+        publish_live_update(f"identity.{owner.pk}")
+        enqueue_on_commit(COPY, transfer.pk, queue=NETWORK_QUEUE)
     return transfer
 
 

@@ -27,10 +27,10 @@ from deployments.storage.transfer.selectors import transfers_visible_to
 from deployments.storage.transfer.services import volume_at
 from deployments.storage.volume.selectors import volumes_visible_to
 from node.backup.models import Snapshot
-from node.backup.selectors import decides_on, repository
+from node.backup.selectors import can_manage_volume_backups, find_backup_repository
 from node.models import Node, Volume
-from node.pages.requests import demand, invoke, refusals_told
-from node.pages.stored import stored_page
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.pages.storage_lists import paginate_stored_rows
 
 SORTS: Final = {
     "made": "created_at",
@@ -64,7 +64,7 @@ class Name:
 @login_required
 def backup_list(request: HttpRequest, pk: int | None = None) -> HttpResponse:
     """Show the backups of one volume, or all that the person may see, with the last restores."""
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     identity, volume = get_caller_identity(request), _volume(request, pk) if pk is not None else None
     rows = snapshots_visible_to(identity)
     recent = Q(state__in=TRANSFER_OPEN) | Q(changed_at__gt=timezone.now() - timedelta(days=1))
@@ -76,8 +76,10 @@ def backup_list(request: HttpRequest, pk: int | None = None) -> HttpResponse:
     context = {
         "volume": volume,
         "state": state_of(volume) if volume else None,
-        "set_up": repository() is not None,
-        "listing": stored_page(rows, request.GET.dict(), fields=fields, sorts=SORTS, first="-made"),
+        "set_up": find_backup_repository() is not None,
+        "listing": paginate_stored_rows(
+            rows, request.GET.dict(), fields=fields, sorts=SORTS, default_sort="-made"
+        ),
         "columns": COLUMNS,
         "restores": restores[:RESTORES_SHOWN],
     }
@@ -90,11 +92,11 @@ def backup_ask(request: HttpRequest, pk: int) -> HttpResponse:
     """Back a volume up now, or say whether the site's backups leave it out."""
     volume = _volume(request, pk)
     named = {"Name": volume.name, "ID": volume.pk}
-    with refusals_told(request):
+    with flash_refusals(request):
         if "left_out" in request.POST:
-            invoke(request, CHOOSE, named | {"LeftOut": request.POST["left_out"] == "yes"})
+            invoke_as_user(request, CHOOSE, named | {"LeftOut": request.POST["left_out"] == "yes"})
         else:
-            invoke(request, SAVE, named)
+            invoke_as_user(request, SAVE, named)
     return redirect("volume-backups", pk=pk)
 
 
@@ -102,7 +104,7 @@ def backup_ask(request: HttpRequest, pk: int) -> HttpResponse:
 @login_required
 def backup_detail(request: HttpRequest, number: int) -> HttpResponse:
     """Show a backup with one of its folders, and the forms that restore it."""
-    demand(request, FILES)
+    require_page_capabilities(request, FILES)
     snapshot = _snapshot(request, number)
     there = _volume_now(snapshot)
     asked = request.GET.get("from", "")
@@ -110,7 +112,7 @@ def backup_detail(request: HttpRequest, number: int) -> HttpResponse:
     path, names, total, fault = PurePosixPath("/"), [], 0, ""
     try:
         path = PurePosixPath(path_in_snapshot(request.GET.get("path", "/")))
-        answer = invoke(
+        answer = invoke_as_user(
             request, FILES, {"Backup": number, "Path": str(path), "Offset": first, "Limit": FILES_SHOWN}
         )
         total = answer["Total"]
@@ -150,9 +152,9 @@ def backup_restore(request: HttpRequest, number: int) -> HttpResponse:
     asked = {"To": given.get("to"), "File": given.get("file")}
     if not replace:
         asked |= {"As": given.get("name"), "FileAs": given.get("file_as")}
-    with refusals_told(request):
+    with flash_refusals(request):
         payload = {key: value for key, value in asked.items() if value}
-        invoke(request, RESTORE, {"Backup": number, "Replace": replace, **payload})
+        invoke_as_user(request, RESTORE, {"Backup": number, "Replace": replace, **payload})
         messages.info(request, "The restore has begun. You need not wait here.")
         return redirect(reverse("volume-backups", args=[there.pk]) if there else reverse("volumes-backups"))
     return redirect("volume-backup", number=number)
@@ -161,7 +163,7 @@ def backup_restore(request: HttpRequest, number: int) -> HttpResponse:
 def _volume(request: HttpRequest, pk: int) -> Volume:
     identity = get_caller_identity(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
-    if not decides_on(identity, volume):
+    if not can_manage_volume_backups(identity, volume):
         raise Http404
     return volume
 

@@ -21,8 +21,8 @@ from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble
 from deployments.spec.ensemble.workload.files import File
 from deployments.spec.ensemble.workload.model import Workload
-from node.hosts.selectors import leader_node
-from node.machine.rules.quantities import show_bytes
+from node.hosts.selectors import get_leader_node
+from node.machine.rules.quantities import format_byte_size
 
 State = DatasetVersion.State
 
@@ -159,7 +159,7 @@ class Travel:
                 DatasetVersion.objects.filter(digest__in=digests).values_list("digest", "size_bytes")
             )
             copies = DatasetCopy.objects.filter(site="", digest__in=digests).values_list("node", "digest")
-            self._present = {*copies, *((leader_node().pk, digest) for digest in digests)}
+            self._present = {*copies, *((get_leader_node().pk, digest) for digest in digests)}
 
     def _lacking(self, name: str, node_id: UUID) -> list[File]:
         return [file for file in self._mounts.get(name, ()) if (node_id, file.digest) not in self._present]
@@ -175,7 +175,7 @@ class Travel:
         """Return what a plan says about the datasets of an ensemble node on a machine."""
         lacking = self._lacking(name, node_id)
         return [
-            f"the dataset {file.dataset} ({show_bytes(self._bytes([file]))}) "
+            f"the dataset {file.dataset} ({format_byte_size(self._bytes([file]))}) "
             + (f"has to travel to {machine}" if file in lacking else f"is on {machine} already")
             for file in self._mounts.get(name, ())
         ]

@@ -18,12 +18,12 @@ from deployments.storage.dataset.selectors import may_travel
 from deployments.storage.transfer.progress import writers_of
 from deployments.storage.transfer.services import why_not_copied
 from deployments.storage.volume.room import rooms_on
-from node.hosts.selectors import leader_node
-from node.machine.rules.quantities import show_bytes
+from node.hosts.selectors import get_leader_node
+from node.machine.rules.quantities import format_byte_size
 from node.models import Node, Outgoing, Peer, Volume
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 from node.peers.services.outgoing import DELIVER
-from node.wake import NETWORK, wake
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 State = DatasetVersion.State
 TEND: Final = "workers.tasks.transfers.datasets"
@@ -45,7 +45,10 @@ def room_for(owner: Identity) -> tuple[int, str]:
     """Return the most bytes that a new original may have, and what limits them."""
     most = NUMBERS.files_max_bytes
     return min(
-        [*rooms_on(leader_node(), owner), (most, f"one may have {show_bytes(most)} (DMS_FILES_MAX_BYTES)")]
+        [
+            *rooms_on(get_leader_node(), owner),
+            (most, f"one may have {format_byte_size(most)} (DMS_FILES_MAX_BYTES)"),
+        ]
     )
 
 
@@ -55,7 +58,9 @@ def version_begin(volume: Volume, owner: Identity, name: str) -> DatasetVersion:
     demand_publishable(volume)
     most_bytes, why = room_for(owner)
     if volume.used_bytes > most_bytes:
-        raise Refusal("no_room", f"the dataset needs {show_bytes(volume.used_bytes)}, and {why}", status=409)
+        raise Refusal(
+            "no_room", f"the dataset needs {format_byte_size(volume.used_bytes)}, and {why}", status=409
+        )
     dataset = Dataset.objects.select_for_update().get_or_create(owner=owner, name=name)[0]
     if dataset.versions.filter(state=State.PUBLISHING).exists():
         raise Refusal("busy", f"a version of {name} is being published", status=409, hint="wait for its end")
@@ -66,7 +71,7 @@ def version_begin(volume: Volume, owner: Identity, name: str) -> DatasetVersion:
     Dataset.objects.filter(pk=dataset.pk).update(last_number=F("last_number") + 1)
     dataset.last_number += 1
     announce(dataset)
-    wake(TEND, owner.pk, queue=NETWORK)
+    enqueue_on_commit(TEND, owner.pk, queue=NETWORK_QUEUE)
     return dataset.versions.create(number=dataset.last_number, source=volume)
 
 
@@ -88,7 +93,7 @@ def versions_withdraw(dataset: Dataset, versions: QuerySet[DatasetVersion], now:
         dataset.save()
     copies_recall(digests, now)
     announce(dataset)
-    wake(TEND, dataset.owner_id, queue=NETWORK)
+    enqueue_on_commit(TEND, dataset.owner_id, queue=NETWORK_QUEUE)
 
 
 def copies_recall(digests: Collection[str], now: datetime) -> None:
@@ -115,7 +120,7 @@ def copies_recall(digests: Collection[str], now: datetime) -> None:
         ignore_conflicts=True,
     )
     if lent.delete()[0]:
-        wake(DELIVER, queue=NETWORK)
+        enqueue_on_commit(DELIVER, queue=NETWORK_QUEUE)
 
 
 def original_for(owner: Identity, digest: str) -> FileStore:
@@ -135,4 +140,4 @@ def copies_note(nodes: Iterable[Node], digest: str, now: datetime, site: str = "
 
 def announce(dataset: Dataset) -> None:
     """Update the open pages that show the dataset."""
-    changed(f"identity.{dataset.owner_id}")
+    publish_live_update(f"identity.{dataset.owner_id}")

@@ -15,8 +15,8 @@ from deployments.storage.dataset.behaviors import PATH, items_of
 from deployments.storage.dataset.selectors import versions_visible_to
 from deployments.storage.volume.selectors import volumes_visible_to
 from node.actors import invocation
-from node.pages.requests import demand, invoke, refusals_told
-from node.pages.stored import stored_page
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.pages.storage_lists import paginate_stored_rows
 
 SORTS = {
     "name": "dataset__name",
@@ -31,17 +31,17 @@ COLUMNS = (("name", "Dataset"), ("owner", "Owner"), ("size", "Size"), ("created"
 @login_required
 def dataset_list(request: HttpRequest) -> HttpResponse:
     """Show the versions that the person may mount."""
-    demand(request, "/dms/node/volume/list/datasets")
+    require_page_capabilities(request, "/dms/node/volume/list/datasets")
     identity = get_caller_identity(request)
-    listing = stored_page(
+    listing = paginate_stored_rows(
         versions_visible_to(identity),
         request.GET.dict(),
         fields=("dataset__name", "dataset__owner__name"),
         sorts=SORTS,
-        first="-created",
+        default_sort="-created",
     )
     rows = list(listing.page.object_list)
-    may, of_all = invocation.may(identity, f"{PATH}/withdraw"), can_see_all_deployments(identity)
+    may, of_all = invocation.can_invoke(identity, f"{PATH}/withdraw"), can_see_all_deployments(identity)
     withdraws = [may and (of_all or row.dataset.owner_id == identity.pk) for row in rows]
     context = {
         "listing": listing,
@@ -58,9 +58,9 @@ def volume_publish(request: HttpRequest, pk: int) -> HttpResponse:
     volume, form = get_object_or_404(volumes_visible_to(get_caller_identity(request)), pk=pk), request.POST
     whom = form.get("audience", "")
     audience = {"Site": whom == "site", "Team": whom if "/" in whom else "", "LentMachines": "lent" in form}
-    with refusals_told(request):
+    with flash_refusals(request):
         asked = {"Name": volume.name, "ID": volume.pk, "As": form.get("name") or volume.name}
-        invoke(request, f"{PATH}/publish", asked | audience)
+        invoke_as_user(request, f"{PATH}/publish", asked | audience)
         return redirect("datasets")
     return redirect("volume", pk=pk)
 
@@ -70,8 +70,8 @@ def volume_publish(request: HttpRequest, pk: int) -> HttpResponse:
 def dataset_withdraw(request: HttpRequest, pk: int) -> HttpResponse:
     """Withdraw one version."""
     version = get_object_or_404(versions_visible_to(get_caller_identity(request)), pk=pk)
-    with refusals_told(request):
+    with flash_refusals(request):
         name = format_qualified_name(version.dataset.owner, version.dataset.name)
-        invoke(request, f"{PATH}/withdraw", {"Name": name, "Version": version.number})
+        invoke_as_user(request, f"{PATH}/withdraw", {"Name": name, "Version": version.number})
         messages.info(request, f"{version} is withdrawn. Its files are deleted once nothing mounts them.")
     return redirect("datasets")

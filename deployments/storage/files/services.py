@@ -30,7 +30,7 @@ from deployments.spec.formats.ignore import Ignored
 from deployments.spec.formats.repository import Repository
 from deployments.spec.formats.results import Left
 from deployments.waiting import planned
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from node.selectors import host_node
 
 LINKS_MAX = 8
@@ -98,7 +98,7 @@ def results_source() -> ResultSource:
 
 def results_note(allocation: Allocation, left: Left) -> None:
     """Say on the timeline which results an allocation has left."""
-    text = "; ".join([f"{allocation} left results of {show_bytes(left.size)}", *left.left_out])
+    text = "; ".join([f"{allocation} left results of {format_byte_size(left.size)}", *left.left_out])
     record(allocation.deployment, EventKind.RESULTS, text, allocation=allocation, **asdict(left))
 
 

@@ -21,13 +21,13 @@ from deployments.storage.image.messages import (
 )
 from deployments.storage.image.selectors import demand_on_image, images_visible_to, users_of
 from node.actors.registry import Call, behavior
-from node.image.rules import asked_for
-from node.image.services import image_delete_ask, image_pull_ask
+from node.image.rules import resolve_image_ids
+from node.image.services import request_image_deletion, request_image_pull
 from node.machine.services.ledger import IMAGES
 from node.machine.services.onboarding import require_onboarded
 from node.models import Image
 from node.selectors import node_named
-from node.wake import node_queue, wake
+from node.wake import enqueue_on_commit, format_node_queue
 
 SHOWN = 10
 # The parts of an image's name: https://github.com/distribution/reference
@@ -71,8 +71,8 @@ def image_pull(call: Call, request: ImagePullRequest) -> ImagePullResponse:
         )
     node = node_named(request.node) if request.node else call.node
     require_onboarded(node)
-    row = image_pull_ask(node, call.invoker, name)
-    wake(IMAGES, queue=node_queue(node.pk))
+    row = request_image_pull(node, call.invoker, name)
+    enqueue_on_commit(IMAGES, queue=format_node_queue(node.pk))
     return ImagePullResponse(ok=True, name=row.wanted, node=node.name)
 
 
@@ -93,14 +93,14 @@ def image_delete(call: Call, request: ImageDeleteRequest) -> ImageDeleteResponse
     demand_on_image(call.invoker, row, call.path)
     if users := users_of([row], call.invoker)[row.pk]:
         raise _in_use(row, users)
-    image_delete_ask(row)
-    wake(IMAGES, queue=node_queue(row.node_id))
+    request_image_deletion(row)
+    enqueue_on_commit(IMAGES, queue=format_node_queue(row.node_id))
     return ImageDeleteResponse(ok=True, name=str(row), node=row.node.name, size_bytes=row.size_bytes)
 
 
 def _find(rows: QuerySet[Image], name: str) -> Image:
     there = list(rows.exclude(image_id=""))
-    keys = asked_for([name], {row.image_id: row.names for row in there})
+    keys = resolve_image_ids([name], {row.image_id: row.names for row in there})
     found = [row for row in there if row.image_id in keys] or list(rows.filter(image_id="", wanted=name))
     if not found:
         refusal = not_found("image", name)

@@ -11,7 +11,7 @@ from typing import Final
 
 from deployments.spec.ensemble.workload.build import CONTEXT, SECRETS
 from deployments.spec.ensemble.workload.model import Workload
-from node.image.rules import full_name
+from node.image.rules import normalize_image_name
 
 # The names of images that nodes build for one owner each. No registry has a name in this domain.
 BUILT: Final = "dms-build.local/"
@@ -80,5 +80,5 @@ def sources_of(reference: str, known_as: Collection[str]) -> tuple[str, ...]:
     """Return NAME@DIGEST for each of an image's `RepoDigests` that is of the repository of `reference`."""
     name = reference.partition("@")[0]
     digests = sorted({one.partition("@")[2] for one in known_as})
-    listed = set(map(full_name, known_as))
-    return tuple(source for digest in digests if full_name(source := f"{name}@{digest}") in listed)
+    listed = set(map(normalize_image_name, known_as))
+    return tuple(source for digest in digests if normalize_image_name(source := f"{name}@{digest}") in listed)

@@ -20,10 +20,10 @@ from deployments.spec.ensemble.workload.build import BUILD
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.storage.image.rules import Ran, image_of
 from deployments.waiting import Planned, planned, unplaced
-from node.image.rules import asked_for
-from node.machine.rules.instances import public_id
+from node.image.rules import resolve_image_ids
+from node.machine.rules.instances import to_public_allocation_id
 from node.models import Image, KeptContainer, Node
-from node.volume.people import keeper
+from node.volume.person_keys import build_keeper_id
 
 
 def images_visible_to(identity: Identity) -> QuerySet[Image]:
@@ -93,7 +93,9 @@ def _built(rows: QuerySet[Allocation]) -> dict[str, str]:
     """Return the names of the images that nodes build for allocations."""
     fields = ("pk", "deployment_id", "node__identity__did", "owner__did", "deployment__person")
     return {
-        pk: image_of(Workload.of(params), node=node, owner=keeper(owner, person), deployment=deployment)
+        pk: image_of(
+            Workload.of(params), node=node, owner=build_keeper_id(owner, person), deployment=deployment
+        )
         for pk, deployment, node, owner, person, params in rows.filter(
             spec__execution__params__has_key=BUILD
         ).values_list(*fields, "spec__execution__params")
@@ -129,17 +131,19 @@ def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
     seen = dict(visible_to(identity).filter(pk__in={line[1] for line in lines}).values_list("pk", "name"))
     for pk, deployment, node_id, reference in lines:
         there = nodes[node_id]
-        for key in asked_for([str(reference)], {name: row.names for name, row in there.items()}):
+        for key in resolve_image_ids([str(reference)], {name: row.names for name, row in there.items()}):
             if deployment in seen:
-                found[there[key].pk].allocations.append(public_id(pk))
-                found[there[key].pk].deployments[public_id(pk)] = seen[deployment]
+                found[there[key].pk].allocations.append(to_public_allocation_id(pk))
+                found[there[key].pk].deployments[to_public_allocation_id(pk)] = seen[deployment]
             else:
                 found[there[key].pk].others += 1
     # An update has instances, or waits for their places.
     for work in (one for one in planned() if not isinstance(one.by, Deployment)):
         for node in machines:
             there = nodes[node.pk]
-            for key in asked_for(_images_on(node, work), {name: row.names for name, row in there.items()}):
+            for key in resolve_image_ids(
+                _images_on(node, work), {name: row.names for name, row in there.items()}
+            ):
                 if whole or work.by.owner_id == identity.pk:
                     found[there[key].pk].later.append(str(work))
                 else:

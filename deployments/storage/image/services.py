@@ -22,13 +22,13 @@ from deployments.spec.ensemble.workload.machine import PLACE, disk_place
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.formats.entries import FILE
 from deployments.storage.files.services import shared_store, store_of
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 
 VM: Final = "vm"
 _HINT: Final = f"{DMS} vm image delete NAME deletes one"
 NAMES = Supply("disk images", "vm_images_max_count", "too_many", _HINT, status=409)
 ROOM = Supply(
-    "room for disk images", "vm_images_max_bytes", "images_full", _HINT, status=409, shown=show_bytes
+    "room for disk images", "vm_images_max_bytes", "images_full", _HINT, status=409, shown=format_byte_size
 )
 
 

@@ -14,8 +14,8 @@ from deployments.models import VmImage
 from deployments.storage.image.selectors import images_visible_to, users_of
 from node.actors import invocation
 from node.models import Node
-from node.pages.requests import demand, invoke, refusals_told
-from node.pages.stored import stored_page
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.pages.storage_lists import paginate_stored_rows
 
 LIST = "/dms/node/image/list"
 PULL = "/dms/node/image/pull"
@@ -40,15 +40,15 @@ COLUMNS = (
 @login_required
 def image_list(request: HttpRequest) -> HttpResponse:
     """Show the images that the person may see, and what uses them."""
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
     rows, whose = images_visible_to(identity), request.GET.get("whose") == "site"
-    listing = stored_page(
+    listing = paginate_stored_rows(
         rows.filter(Q(brought=True) | Q(image_id="")) if whose else rows,
         request.GET.dict(),
         fields=("label", "owner__name", "node__name"),
         sorts=SORTS,
-        first="-size",
+        default_sort="-size",
     )
     shown = list(listing.page.object_list)
     users = users_of(shown, identity)
@@ -58,10 +58,10 @@ def image_list(request: HttpRequest) -> HttpResponse:
         "rows": [(row, users[row.pk]) for row in shown],
         "columns": COLUMNS,
         "nodes": Node.objects.filter(left_at=None).order_by("created_at"),
-        "may_pull": invocation.may(identity, PULL),
-        "may_delete": invocation.may(identity, DELETE),
+        "may_pull": invocation.can_invoke(identity, PULL),
+        "may_delete": invocation.can_invoke(identity, DELETE),
         "vm_images": VmImage.objects.select_related("owner"),
-        "may_add_disk": invocation.may(identity, "/dms/node/vm/image/add"),
+        "may_add_disk": invocation.can_invoke(identity, "/dms/node/vm/image/add"),
     }
     return render(request, "deployments/images.html", context)
 
@@ -70,9 +70,9 @@ def image_list(request: HttpRequest) -> HttpResponse:
 @login_required
 def image_pull(request: HttpRequest) -> HttpResponse:
     """Pull an image in advance."""
-    with refusals_told(request):
+    with flash_refusals(request):
         asked = {"Name": request.POST.get("name", ""), "Node": request.POST.get("node", "")}
-        answer = invoke(request, PULL, asked)
+        answer = invoke_as_user(request, PULL, asked)
         messages.info(request, f"{answer['Node']} pulls {answer['Name']}. The list shows the progress.")
     return redirect("images")
 
@@ -82,8 +82,8 @@ def image_pull(request: HttpRequest) -> HttpResponse:
 def image_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete an image, or cancel its pull."""
     image = get_object_or_404(images_visible_to(get_caller_identity(request)), pk=pk)
-    with refusals_told(request):
+    with flash_refusals(request):
         name = image.wanted or image.image_id
-        invoke(request, DELETE, {"Name": name, "Node": image.node.name})
+        invoke_as_user(request, DELETE, {"Name": name, "Node": image.node.name})
         messages.info(request, f"The image {image} is deleted. Its room will be free in a moment.")
     return redirect("images")

@@ -15,7 +15,7 @@ from typing import Final
 from uuid import UUID
 
 from capabilities.config.numbers import NUMBERS
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 
 # With its ending, a kept name has at most 128 characters like any other.
 STEM_MAX: Final = 100
@@ -80,4 +80,6 @@ def backup_words(saved_at: datetime | None, now: datetime) -> str:
     """Return how a sentence names a backup, with its age."""
     if saved_at is None:
         return "a backup that has been deleted since"
-    return f"its backup of {moment(saved_at)}, which is {span((now - saved_at).total_seconds())} old"
+    return (
+        f"its backup of {moment(saved_at)}, which is {format_time_span((now - saved_at).total_seconds())} old"
+    )

@@ -18,16 +18,18 @@ from deployments.storage.backup.selectors import left_out_by_service
 from deployments.storage.recovery.rules import lease_over, moment, next_try
 from deployments.storage.transfer.incoming import demand_room
 from node.backup.models import Snapshot
-from node.backup.selectors import repository
+from node.backup.selectors import find_backup_repository
 from node.models import Node, Volume
-from node.selectors import onboarded
+from node.selectors import find_onboarded_resources
 
 
 def is_gone(node: Node, now: datetime) -> bool:
     """Say whether a node of this site is lost for longer than its lease, or has been given up."""
     if node.site:
         return False
-    return lease_over(node.lost_at, now) or (node.left_at is not None and onboarded(node) is None)
+    return lease_over(node.lost_at, now) or (
+        node.left_at is not None and find_onboarded_resources(node) is None
+    )
 
 
 def newest_backup(volume: Volume) -> Snapshot | None:
@@ -81,7 +83,7 @@ def _unsaved(volumes: Sequence[Volume]) -> str:
         if newest_backup(volume) is None and not left_out_by_service(volume):
             return (
                 f"the volume {volume.name} has no backup"
-                if repository()
+                if find_backup_repository()
                 else "this site has no backups set up"
             )
     return ""

@@ -24,9 +24,9 @@ from deployments.storage.volume.removal import TAKE_AWAY
 from node.backup.models import Snapshot
 from node.models import Node, Volume
 from node.notice.rules.kinds import Kind
-from node.notice.services import notify
-from node.volume.services import volume_delete_ask, volume_rename
-from node.wake import node_queue, wake
+from node.notice.services import notify_person
+from node.volume.services import rename_volume_row, request_volume_deletion
+from node.wake import enqueue_on_commit, format_node_queue
 
 
 def restores_open(deployment: Deployment, recovery: Recovery, now: datetime) -> None:
@@ -80,14 +80,14 @@ def volumes_adopt(deployment: Deployment, recovery: Recovery, now: datetime) -> 
         else:
             volume_leave_out(volume, left_out=True)
             begins = f"begins empty on {recovery.target.name}, because its service leaves it out of backups"
-        volume_rename(volume, name)
+        rename_volume_row(volume, name)
         text = f"volume {volume.name} {begins}; the one on {recovery.origin} is kept as {name}"
         backup_at = saved_at and saved_at.isoformat()
         record(deployment, EventKind.RECOVERY, f"the {text}", kept_as=name, backup_at=backup_at)
         sentences.append(f"The {text}.")
     restores_for(deployment.pk, recovery.node).update(deployment_key="")
     # Data is missing from now on, so the owner is told even if they are watching.
-    notify(
+    notify_person(
         deployment.owner,
         Kind.MUST_MOVE,
         key=f"recovered:{deployment.pk}:{recovery.node}:{now.timestamp()}",
@@ -162,5 +162,5 @@ def _discard(restores: QuerySet[Transfer]) -> None:
             continue
         # A whole copy must not stay: it would pass for the volume. Only one that somebody has mounted is theirs.
         unused = Volume.objects.filter(pk=restore.copy_id or 0, copy_key=restore.key.hex, mounted_at=None)
-        if (copy := unused.first()) and volume_delete_ask(copy):
-            wake(TAKE_AWAY, queue=node_queue(copy.node_id))
+        if (copy := unused.first()) and request_volume_deletion(copy):
+            enqueue_on_commit(TAKE_AWAY, queue=format_node_queue(copy.node_id))

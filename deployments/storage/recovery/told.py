@@ -17,9 +17,9 @@ from deployments.storage.backup.selectors import left_out_by_service
 from deployments.storage.recovery.selectors import is_gone, newest_backup, why_stranded
 from deployments.storage.volume.places import VolumeHomes, places_of
 from deployments.storage.volume.remote.selectors import name_of
-from node.backup.selectors import repository
+from node.backup.selectors import find_backup_repository
 from node.notice.rules.kinds import Kind
-from node.notice.services import notify
+from node.notice.services import notify_person
 
 OTHER_SITE: Final = "a backup takes the place of a volume only if that is on a machine of this site"
 
@@ -43,7 +43,7 @@ def recovery_warnings(deployment: Deployment, ensemble: Ensemble) -> list[Proble
 
 def _of_backups(place: VolumeHomes) -> Iterator[tuple[str, str]]:
     waits, home = f"{place.spec.name} would wait for its lost machine", place.home
-    if (backups := repository()) is None:
+    if (backups := find_backup_repository()) is None:
         hint = f"an administrator sets them up: {DMS} backups set ADDRESS"
         yield f"{waits}: this site has no backups set up", hint
         return
@@ -86,7 +86,7 @@ def stranded_tell(deployment: Deployment, ensemble: Ensemble, nodes: Collection[
             continue
         record(deployment, EventKind.RECOVERY, text)
         # The cause may quote the repository, and a notice leaves the site.
-        notify(
+        notify_person(
             deployment.owner,
             Kind.FAILED,
             key=f"stranded:{deployment.pk}:{node}:{since.timestamp()}",

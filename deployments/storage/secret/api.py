@@ -10,7 +10,7 @@ from rest_framework import serializers, viewsets
 from capabilities.caller import get_caller_identity
 from deployments.models import Secret
 from deployments.storage.secret.selectors import demand_own_secret, secrets_visible_to
-from node.pages.verbs import Members, Verb, Verbs
+from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
 
 SET = "/dms/node/deployment/secret/set"
 
@@ -32,9 +32,9 @@ class SecretViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Secret]):
 
     capability: ClassVar = "/dms/node/deployment/secret/list"
     verbs: ClassVar = {
-        "create": Verb(SET),
-        "update": Verb(SET),
-        "destroy": Verb("/dms/node/deployment/secret/delete"),
+        "create": BehaviorAction(SET),
+        "update": BehaviorAction(SET),
+        "destroy": BehaviorAction("/dms/node/deployment/secret/delete"),
     }
     addressed = ("name", "team")
     serializer_class = SecretSerializer
@@ -47,13 +47,13 @@ class SecretViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Secret]):
     def get_queryset(self) -> QuerySet[Secret]:
         return secrets_visible_to(get_caller_identity(self.request))
 
-    def row(self) -> Members:
+    def row(self) -> RequestFields:
         """Name a secret of the caller or of a team."""
         secret = self.get_object()
         demand_own_secret(get_caller_identity(self.request), secret)
         return {"name": secret.name, "team": str(secret.team or "")}
 
-    def made(self, members: Members, result: Members) -> tuple[int, bool]:
+    def identify_created_row(self, members: RequestFields, result: RequestFields) -> tuple[int, bool]:
         """Return the id of the stored secret, and whether there was none of its name."""
         rows = self.get_queryset().filter(name=members["name"])
         rows = rows.filter(Q(owner=get_caller_identity(self.request)) | Q(team__isnull=False))

@@ -10,7 +10,7 @@ from rest_framework import serializers, viewsets
 from capabilities.caller import get_caller_identity
 from deployments.models import Transfer
 from deployments.storage.transfer.selectors import transfers_visible_to
-from node.pages.verbs import Members, Verb, Verbs
+from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
 
 
 class TransferSerializer(serializers.ModelSerializer[Transfer]):
@@ -40,7 +40,7 @@ class TransferViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Transfer]):
     """Copies of volumes, under way and ended. `POST /volumes/ID/copy/` begins one."""
 
     capability = "/dms/node/volume/copy/list"
-    verbs: ClassVar = {"cancel": Verb("/dms/node/volume/copy/cancel")}
+    verbs: ClassVar = {"cancel": BehaviorAction("/dms/node/volume/copy/cancel")}
     addressed = ("id",)
     serializer_class = TransferSerializer
     queryset = Transfer.objects.none()
@@ -49,7 +49,7 @@ class TransferViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Transfer]):
     search_fields: ClassVar = ["name"]
     ordering: ClassVar = ["-pk"]
 
-    def row(self) -> Members:
+    def row(self) -> RequestFields:
         """Name the copy by its number."""
         return {"id": self.get_object().pk}
 

@@ -19,7 +19,7 @@ from deployments.storage.transfer.services import transfer_end, transfer_open
 from deployments.storage.volume.behaviors import volume_meant
 from deployments.storage.volume.selectors import demand_on_volume
 from node.actors.registry import Call, behavior
-from node.peers.services.remote_nodes import machine_named
+from node.peers.services.remote_nodes import resolve_any_site_node
 
 
 @behavior(
@@ -38,7 +38,7 @@ def volume_copy(call: Call, request: VolumeCopyRequest) -> CopyItem:
             f"{row.name} belongs to {row.owner}: only they or an administrator may replace a volume of theirs"
         )
         raise Refusal("not_authorized", text, status=403, hint="copy it under a name that is free")
-    target = machine_named(request.to) if request.to else row.node
+    target = resolve_any_site_node(request.to) if request.to else row.node
     return copy_item(transfer_open(row, target, replace=request.replace, name=request.new_name or ""))
 
 

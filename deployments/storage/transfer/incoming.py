@@ -1,7 +1,7 @@
 """Half-made copies. Such a copy is a volume with `incoming_at`: it counts as disk, and nothing can mount it.
 
 It is made under its final name, so one change of its row makes it a volume. One that replaces a volume is made beside
-that one, which stays whole until then; `volumes_set_aside` exchanges their folders before anything opens one.
+that one, which stays whole until then; `rename_pending_volume_folders` exchanges their folders before anything opens one.
 """
 
 from __future__ import annotations
@@ -21,16 +21,21 @@ from deployments.storage.volume.remote.messages import ReceiveRequest
 from deployments.storage.volume.removal import TAKE_AWAY, volume_delete
 from deployments.storage.volume.room import rooms_on
 from deployments.storage.volume.selectors import mounted_by
-from node.capability.rules.preferences import Facts, compare
-from node.machine.rules.quantities import show_bytes
+from node.capability.rules.preferences import WorkRequestFacts, compare
+from node.machine.rules.quantities import format_byte_size
 from node.machine.rules.resources import Resources
-from node.machine.services.ledger import draining_reasons
+from node.machine.services.ledger import list_draining_reasons
 from node.models import Node, Volume
-from node.pages.live import changed
-from node.selectors import onboarded
-from node.volume.people import folder_name, name_parts, name_with_key, person_key
-from node.volume.services import BESIDE
-from node.wake import node_queue, wake
+from node.pages.live import publish_live_update
+from node.selectors import find_onboarded_resources
+from node.volume.person_keys import (
+    append_person_key,
+    derive_keeper_folder,
+    derive_person_key,
+    split_person_key,
+)
+from node.volume.services import COPY_PREFIX
+from node.wake import enqueue_on_commit, format_node_queue
 
 # The limit holds for one owner at a time, who may be another site.
 COPIES_MAX: Final = 64
@@ -40,7 +45,7 @@ def demand_name(there: Volume | None, *, replace: bool) -> None:
     """Raise Refusal unless a copy can have the name of the volume `there`."""
     if there is None or there.pk is None or there.incoming_at:
         return
-    name, node = name_parts(there.name)[0], there.node.name
+    name, node = split_person_key(there.name)[0], there.node.name
     if there.disputed or not (replace or there.missing_at):
         hint = f"--replace overwrites it, and {DMS} volume delete {name} --node {node} deletes it"
         raise Refusal("volume_exists", f"{node} has a volume called {name} already", status=409, hint=hint)
@@ -56,7 +61,7 @@ def demand_room(node: Node, owner: Identity, size_bytes: int) -> None:
     """Raise Refusal unless a node of this site has room for a copy of this size."""
     for left, why in rooms_on(node, owner):
         if size_bytes > left:
-            raise Refusal("no_room", f"the copy needs {show_bytes(size_bytes)}, and {why}", status=409)
+            raise Refusal("no_room", f"the copy needs {format_byte_size(size_bytes)}, and {why}", status=409)
 
 
 def row_for(node: Node, owner: Identity, folder: str, name: str) -> Volume:
@@ -64,7 +69,7 @@ def row_for(node: Node, owner: Identity, folder: str, name: str) -> Volume:
     place = {"node": node, "folder": folder, "name": name}
     row = Volume.objects.select_for_update().filter(**place).first() or Volume(**place)
     if row.delete_wanted:
-        text = f"the former volume {name_parts(name)[0]} on {node.name} is still being deleted"
+        text = f"the former volume {split_person_key(name)[0]} on {node.name} is still being deleted"
         raise Refusal("volume_going", text, status=409)
     row.owner = owner
     return row
@@ -72,9 +77,9 @@ def row_for(node: Node, owner: Identity, folder: str, name: str) -> Volume:
 
 def row_there(node: Node, owner: Identity, name: str) -> Volume:
     """Return the same for a volume on another site, with the name that it has there."""
-    key = person_key(owner.did, node.site)
+    key = derive_person_key(owner.did, node.site)
     row = row_for(node, owner, key, name)
-    row.stored_as = row.stored_as or name_with_key(row.name, key)
+    row.stored_as = row.stored_as or append_person_key(row.name, key)
     return row
 
 
@@ -85,7 +90,7 @@ def incoming_open(node: Node, owner: Identity, asked: ReceiveRequest, now: datet
     """
     with transaction.atomic():
         Node.objects.select_for_update(no_key=True).filter(pk=node.pk).exists()
-        final = row_for(node, owner, folder_name(owner.did), asked.name)
+        final = row_for(node, owner, derive_keeper_folder(owner.did), asked.name)
         if final.copy_key == asked.key and not final.incoming_at:
             return final
         row = half_made(final, asked)
@@ -103,7 +108,7 @@ def half_made(final: Volume, asked: ReceiveRequest) -> Volume:
     if not asked.replace:
         return final
     assert final.owner is not None
-    row = row_for(final.node, final.owner, final.folder, f"{BESIDE}{asked.key}")
+    row = row_for(final.node, final.owner, final.folder, f"{COPY_PREFIX}{asked.key}")
     row.becomes = final.name
     return row
 
@@ -112,7 +117,7 @@ def demand_welcome(node: Node, owner: Identity, now: datetime) -> None:
     """Raise Refusal unless the node would take work of this owner, too."""
     owners = {name: value for name, value in node.preferences.items() if name == "owners"}
     nothing = Resources()
-    facts = Facts(
+    facts = WorkRequestFacts(
         owner=owner.did,
         executors=frozenset(),
         needed=nothing,
@@ -121,8 +126,8 @@ def demand_welcome(node: Node, owner: Identity, now: datetime) -> None:
         offered=None,
         now=now,
     )
-    texts = [reason.message for reason in (*draining_reasons(node), *compare(owners, facts))]
-    if onboarded(node) is None:
+    texts = [reason.message for reason in (*list_draining_reasons(node), *compare(owners, facts))]
+    if find_onboarded_resources(node) is None:
         texts.append("it offers nothing")
     if texts:
         raise Refusal("not_taken", f"{node.name} takes no copy: {'; '.join(texts)}", status=409)
@@ -152,13 +157,13 @@ def _store(row: Volume, asked: ReceiveRequest) -> None:
         row.deployment_name, row.allocation_name = asked.deployment_name, asked.allocation_name
         row.destination, row.deployment_key = asked.destination, asked.deployment_key
     row.save()
-    changed(f"node.{row.node_id}", f"identity.{row.owner_id}")
+    publish_live_update(f"node.{row.node_id}", f"identity.{row.owner_id}")
 
 
 def incoming_keep(node: Node, owner: Identity, asked: ReceiveRequest, now: datetime) -> Volume:
     """Make a whole copy on a node of this site a volume, and return that. Raise Refusal while its name is in use."""
     with transaction.atomic():
-        final = row_for(node, owner, folder_name(owner.did), asked.name)
+        final = row_for(node, owner, derive_keeper_folder(owner.did), asked.name)
         if final.copy_key == asked.key and not final.incoming_at:
             return final
         row = half_made(final, asked)
@@ -168,7 +173,7 @@ def incoming_keep(node: Node, owner: Identity, asked: ReceiveRequest, now: datet
             demand_name(final, replace=True)
             Volume.objects.filter(pk=row.pk).update(delete_wanted=True)
         incoming_whole(final, asked, now)
-        wake(TAKE_AWAY, queue=node_queue(node.pk))
+        enqueue_on_commit(TAKE_AWAY, queue=format_node_queue(node.pk))
     return final
 
 

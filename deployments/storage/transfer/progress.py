@@ -32,7 +32,7 @@ from deployments.storage.transfer.services import (
 from deployments.storage.volume.remote.messages import ReceiveRequest
 from deployments.storage.volume.removal import volume_delete
 from deployments.storage.volume.selectors import mounted_by, mounts_of
-from node.machine.signals import freed
+from node.machine.signals import capacity_freed
 from node.models import Volume
 from node.selectors import host_node
 
@@ -209,7 +209,7 @@ def transfer_done(transfer: Transfer, asked: ReceiveRequest) -> None:
             copy.mounted_at, copy.last_allocation = before.mounted_at, before.last_allocation
         copy.save()
         Transfer.objects.filter(pk=transfer.pk).update(copy=copy)
-        freed.send(sender=None, node_id=host_node().pk)  # deployments may wait for this volume
+        capacity_freed.send(sender=None, node_id=host_node().pk)  # deployments may wait for this volume
 
 
 def transfers_due(now: datetime) -> list[Transfer]:

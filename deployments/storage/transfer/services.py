@@ -18,9 +18,9 @@ from deployments.spec.formats.bundle import CACHES_VOLUME, FILES_VOLUME, MANAGED
 from deployments.storage.transfer.incoming import demand_name, demand_room, demand_welcome
 from deployments.storage.volume.removal import volume_delete
 from node.models import Node, Peer, Volume
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 from node.peers.rules.multiaddr import is_multiaddr
-from node.wake import NETWORK, wake
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 # The first release whose sites send and receive volumes.
 COPY_SINCE: Final = "0.3.0"
@@ -52,7 +52,7 @@ def transfer_open(
             moves=update is not None,
             total_bytes=volume.used_bytes,
         )
-        wake(COPY, transfer.pk, queue=NETWORK)
+        enqueue_on_commit(COPY, transfer.pk, queue=NETWORK_QUEUE)
     return transfer
 
 
@@ -117,11 +117,11 @@ def demand_able(node: Node) -> None:
     peer = Peer.objects.filter(did=node.site).first()
     if peer is None:
         raise Refusal("not_found", f"the site of {node.name} is no longer known", status=409)
-    if not peer.reaches(COPY_SINCE):
+    if not peer.has_min_release(COPY_SINCE):
         runs = f"release {peer.version}" if peer.version else "an earlier release"
         text = f"{peer} runs {runs}, which can neither send nor receive volumes: {COPY_SINCE} can"
         raise Refusal("older_release", text, status=409)
-    if all(map(is_multiaddr, peer.addresses)) and not peer.reaches(TUNNELS_SINCE):
+    if all(map(is_multiaddr, peer.addresses)) and not peer.has_min_release(TUNNELS_SINCE):
         text = f"{peer} has published no https:// address, and volumes travel over libp2p from {TUNNELS_SINCE} on"
         raise Refusal("no_https", text, status=409)
 
@@ -129,7 +129,7 @@ def demand_able(node: Node) -> None:
 def transfer_finish(transfer: Transfer) -> None:
     """Copy the rest, and make the copy a volume. Nothing may write to the source any more."""
     if transfer_set(transfer, TransferState.FINISHING, was=(TransferState.COPYING, TransferState.CAUGHT_UP)):
-        wake(FINISH, transfer.pk, queue=NETWORK)
+        enqueue_on_commit(FINISH, transfer.pk, queue=NETWORK_QUEUE)
 
 
 def transfer_cancel(transfer: Transfer) -> None:
@@ -176,8 +176,8 @@ def transfer_set(
 
 def transfer_announce(transfer: Transfer) -> None:
     """Tell open pages and the engine that a transfer has another state or reason."""
-    changed(f"identity.{transfer.owner_id}")
+    publish_live_update(f"identity.{transfer.owner_id}")
     if transfer.deployment_key:
-        wake(ADVANCE, transfer.deployment_key, queue="orchestrator")
+        enqueue_on_commit(ADVANCE, transfer.deployment_key, queue="orchestrator")
     for key in Update.objects.filter(pk=transfer.update_id or 0).values_list("deployment", flat=True):
-        wake(ADVANCE, key, queue="orchestrator")
+        enqueue_on_commit(ADVANCE, key, queue="orchestrator")

@@ -39,9 +39,9 @@ from deployments.storage.volume.selectors import (
 )
 from deployments.storage.volume.tickets import files_ticket
 from node.actors.registry import Call, behavior
-from node.machine.rules.instances import public_id
+from node.machine.rules.instances import to_public_allocation_id
 from node.models import Node, Volume
-from node.peers.services.remote_nodes import machine_named
+from node.peers.services.remote_nodes import resolve_any_site_node
 from node.selectors import find_node, node_named
 
 SHOWN = 10
@@ -70,7 +70,7 @@ def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
         **_item(row, users).model_dump(),
         mounts=[
             VolumeMount(
-                allocation=public_id(mount.allocation_id),
+                allocation=to_public_allocation_id(mount.allocation_id),
                 deployment=mount.deployment_name,
                 waits=mount.waits,
                 destination=mount.destination,
@@ -102,7 +102,7 @@ def volume_created(call: Call, request: VolumeCreateRequest) -> VolumeItem:
         raise Refusal(
             "volume_exists", text, status=409, hint=f"{DMS} volume copy brings it to another machine"
         )
-    node = machine_named(request.node) if request.node else call.node
+    node = resolve_any_site_node(request.node) if request.node else call.node
     return _item(volume_create(call.invoker, node, request.name, call.now), Users([]))
 
 
@@ -226,7 +226,7 @@ def _item(row: Volume, users: Users) -> VolumeItem:
         measured_at=row.measured_at.isoformat() if row.measured_at else None,
         mounted_at=row.mounted_at.isoformat() if row.mounted_at else None,
         created_at=row.created_at.isoformat(),
-        mounted_by=[public_id(key) for key in users.allocations],
+        mounted_by=[to_public_allocation_id(key) for key in users.allocations],
         later=users.later,
         others=users.others,
     )

@@ -32,7 +32,7 @@ from deployments.storage.recovery.selectors import is_gone, unfit_nodes, why_str
 from deployments.storage.volume.remote.selectors import name_of
 from deployments.storage.volume.services import unfinished_called
 from node.models import Node, Peer, Volume
-from node.workers.selectors import is_lost
+from node.workers.selectors import is_node_worker_lost
 
 # No node has this peer id, so a request with it gets no bid.
 NOWHERE: Final = "nowhere"
@@ -272,7 +272,7 @@ def _may_leave(deployment: Deployment, place: VolumeHomes) -> bool:
         return False
     # `updated_at` is the time at which the redeployment began.
     asked = BidRequest.objects.filter(deployment=deployment, created_at__gt=deployment.updated_at)
-    return home is None or (not home.site and is_lost(home, timezone.now())) or asked.exists()
+    return home is None or (not home.site and is_node_worker_lost(home, timezone.now())) or asked.exists()
 
 
 def note_left_behind(deployment: Deployment, ensemble: Ensemble, nodes: Mapping[str, Node]) -> None:

@@ -12,12 +12,12 @@ from deployments.rules.users import Users
 from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME
 from deployments.storage.volume.remote.selectors import only_listed
 from deployments.storage.volume.selectors import users_seen
-from node.machine.signals import freed
+from node.machine.signals import capacity_freed
 from node.models import Volume
 from node.selectors import host_node
-from node.volume.people import COMPARE
-from node.volume.services import volume_delete_ask, volume_gone
-from node.wake import NETWORK, node_queue, wake
+from node.volume.person_keys import COMPARE
+from node.volume.services import delete_volume_row, request_volume_deletion
+from node.wake import NETWORK_QUEUE, enqueue_on_commit, format_node_queue
 
 TAKE_AWAY: Final = "workers.tasks.execute.disks"
 SHOWN: Final = 10
@@ -45,7 +45,7 @@ def volume_delete(row: Volume, asker: Identity | None = None) -> None:
         text = f"volume {row.name} is being copied to {copying.target.name}"
         raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volume cancel {copying.pk} ends that")
     if row.missing_at and not node.site:
-        volume_gone(row)
+        delete_volume_row(row)
         return
     # Each person who used a disputed volume has a row of it.
     rows = list(Volume.objects.filter(node=node, stored_as=row.stored_as)) if row.disputed else [row]
@@ -55,7 +55,7 @@ def volume_delete(row: Volume, asker: Identity | None = None) -> None:
         later=[words for one in found for words in one.later],
         others=sum(one.others for one in found),
     )
-    if users or not all(map(volume_delete_ask, rows)):
+    if users or not all(map(request_volume_deletion, rows)):
         only_later = users.later and not users.allocations
         named = users.named(SHOWN) or "an allocation that has just begun"
         raise Refusal(
@@ -71,9 +71,9 @@ def volume_delete(row: Volume, asker: Identity | None = None) -> None:
             ),
         )
     if node.site:
-        wake(COMPARE, node.site, queue=NETWORK)
-        freed.send(sender=None, node_id=host_node().pk)
+        enqueue_on_commit(COMPARE, node.site, queue=NETWORK_QUEUE)
+        capacity_freed.send(sender=None, node_id=host_node().pk)
     elif node.left_at is None:
-        wake(TAKE_AWAY, queue=node_queue(row.node_id))
+        enqueue_on_commit(TAKE_AWAY, queue=format_node_queue(row.node_id))
     else:
-        volume_gone(row)  # its files are on a machine that has left the site
+        delete_volume_row(row)  # its files are on a machine that has left the site

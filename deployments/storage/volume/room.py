@@ -6,12 +6,12 @@ from typing import NamedTuple
 
 from capabilities.models import Identity
 from deployments.storage.volume.selectors import disk_quota
-from node.machine.rules.quantities import show_bytes
-from node.machine.services.kept import kept_bytes
+from node.machine.rules.quantities import format_byte_size
+from node.machine.services.kept_containers import sum_kept_container_bytes
 from node.machine.services.ledger import ledger
 from node.models import Node
-from node.selectors import onboarded
-from node.volume.services import volumes_bytes
+from node.selectors import find_onboarded_resources
+from node.volume.services import sum_settled_volume_bytes
 
 
 class DiskLimit(NamedTuple):
@@ -33,18 +33,16 @@ def list_owner_limits(node: Node, owner: Identity | None) -> list[DiskLimit]:
     used, quota = disk_quota(owner)
     if owner is not None and quota is not None:
         left = max(0, quota - used)
-        reason = f"the owner's quota leaves room for {show_bytes(left)}"
+        reason = f"the owner's quota leaves room for {format_byte_size(left)}"
         limits.append(DiskLimit(left, reason, f"quota:{owner.pk}"))
-    if (offer := onboarded(node)) is not None:
+    if (offer := find_onboarded_resources(node)) is not None:
         view = ledger(node)
         left = view.free.disk_bytes + view.spare_bytes
-        reason = f"{node.name} offers no more than {show_bytes(left)} of free disk"
+        reason = f"{node.name} offers no more than {format_byte_size(left)} of free disk"
         limits.append(DiskLimit(left, reason, f"offer:{node.pk}"))
         if owner is not None and (percent := node.preferences.get("owner_share")):
-            held = volumes_bytes(node, owner) + kept_bytes(node, owner=owner)
+            held = sum_settled_volume_bytes(node, owner) + sum_kept_container_bytes(node, owner=owner)
             left = max(0, int(offer.disk_bytes * percent / 100) - held)
-            reason = (
-                f"one owner may use {percent:g} % of {node.name}, which leaves room for {show_bytes(left)}"
-            )
+            reason = f"one owner may use {percent:g} % of {node.name}, which leaves room for {format_byte_size(left)}"
             limits.append(DiskLimit(left, reason, f"share:{node.pk}:{owner.pk}"))
     return limits

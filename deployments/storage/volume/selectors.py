@@ -26,7 +26,7 @@ from deployments.spec.formats.bundle import FILES_VOLUME
 from deployments.waiting import Planned, Unplaced, planned, unplaced
 from node.machine.rules.resources import Resources
 from node.models import Node, Volume
-from node.selectors import onboarded
+from node.selectors import find_onboarded_resources
 
 FILES = "/dms/node/volume/files"
 
@@ -236,7 +236,7 @@ def _disk_limit(spec: AllocationSpec, node: Node) -> int:
     """Return how much an allocation may write; 0 if that is the whole offer of a node of another site."""
     reserved = Resources(disk_bytes=spec.resources.disk_bytes)
     disk = {"disk": spec.resources.details.get("disk", {})}
-    return ceiling(disk, reserved, onboarded(node) or reserved).disk_bytes
+    return ceiling(disk, reserved, find_onboarded_resources(node) or reserved).disk_bytes
 
 
 def disk_quota(owner: Identity | None) -> tuple[int, int | None]:

@@ -28,7 +28,7 @@ from deployments.spec.ensemble.model import VolumeSpec
 from deployments.storage.volume.removal import volume_delete
 from deployments.storage.volume.told import Told
 from node.models import Node, Volume
-from node.volume.people import name_parts, name_with_key
+from node.volume.person_keys import append_person_key, split_person_key
 
 _UNFIT = re.compile(r"[^A-Za-z0-9]+")
 WORD_MAX = 30
@@ -91,7 +91,7 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
     place = {"deployment_name": deployment.name, "allocation_name": allocation.name, "destination": path}
     owned = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id)
     alike = owned.filter(delete_wanted=False, **place).order_by("-mounted_at", "pk")
-    rows = [row for row in alike if name_parts(row.name)[1] == deployment.person]
+    rows = [row for row in alike if split_person_key(row.name)[1] == deployment.person]
     if own := next((row for row in rows if row.deployment_key == deployment.pk), None):
         return own.name
     holders = Deployment.objects.filter(IN_SERVICE, pk__in=[row.deployment_key for row in rows])
@@ -112,7 +112,7 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
         found = next((row for row in rows if row.deployment_key not in running), None)
     taken = {row.name for row in rows}
     names = (
-        name_with_key(name_for(deployment.name, allocation.name, path, number), deployment.person)
+        append_person_key(name_for(deployment.name, allocation.name, path, number), deployment.person)
         for number in count(1)
     )
     name = found.name if found else next(name for name in names if name not in taken)
@@ -120,7 +120,7 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
     Volume.objects.update_or_create(
         node=allocation.node, folder=make(name), name=name, defaults=place | values
     )
-    told = Told(name_parts(name)[0], exists=found is not None)
+    told = Told(split_person_key(name)[0], exists=found is not None)
     if found:
         beside = ""
     elif not inherit:
@@ -155,7 +155,7 @@ def note_unused(allocation: Allocation) -> None:
     ).exclude(deployment_key__in=running.values("pk"))
     mounted = {item.mount_destination for item in allocation.declared.volumes if item.unnamed}
     for row in rows:
-        name, person = name_parts(row.name)
+        name, person = split_person_key(row.name)
         # Deployments that ran side by side have left several volumes for one path.
         spare = row.allocation_name == allocation.name and row.destination in mounted
         text = (
@@ -187,6 +187,6 @@ def unnamed_drop() -> None:
     """Delete the unnamed volumes whose last deployment is deleted, unless something mounts them by their name."""
     # The site of a person with a key says when theirs go: it may still have a deployment whose job is deleted here.
     for row in _abandoned().exclude(Q(owner=None) & ~Q(node__site="")).select_related("node"):
-        if not name_parts(row.name)[1]:
+        if not split_person_key(row.name)[1]:
             with suppress(Refusal):
                 volume_delete(row)

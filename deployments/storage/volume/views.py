@@ -22,10 +22,10 @@ from deployments.storage.volume.selectors import (
     volumes_visible_to,
 )
 from node.actors import invocation
-from node.backup.selectors import decides_on
+from node.backup.selectors import can_manage_volume_backups
 from node.models import Volume
-from node.pages.requests import demand, invoke, refusals_told
-from node.pages.stored import stored_page
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.pages.storage_lists import paginate_stored_rows
 
 LIST = "/dms/node/volume/list"
 INFO = "/dms/node/volume/info"
@@ -52,14 +52,14 @@ COLUMNS = (
 @login_required
 def volume_list(request: HttpRequest) -> HttpResponse:
     """Show the volumes that the person may see, with their owners' quotas."""
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
-    listing = stored_page(
+    listing = paginate_stored_rows(
         volumes_visible_to(identity),
         request.GET.dict(),
         fields=("name", "owner__name", "node__name"),
         sorts=SORTS,
-        first="-size",
+        default_sort="-size",
     )
     rows = list(listing.page.object_list)
     users = users_seen(rows, identity)
@@ -76,12 +76,12 @@ def volume_list(request: HttpRequest) -> HttpResponse:
 @login_required
 def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
     """Show one volume."""
-    demand(request, INFO)
+    require_page_capabilities(request, INFO)
     identity = get_caller_identity(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
     listed, decides = (
         only_listed(volume.node),
-        can_see_all_deployments(identity) and invocation.may(identity, ASSIGN),
+        can_see_all_deployments(identity) and invocation.can_invoke(identity, ASSIGN),
     )
     users = users_seen([volume], identity)[volume.pk]
     context = {
@@ -89,16 +89,22 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
         "users": users,
         "mounts": mounts_of(volume, users.allocations),
         "quota": disk_quota(volume.owner),
-        "may_delete": invocation.may(identity, DELETE) and not listed and (decides or not volume.disputed),
+        "may_delete": invocation.can_invoke(identity, DELETE)
+        and not listed
+        and (decides or not volume.disputed),
         "may_files": volume_refused(identity, volume.pk) is None
         and not listed
         and not (volume.missing_at or volume.incoming_at),
         "only_listed": listed,
-        "own": decides_on(identity, volume),
+        "own": can_manage_volume_backups(identity, volume),
         "backup": volume.snapshots.first(),
         "people": _people(volume) if decides and volume.node.site else (),
     }
-    if volume.owner_id == identity.pk and invocation.may(identity, PUBLISH) and not why_not_copied(volume):
+    if (
+        volume.owner_id == identity.pk
+        and invocation.can_invoke(identity, PUBLISH)
+        and not why_not_copied(volume)
+    ):
         dataset = identity.datasets.filter(name=volume.name).first()
         teams = sorted(
             map(str, Team.objects.filter(pk__in=list_team_ids(identity)).select_related("organisation"))
@@ -117,8 +123,8 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
 def volume_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete a volume with its files."""
     volume = get_object_or_404(volumes_visible_to(get_caller_identity(request)), pk=pk)
-    with refusals_told(request):
-        invoke(request, DELETE, {"Name": volume.name, "ID": volume.pk})
+    with flash_refusals(request):
+        invoke_as_user(request, DELETE, {"Name": volume.name, "ID": volume.pk})
         messages.info(request, f"The volume {volume.name} is deleted. Its room will be free in a moment.")
         return redirect("volumes")
     return redirect("volume", pk=pk)
@@ -129,9 +135,9 @@ def volume_delete(request: HttpRequest, pk: int) -> HttpResponse:
 def volume_assign(request: HttpRequest, pk: int) -> HttpResponse:
     """Say whose volume on another site this is."""
     volume = get_object_or_404(volumes_visible_to(get_caller_identity(request)), pk=pk)
-    with refusals_told(request):
+    with flash_refusals(request):
         asked = {"Name": volume.name, "ID": volume.pk, "To": request.POST.get("to", "")}
-        answer = invoke(request, ASSIGN, asked | {"As": request.POST.get("name") or volume.name})
+        answer = invoke_as_user(request, ASSIGN, asked | {"As": request.POST.get("name") or volume.name})
         messages.info(request, f"The volume {answer['Name']} belongs to {answer['OwnerName']} now.")
         pk = answer["ID"]
     return redirect("volume", pk=pk)

@@ -20,7 +20,7 @@ from capabilities.limits.locks import hold_cache_lock
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Supply
 from dmsweb.accounts.models import DeviceLogin
-from node.actors.rules.limits import address_key
+from node.actors.rules.limits import compute_rate_limit_key
 
 # Without vowels a code is no word, and no two of these letters look alike.
 LETTERS = "BCDFGHJKLMNPQRSTVWXZ"
@@ -40,7 +40,7 @@ def device_begin(challenge: str, name: str, address: str) -> str:
         raise Refusal(
             "invalid_request", "Challenge must be the SHA-256 of the secret, as 64 hex digits", status=422
         )
-    now, address = timezone.now(), address_key(address)
+    now, address = timezone.now(), compute_rate_limit_key(address)
     with hold_cache_lock(WAITING.setting):
         WAITING.require_capacity(own=_valid().filter(address=address).count(), used=_valid().count())
         # Strangers begin logins, so their rows do not wait for the retention.

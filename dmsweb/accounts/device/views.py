@@ -10,7 +10,7 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.device.services import device_confirm, device_waiting
-from node.pages.requests import demand, invoke
+from node.pages.requests import invoke_as_user, require_page_capabilities
 
 NEW = "/dms/token/new"
 
@@ -20,13 +20,15 @@ NEW = "/dms/token/new"
 @require_http_methods(["GET", "POST"])
 def device(request: HttpRequest) -> HttpResponse:
     """Ask for the code, then for the confirmation, and create the API token."""
-    demand(request, NEW)
+    require_page_capabilities(request, NEW)
     code, refusal, waiting = request.POST.get("code", ""), None, None
     if request.method == "POST":
         try:
             waiting = device_waiting(code)
             if "confirm" in request.POST:
-                device_confirm(waiting, invoke(request, NEW, {"Name": f"dms on {waiting.name}"})["Token"])
+                device_confirm(
+                    waiting, invoke_as_user(request, NEW, {"Name": f"dms on {waiting.name}"})["Token"]
+                )
         except Refusal as error:
             refusal = error
     context = {

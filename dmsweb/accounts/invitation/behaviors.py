@@ -10,7 +10,7 @@ from dmsweb.accounts.invitation import services as invitations
 from dmsweb.accounts.models import PersonInvitation
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
-from node.site.selectors import site_address
+from node.site.selectors import get_site_address
 
 
 class InviteRequest(Message):
@@ -88,7 +88,7 @@ def user_invite(call: Call, request: InviteRequest) -> InviteResponse:
     row, path = invitations.invite(
         by=call.invoker, role=request.role, days=request.days, name=request.name, team=request.team
     )
-    return InviteResponse.model_validate(_entry(row) | {"Link": f"{site_address()}{path}"})
+    return InviteResponse.model_validate(_entry(row) | {"Link": f"{get_site_address()}{path}"})
 
 
 @behavior("/dms/user/invitation/list", request=Empty, response=InvitationListResponse)

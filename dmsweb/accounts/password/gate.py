@@ -17,7 +17,7 @@ from typing import Any
 from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.limits.buckets import SharedBuckets
 from dmsweb.api.limits import Application, Receive, Scope, Send, body_of, in_time, replayed
-from node.actors.rules.limits import address_key
+from node.actors.rules.limits import compute_rate_limit_key
 
 MINUTE_S = 60.0
 # The part of the places that an address cannot take once it has used up its own places.
@@ -42,7 +42,7 @@ class Places:
 
     async def take(self, address: str) -> float | None:
         """Take a place; return the seconds until the attempt may begin, or None if there is no place."""
-        key = address_key(address)
+        key = compute_rate_limit_key(address)
         async with self._turn:
             used = min(1.0, 1 - self._addresses.estimate_remaining(key) / self._addresses.burst)
             places = math.ceil(self._most * (1 - KEPT * used))

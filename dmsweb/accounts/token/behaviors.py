@@ -14,7 +14,7 @@ from dmsweb.accounts.models import ApiToken, User
 from dmsweb.accounts.token import services as tokens
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
-from node.cap.ways import GOES_ON, Way, WaysLeft
+from node.cap.ways import WORK_CONTINUES, Way, WaysLeft
 
 
 class TokenNewRequest(Message):
@@ -145,5 +145,5 @@ def _way(row: ApiToken) -> Way:
         through=f"The API token {row} ({row.token_key}) was created with the revoked one.",
         capabilities=row.capabilities,
         command=f"{DMS} actor cmd /dms/token/revoke {shlex.quote(asked)}",
-        effect=GOES_ON,
+        effect=WORK_CONTINUES,
     )

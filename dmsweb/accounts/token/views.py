@@ -17,7 +17,7 @@ from capabilities.services import is_root
 from deployments.models import EXPECTED_TO_RUN
 from deployments.selectors import visible_to
 from dmsweb.accounts.token.services import tokens_live
-from node.pages.requests import done_told, invoke, refusals_told
+from node.pages.requests import flash_refusals, flash_success, invoke_as_user
 
 NEW = "/dms/token/new"
 DEPLOYMENTS_SHOWN = 50
@@ -36,7 +36,9 @@ def tokens(request: HttpRequest) -> HttpResponse:
             "Deployment": form.get("deployment", ""),
         }
         try:
-            made = invoke(request, NEW, payload | ({"Days": form["days"]} if form.get("days") else {}))
+            made = invoke_as_user(
+                request, NEW, payload | ({"Days": form["days"]} if form.get("days") else {})
+            )
         except Refusal as error:
             refusal = error
     identity = get_caller_identity(request)
@@ -58,9 +60,9 @@ def tokens(request: HttpRequest) -> HttpResponse:
 @require_POST
 def token_end(request: HttpRequest, key: str) -> HttpResponse:
     """Revoke one of the person's tokens."""
-    with refusals_told(request):
-        answer = invoke(request, "/dms/token/revoke", {"Key": key})
-        done_told(request, "The API token has been revoked.", answer)
+    with flash_refusals(request):
+        answer = invoke_as_user(request, "/dms/token/revoke", {"Key": key})
+        flash_success(request, "The API token has been revoked.", answer)
     return redirect("tokens")
 
 

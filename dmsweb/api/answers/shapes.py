@@ -12,8 +12,8 @@ from drf_spectacular.extensions import OpenApiSerializerFieldExtension
 from pydantic import BaseModel
 from pydantic.json_schema import JsonSchemaValue, models_json_schema
 
-from node.actors.dispatch import find
-from node.actors.rules.shapes import SHAPE, WithShapes, schema_of
+from node.actors.dispatch import get_behavior
+from node.actors.rules.shapes import SHAPE, ShapeSchemaGenerator, build_annotation_schema
 
 SCHEMAS: Final = "#/components/schemas/"
 # The member of a schema that has the paths of the behaviors whose responses make the `result` of a REST verb.
@@ -28,25 +28,27 @@ class JsonColumn(OpenApiSerializerFieldExtension):  # type: ignore[no-untyped-ca
 
     def map_serializer_field(self, auto_schema: object, direction: object) -> JsonSchemaValue:
         """Return the schema of the column; without a shape, that of any value."""
-        return schema_of(getattr(self.target.parent, "shapes", {}).get(self.target.field_name, object))
+        return build_annotation_schema(
+            getattr(self.target.parent, "shapes", {}).get(self.target.field_name, object)
+        )
 
 
 def add_results(result: JsonSchemaValue, **kwargs: Any) -> JsonSchemaValue:
     """Describe the `result` of each REST verb: the responses of its behaviors, under their names in Python."""
     marked = [(one, one.pop(RESULT_OF)) for one in _marked(result, RESULT_OF)]
-    responses = dict.fromkeys(find(path).response for _, paths in marked for path in paths)
+    responses = dict.fromkeys(get_behavior(path).response for _, paths in marked for path in paths)
     references, definitions = models_json_schema(
         [(response, "serialization") for response in responses],
         by_alias=False,
         ref_template=f"{SCHEMAS}{{model}}{SNAKE}",
-        schema_generator=WithShapes,
+        schema_generator=ShapeSchemaGenerator,
     )
     for name, schema in definitions["$defs"].items():
         # A verb joins the responses of all behaviors that it has invoked, and may have invoked none.
         loose = {key: value for key, value in schema.items() if key != "required" and value is not False}
         result["components"]["schemas"][f"{name}{SNAKE}"] = loose
     for schema, paths in marked:
-        kinds = dict.fromkeys(find(path).response for path in paths)
+        kinds = dict.fromkeys(get_behavior(path).response for path in paths)
         schema["anyOf"] = [references[kind, "serialization"] for kind in kinds]
     return result
 
@@ -95,7 +97,7 @@ def _members(shape: Any) -> JsonSchemaValue:
     return {
         "type": "object",
         **({"description": cleandoc(shape.__doc__)} if shape.__doc__ else {}),
-        "properties": {name: schema_of(hint) for name, hint in get_type_hints(shape).items()},
+        "properties": {name: build_annotation_schema(hint) for name, hint in get_type_hints(shape).items()},
         **({"required": required} if required else {}),
     }
 

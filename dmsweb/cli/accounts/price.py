@@ -14,7 +14,7 @@ from dmsweb.cli.common import answers
 from dmsweb.cli.common.lacking import is_lacking
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, verb
-from node.capability.rules.money import ABOVE_LIMIT, Money, Unclear
+from node.capability.rules.money import ABOVE_LIMIT, InvalidSettingError, Money
 
 PRICE: Final = "/dms/node/deployment/price"
 
@@ -30,7 +30,7 @@ agreed = click.option("--yes", is_flag=True, help="Deploy without a question, wh
 def ask_above(session: Session, amount: str) -> None:
     try:
         limit = Money.parse(amount.strip().upper()).document() if amount.strip() else {}
-    except Unclear as fault:
+    except InvalidSettingError as fault:
         raise click.UsageError(f"{amount[:80]}: {fault}; write for example '1 EUR'") from None
     answer = session.call("/dms/node/deployment/price/limit", {"Limit": limit})
     session.show(answer, lambda out: _tell(out, answer["Limit"]))

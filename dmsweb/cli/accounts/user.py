@@ -106,7 +106,7 @@ def role_(session: Session, name: str, role: str) -> None:
 )
 @click.option("--team", default="", metavar="ORG/TEAM", help="Team that the person joins, too.")
 def invite(session: Session, role: str, name: str, days: float | None, team: str) -> None:
-    from node.site.rules import invitation_warnings
+    from node.site.rules import list_invitation_warnings
 
     payload = {"Role": role, "Name": name, "Team": team} | ({} if days is None else {"Days": days})
     answer = ask(session, "/dms/user/invite", payload)
@@ -115,7 +115,7 @@ def invite(session: Session, role: str, name: str, days: float | None, team: str
         link = f"{session.url.rstrip('/')}{link}" if session.url else _link(session, link)
     shown = {"link": link, "role": answer["Role"], "expires_at": answer["ExpiresAt"], "id": answer["ID"]}
     session.show(shown, link)
-    for text in invitation_warnings([link]):
+    for text in list_invitation_warnings([link]):
         session.output.log(f"note: {text}")
 
 
@@ -276,7 +276,7 @@ def ask(session: Session, path: str, payload: Mapping[str, object]) -> object:
     from capabilities.selectors import get_site_identity
     from node.actors.impact import Impact
     from node.actors.invocation import invoke
-    from node.pages.live import settle
+    from node.pages.live import flush_live_updates
 
     def attempt(ask_first: bool) -> tuple[object, list[str]]:
         impact = Impact(ask_first)
@@ -286,7 +286,7 @@ def ask(session: Session, path: str, payload: Mapping[str, object]) -> object:
         return response.wire(), impact.warnings
 
     answer = run_confirmed(session, attempt)
-    settle(NUMBERS.live_publish_timeout_s)
+    flush_live_updates(NUMBERS.live_publish_timeout_s)
     return answer
 
 

@@ -9,7 +9,7 @@ from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.deployment.project import deployment_argument, meant
-from node.pages.rules.states import word_of
+from node.pages.rules.states import get_state_label
 
 hook = verbs("hook", help="Apply a deployment again when GitHub, GitLab or curl calls a secret address.")
 pull_option = click.option(
@@ -94,4 +94,4 @@ def _facts(answer: answers.HookInfo) -> list[str]:
 
 def _row(call: answers.HookCallEntry) -> list[str]:
     version = str(call.get("Version") or "")
-    return [moment(call["At"]), call["Event"], word_of(call["State"]), version, call["Reason"]]
+    return [moment(call["At"]), call["Event"], get_state_label(call["State"]), version, call["Reason"]]

@@ -18,7 +18,7 @@ from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import deployment_argument, meant
 from dmsweb.cli.deployment.waiting import Steps, events_so_far, rest
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 
 MOVE: Final = "/dms/node/deployment/move"
 STATE: Final = "/dms/node/deployment/info/move"
@@ -84,7 +84,7 @@ def _lines(route: answers.MoveResponse) -> Iterator[str]:
     for node in route["Nodes"]:
         yield f"{node['Name']} moves from {node['From']} to {route['To'] or 'another machine'}"
         yield from (
-            f"  with the volume {one['Name']} ({show_bytes(one['Bytes'])})" for one in node["Volumes"]
+            f"  with the volume {one['Name']} ({format_byte_size(one['Bytes'])})" for one in node["Volumes"]
         )
     yield from route["Notes"]
 
@@ -102,5 +102,5 @@ def _wait(session: Session, key: str, timeout: float, told: int) -> answers.Move
             return state
         if state["SentBytes"] != said and now > said_at + PROGRESS_S:
             said_at, said = now, state["SentBytes"]
-            session.output.log(f"copied {show_bytes(said)} of {show_bytes(state['TotalBytes'])}")
+            session.output.log(f"copied {format_byte_size(said)} of {format_byte_size(state['TotalBytes'])}")
         rest(began)

@@ -23,7 +23,7 @@ from dmsweb.cli.common.output import EXIT_TIMED_OUT, Output, moment, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import called, deployment_argument, meant
 from dmsweb.cli.deployment.waiting import events_so_far, rest
-from node.pages.rules.states import word_of
+from node.pages.rules.states import get_state_label
 
 
 @verb(
@@ -59,7 +59,7 @@ def history(session: Session, deployment: str, versions: tuple[int, ...], limit:
 def _row(entry: answers.Entry) -> list[str]:
     unwell = entry["state"] in ("failed", "cancelled", "paused")
     note = "; ".join(filter(None, (entry["note"], entry["update"]["reason"] if unwell else "")))
-    state = word_of(entry["state"])
+    state = get_state_label(entry["state"])
     return [str(entry["number"]), state, moment(entry["created_at"]), entry["author_name"], note]
 
 

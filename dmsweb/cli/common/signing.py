@@ -21,9 +21,9 @@ from capabilities.token.rules.tokens import Token, TokenList
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.rights.key import signer_of
 from dmsweb.cli.rights.key_ledger import ledger_of
-from node.actors.rules.envelope import Envelope, compose
+from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import Handle
-from node.peers.rules.addresses import address_check
+from node.peers.rules.addresses import validate_site_url
 
 
 def signed_envelope(
@@ -55,11 +55,13 @@ def signed_envelope(
         expiry_s = NUMBERS.ledger_envelope_expiry_s if hardware else NUMBERS.envelope_expiry_s
     own = Handle.parse(session.get("/actor/handle"))
     nonce = secrets.randbits(63)
-    draft = compose(
+    draft = compose_envelope(
         to=Handle() if topic else (destination(session, dest) if dest else own),
         behavior=behavior,
         sender=replace(
-            Handle.of_key(signer.public, f"user-{nonce}"), did=encode_did_key(authority.public), host=own.host
+            Handle.from_key(signer.public, f"user-{nonce}"),
+            did=encode_did_key(authority.public),
+            host=own.host,
         ),
         payload=payload,
         nonce=nonce,
@@ -138,25 +140,25 @@ def destination(session: Session, text: str) -> Handle:
         return _at(text)
     if not text.startswith(("{", "did:")) and "@" not in text:
         with suppress(ValueError):  # an id comes first: a site can give itself any name
-            return Handle.of_peer_id(text)
+            return Handle.from_peer_id(text)
         named = session.get("/peers/", name=text)["items"]
         if len(named) > 1:
             detail = f"several known sites are called {text}: {', '.join(str(site['did']) for site in named)}"
             raise Refusal("ambiguous_name", detail, status=409, hint="give the DID")
         if named:
-            return Handle.of_did(str(named[0]["did"]))
+            return Handle.from_did(str(named[0]["did"]))
     if text.startswith("{"):
         return Handle.parse(json.loads(text))
     if text.startswith("did:"):
-        return Handle.of_did(text)
-    return Handle.from_text(text) if "@" in text else Handle.of_peer_id(text)
+        return Handle.from_did(text)
+    return Handle.from_text(text) if "@" in text else Handle.from_peer_id(text)
 
 
 def _at(address: str) -> Handle:
     """Return the handle of the node at `address`, which its site tells. Raises Refusal."""
     import httpx  # slow to load, and few calls name an address
 
-    site = address_check(address, plain=True)
+    site = validate_site_url(address, allow_http=True)
     try:
         answer = httpx.get(f"{site}/api/v1/actor/handle", timeout=5.0, trust_env=False)
         return Handle.parse(answer.json())

@@ -28,7 +28,7 @@ from dmsweb.cli.common.output import Output, moment
 from dmsweb.cli.common.reading import TEXT_FILE, read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.common.simple import Cells, lists
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 
 FILE_MAX_BYTES: Final = 1 << 20
 
@@ -67,7 +67,9 @@ def _show(session: Session, one: answers.ContractInfo) -> None:
             "price": one["price"],
             "at most": one["resources"],
             "time": f"{moment(time['start_date'])} to {moment(one['ends_at'])}",
-            "notice": span(option["notice_period"] / NS) if option["allowed"] else "nobody can end it early",
+            "notice": format_time_span(option["notice_period"] / NS)
+            if option["allowed"]
+            else "nobody can end it early",
             "terms": one["contract_terms"],
             "not sent": one["trouble"],
         }

@@ -30,7 +30,7 @@ from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.reading import TEXT_FILE, read_text
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.common.simple import Cells, lists, says
-from node.pages.rules.spreadsheets import comma_separated
+from node.pages.rules.spreadsheets import format_csv
 from node.pages.rules.states import STATES
 
 FILE_MAX_BYTES: Final = 8 << 20
@@ -72,7 +72,7 @@ def month_(session: Session, month: str, site: str, by: str, as_csv: bool) -> No
 
     def people(out: Output) -> None:
         if as_csv:
-            click.echo(comma_separated(month_rows(answer["Month"], LinesBy(by), answer["Lines"])), nl=False)
+            click.echo(format_csv(month_rows(answer["Month"], LinesBy(by), answer["Lines"])), nl=False)
             return
         if not answer["Sites"]:
             out.line(f"no costs with other sites in {answer['Month']}")
@@ -130,7 +130,7 @@ def show(session: Session, key: str, signed: bool, as_csv: bool) -> None:
     elif signed:
         click.echo(json.dumps(paper.wire(), indent=1))
     elif as_csv:
-        click.echo(comma_separated(statement_rows(paper.statement)), nl=False)
+        click.echo(format_csv(statement_rows(paper.statement)), nl=False)
     else:
         session.show(answer, lambda out: _tell(out, paper))
 

@@ -29,8 +29,8 @@ from dmsweb.cli.deployment.project import (
 )
 from dmsweb.cli.deployment.services import UNENDED, copies_of, deployment_and_services, instances
 from dmsweb.cli.deployment.waiting import events_so_far, rest, tell_end
-from node.machine.rules.quantities import show_bytes
-from node.pages.rules.states import ACTIONS, word_of
+from node.machine.rules.quantities import format_byte_size
+from node.pages.rules.states import ACTIONS, get_state_label
 
 DELETE: Final = "/dms/node/deployment/delete"
 STATUS: Final = "/dms/node/deployment/status"
@@ -97,7 +97,7 @@ def _await_end(
         if time.monotonic() > began + timeout:
             session.show(answer, lambda out: None)
             session.output.log(
-                f"{called(session, deployment)} is still {word_of(found['Status']).lower()} after {timeout:g} s; "
+                f"{called(session, deployment)} is still {get_state_label(found['Status']).lower()} after {timeout:g} s; "
                 f"the stop continues: {DMS} show {deployment}"
             )
             session.exit(EXIT_TIMED_OUT)
@@ -125,7 +125,7 @@ def _ended_words(answer: answers.DeploymentStatusResponse) -> str:
     }
     # Release 0.1 does not send the outcome.
     outcome = answer.get("Outcome") or "stopped"
-    return words.get(outcome, f"is {word_of(outcome).lower()}")
+    return words.get(outcome, f"is {get_state_label(outcome).lower()}")
 
 
 @verb(
@@ -233,7 +233,9 @@ def _delete(
         _volumes_along(out, answer, verb_form)
         for one in answer.get("ItsVolumes") or ():
             fate = f"stays: {one['Spared']}" if one["Spared"] else f"{verb_form} deleted with its files"
-            out.line(f"the volume {one['Name']} on {one['Node']} ({show_bytes(one['UsedBytes'])}) {fate}")
+            out.line(
+                f"the volume {one['Name']} on {one['Node']} ({format_byte_size(one['UsedBytes'])}) {fate}"
+            )
     return answer
 
 
@@ -351,7 +353,7 @@ def stop(session: Session, words: tuple[str, ...], wait: bool, timeout: float, g
             if time.monotonic() > began + timeout:
                 session.show({**first, **more}, lambda out: None)
                 session.output.log(
-                    f"still {word_of(status).lower()} after {timeout:g} s; "
+                    f"still {get_state_label(status).lower()} after {timeout:g} s; "
                     f"{_service(session, deployment, key)} {_asked(first, 'stop')}"
                 )
                 session.exit(EXIT_TIMED_OUT)

@@ -18,8 +18,8 @@ from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.overview import SIZES, cells_of
 from dmsweb.cli.deployment.show import bid_row, round_of, where
-from node.machine.rules.quantities import show_bytes
-from node.pages.rules.states import word_of
+from node.machine.rules.quantities import format_byte_size
+from node.pages.rules.states import get_state_label
 
 # The time and the kind of an event leave so many of 100 columns. Its text goes on in the next line.
 EVENT_TEXT_WIDTH = 60
@@ -186,11 +186,11 @@ def _allocation(item: answers.Allocation) -> dict[str, str]:
         "name": item["name"] + round_of(item),
         "deployment": item.get("deployment_name", ""),
         "id": item["deployment_id"][:8],
-        "state": word_of(item.get("standing") or item["status"]),
+        "state": get_state_label(item.get("standing") or item["status"]),
         "owner": item.get("owner_name", ""),
         "machine": where(item),
         "executor": item["executor"],
-        "kept": show_bytes(size) if size else "",
+        "kept": format_byte_size(size) if size else "",
         "note": "; ".join(filter(None, (item["health"], item["reason"]))),
     }
 
@@ -198,7 +198,7 @@ def _allocation(item: answers.Allocation) -> dict[str, str]:
 def _node(item: answers.Node) -> dict[str, str]:
     return {
         "name": item["name"],
-        "state": word_of(item.get("state") or ""),
+        "state": get_state_label(item.get("state") or ""),
         "last seen": age(item.get("last_seen_at")),
         "did": item["did"],
     }
@@ -210,7 +210,7 @@ def _bid(item: answers.Bid) -> dict[str, str]:
         "for": item["ensemble_node"],
         "machine": item["node"] or "",
         "site": item["site_name"] or "this site",
-        "verdict": word_of(item["verdict"]),
+        "verdict": get_state_label(item["verdict"]),
         "cost": bid["cost"],
         "below": f"{bid['why']}\n{bid['terms']}",
     }

@@ -15,7 +15,7 @@ from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.show import state_word, where
 from dmsweb.cli.run.schedule_lines import SCHEDULES, schedules_table
 from dmsweb.pages.wording.rules.terms import in_page_words
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 
 SIZES = ("id", "name", "state", "owner", "machine", "cores", "memory", "public", "age", "note")
 PORTS = ("id", "name", "state", "owner", "machine", "ports", "public", "age", "note")
@@ -39,7 +39,7 @@ def cells_of(item: answers.Deployment) -> dict[str, str]:
         "owner": item.get("owner_name", ""),
         "machine": ", ".join(map(where, item.get("machines", ()))),
         "cores": f"{needed['cpu_cores']:g}" if needed else "",
-        "memory": show_bytes(needed["ram_bytes"]) if needed else "",
+        "memory": format_byte_size(needed["ram_bytes"]) if needed else "",
         "ports": ", ".join(f"{one['public']}->{one['private']}" for one in item.get("ports", ())),
         "public": ", ".join(sorted({one["access"] for one in item.get("public", ())})),
         "age": age(item["created_at"]),

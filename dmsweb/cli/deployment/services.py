@@ -19,7 +19,7 @@ from dmsweb.cli.deployment.overview import PORTS, only_ids, print_deployments
 from dmsweb.cli.deployment.project import exists, meant_with_services, project_here
 from dmsweb.cli.deployment.show import health_of, ports_of, round_of, state_word, where
 from dmsweb.pages.wording.rules.terms import in_page_words
-from node.pages.rules.states import word_of
+from node.pages.rules.states import get_state_label
 
 UNENDED = frozenset({"pending", "running", "standby"})
 deployment_and_services = click.argument(
@@ -119,7 +119,7 @@ def _cells(row: answers.Allocation) -> list[str]:
     return [
         row["name"] + round_of(row),
         str(row.get("version", "")),
-        word_of(row.get("standing") or row["status"]),
+        get_state_label(row.get("standing") or row["status"]),
         where(row),
         "" if ended or not row["ports"] else ports_of(row["ports"]),
         age(row["ended_at"] or row["started_at"]),

@@ -15,9 +15,9 @@ from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import deployment_argument, meant
 from dmsweb.pages.wording.rules.terms import in_page_words, without_groups
-from node.machine.rules.binding import written
-from node.machine.rules.quantities import show_bytes
-from node.pages.rules.states import deployment_word, word_of
+from node.machine.rules.binding import format_port_binding
+from node.machine.rules.quantities import format_byte_size
+from node.pages.rules.states import get_deployment_state_label, get_state_label
 
 if TYPE_CHECKING:
 
@@ -34,7 +34,7 @@ def state_word(deployment: answers.Deployment) -> str:
     waits = bool(
         deployment.get("queue_place") or deployment.get("awaits") or deployment.get("waits_for_machine")
     )
-    return deployment_word(
+    return get_deployment_state_label(
         deployment["status"],
         deployment.get("outcome") or "",
         queued=waits,
@@ -126,7 +126,7 @@ def parts_table(out: Output, parts: list[answers.Share]) -> None:
             part["site_name"],
             ", ".join(part["nodes"]),
             str(part["epoch"]),
-            word_of(part["state"]),
+            get_state_label(part["state"]),
             moment(part["heard_at"]),
             part["trouble"] or str(part["problem"].get("detail", "")),
         ]
@@ -148,7 +148,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
     def people(out: Output) -> None:
         out.line(head_of(document))
         if (update := document.get("update")) and update["previous"] != update["version"]:
-            course = word_of(update["state"])
+            course = get_state_label(update["state"])
             out.line(f"update from version {update['previous']} to {update['version']}: {course}")
         elif document.get("version", 1) > 1:
             out.line(f"version {document['version']}; {DMS} history {document['id'][:8]} lists all")
@@ -176,7 +176,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             [
                 without_groups(item["name"], groups) + round_of(item),
                 where(item),
-                word_of(item.get("standing") or item["status"]),
+                get_state_label(item.get("standing") or item["status"]),
                 # The person who stopped it wants to know that it had no time to end by itself.
                 item["progress"] or (item["detail"] if item["reason"] == "killed" else item["reason"]),
                 health_of(item),
@@ -195,7 +195,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             if size := item.get("kept_bytes"):
                 frees = f"{DMS} delete {document['id'][:8]} frees them once the deployment has ended"
                 name = without_groups(item["name"], groups)
-                out.line(f"{name}: its container keeps {show_bytes(size)} of files; {frees}")
+                out.line(f"{name}: its container keeps {format_byte_size(size)} of files; {frees}")
         parts_table(out, document["shares"])
         out.table(
             table(
@@ -265,6 +265,6 @@ def reason_rows(reasons: list[Reason]) -> list[list[str]]:
 def ports_of(ports: list[GivenPort]) -> str:
     """Return public ports as `PUBLIC->PRIVATE/PROTOCOL`."""
     return ", ".join(
-        f"{written(port.get('address', ''), port['public'])}->{port['private']}/{port['protocol']}"
+        f"{format_port_binding(port.get('address', ''), port['public'])}->{port['private']}/{port['protocol']}"
         for port in ports
     )

@@ -16,8 +16,8 @@ from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
-from node.machine.rules.quantities import show_bytes
-from node.pages.rules.states import word_of
+from node.machine.rules.quantities import format_byte_size
+from node.pages.rules.states import get_state_label
 
 STATS: Final = "/dms/node/allocation/stats"
 LOOK_S = 1.0
@@ -93,7 +93,11 @@ def print_figures(out: Output, answer: answers.AllocationStatsResponse) -> None:
 def _row(one: answers.AllocationUsage) -> list[str]:
     percent = one["cpu_percent"]
     return [
-        word_of(one["status"]) if one["at"] is None else "-" if percent is None else f"{percent:.1f} %",
+        get_state_label(one["status"])
+        if one["at"] is None
+        else "-"
+        if percent is None
+        else f"{percent:.1f} %",
         f"{one['cpu_cores_granted']:g} cores",
         _size(one["ram_used_bytes"]),
         _size(one["ram_limit_bytes"]),
@@ -122,4 +126,4 @@ def _gpu(gpu: answers.GpuPortion) -> str:
 
 
 def _size(value: float | None, per: str = "") -> str:
-    return "-" if value is None else f"{show_bytes(int(value))}{per}"
+    return "-" if value is None else f"{format_byte_size(int(value))}{per}"

@@ -16,7 +16,7 @@ from dmsweb.backup.contents import LeftOut
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.launch.backups import admission, admission_options, asked, minute
-from node.backup.rules.location import Location
+from node.backup.rules.location import RepositoryLocation
 
 STREAM = "-"
 PATHS_SHOWN = 10
@@ -91,7 +91,7 @@ def restore(
         address = str(Path(file).absolute()) if Path(file).is_dir() else file
         given = admission(address, **options)
         given["key"] = given["key"] or os.environ.get("RESTIC_PASSWORD") or asked("Key of the backups")
-        location = Location(address, **given)
+        location = RepositoryLocation(address, **given)
         if listing:
             _list(session, location)
             return
@@ -127,7 +127,7 @@ def restore(
         session.exit(EXIT_FAILED)
 
 
-def _list(session: Session, location: Location) -> None:
+def _list(session: Session, location: RepositoryLocation) -> None:
     from workers.storage.backup.restic import Restic
 
     with tempfile.TemporaryDirectory() as folder:

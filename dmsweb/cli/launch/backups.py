@@ -143,9 +143,9 @@ def key(session: Session) -> None:
     from dmsweb.cli.launch.backup import site_open
 
     site_open(session)
-    from node.backup.selectors import location_of, repository_get
+    from node.backup.selectors import require_backup_repository, unseal_repository_location
 
-    found = location_of(repository_get())
+    found = unseal_repository_location(require_backup_repository())
     session.show({"Address": found.address, "Password": found.key}, found.key)
 
 

@@ -9,7 +9,7 @@ from typing import Final
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 
 TIMEOUT_S: Final = 5.0
 NAMES_SHOWN: Final = 8
@@ -29,7 +29,7 @@ def describe_running_work(goodbye: answers.GoodbyeResponse) -> Iterator[str]:
     for work in goodbye["Here"]:
         names[f"still running on {work['Machine']}, until that is switched off"].append(work["Name"])
     for work in goodbye["Elsewhere"]:
-        limit = span(work.get("LimitSeconds") or 0)
+        limit = format_time_span(work.get("LimitSeconds") or 0)
         if work["Leased"]:
             heading = (
                 f"ending on {work['Machine']} in {limit}, because it is still starting or has `redeploy`"

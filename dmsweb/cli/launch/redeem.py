@@ -12,12 +12,12 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.home import Home
 from dmsweb.launch.hosts.kit import kit_unpack
 from dmsweb.launch.shared import Shared
-from node.actors.rules.envelope import Envelope, compose
+from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import Handle
-from node.actors.rules.inboxes import REPLY_TO, reply_read
-from node.peers.rules.addresses import pinned
+from node.actors.rules.inboxes import REPLY_TO, parse_signed_reply
+from node.peers.rules.addresses import append_certificate_pin
 from node.peers.rules.delivery import RefusedThere, Unreachable
-from node.peers.rules.invitations import MACHINE, Link
+from node.peers.rules.invitations import WORKER_REDEEM_CAPABILITY, InvitationLink
 from node.peers.rules.multiaddr import is_multiaddr
 from node.workers import rules
 from workers.transport.https import Https
@@ -30,29 +30,29 @@ def redeem(text: str, progress: Callable[[str], object], home: Home) -> Shared:
 
     If the link invites a host, `home` gets the site's keys.
     """
-    link = Link.parse(text)
-    link.check_time(time.time_ns())
-    if link.offers != (MACHINE,):
+    link = InvitationLink.parse(text)
+    link.require_unexpired(time.time_ns())
+    if link.offers != (WORKER_REDEEM_CAPABILITY,):
         raise Refusal(
             "bad_invitation",
             "this link invites another site, not a worker node",
             hint=f"use it with {DMS} join LINK, or create a link for a worker node with {DMS} invite --worker",
         )
-    key = rules.new_key()
+    key = rules.generate_exchange_key()
     progress(f"asking {link.name} at {link.addresses[0]}")
-    given = rules.unseal(_ask(link, rules.public_hex(key)), key, link.holder)
+    given = rules.unseal_worker_credentials(_ask(link, rules.format_public_key_hex(key)), key, link.holder)
     site = Shared(str(given["database_url"]), str(given["redis_url"]), host_did=link.did)
     if "host" in given:
         kit_unpack(home, given["host"], site)
     return site
 
 
-def _ask(link: Link, public: str) -> dict[str, Any]:
+def _ask(link: InvitationLink, public: str) -> dict[str, Any]:
     nonce = time.time_ns()
-    question = compose(
-        to=Handle.of_did(link.did),
-        behavior=MACHINE,
-        sender=Handle.of_key(link.key.public),
+    question = compose_envelope(
+        to=Handle.from_did(link.did),
+        behavior=WORKER_REDEEM_CAPABILITY,
+        sender=Handle.from_key(link.key.public),
         payload={"Key": public},
         nonce=nonce,
         now_ns=nonce,
@@ -62,8 +62,8 @@ def _ask(link: Link, public: str) -> dict[str, Any]:
     # This machine has no libp2p host yet, so addresses of libp2p are no use.
     for address in (one for one in link.addresses if not is_multiaddr(one)):
         try:
-            place = pinned(address, link.tls)
-            data = transport.carry(question.to_json(), place, "invoke", TIMEOUT_S, TIMEOUT_S)
+            place = append_certificate_pin(address, link.tls)
+            data = transport.send_envelope(question.to_json(), place, "invoke", TIMEOUT_S, TIMEOUT_S)
         except Unreachable as fault:
             failures.append(fault.detail)
             if not fault.again:
@@ -73,8 +73,8 @@ def _ask(link: Link, public: str) -> dict[str, Any]:
     raise Unreachable("answer", "; ".join(failures))
 
 
-def _answered(data: bytes, question: Envelope, link: Link) -> dict[str, Any]:
-    reply, said = reply_read(data)
+def _answered(data: bytes, question: Envelope, link: InvitationLink) -> dict[str, Any]:
+    reply, said = parse_signed_reply(data)
     if reply.sender.public_key != question.to.public_key or reply.behavior != question.reply_to:
         raise Unreachable("http", f"another site than {link.did} answers at this address")
     if not isinstance(said, dict) or str(said.get("type", "")).startswith("urn:dms:problem:"):

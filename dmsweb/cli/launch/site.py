@@ -29,7 +29,7 @@ from dmsweb.launch.processes.recipes import PROCESSES_MAX, kind_of
 from node.machine.rules.gpu_state import GpuState, GpuStatus
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 
 DEFAULT_PORT = 8765
 SITE_NAME = "DMS_SITE_NAME"
@@ -173,7 +173,9 @@ def status(session: Session) -> None:
         for name, command in document["missing"].items():
             out.line(f"no {name} process runs; start one with: {command}")
         if document["late_s"] >= NUMBERS.late_shown_s:
-            out.line(f"periodic work is {span(document['late_s'])} late, so the machine may be busy")
+            out.line(
+                f"periodic work is {format_time_span(document['late_s'])} late, so the machine may be busy"
+            )
         if document["network"]:
             out.line(f"no libp2p network: {document['network']}")
         rows = [

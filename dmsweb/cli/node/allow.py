@@ -8,7 +8,7 @@ from capabilities.rules.product import DMS
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, about, on_node, verb
-from node.allowance.rules import from_words
+from node.allowance.rules import parse_allowance_arguments
 
 
 @verb(
@@ -45,7 +45,7 @@ def allow(
         behavior, payload = "list", {}
     else:
         behavior = "withdraw" if withdraw else "give"
-        first, *others = from_words([name, *path])
+        first, *others = parse_allowance_arguments([name, *path])
         payload = {"Allowance": first[0], "Path": first[1], "For": list(whom)}
         if others:  # sites before release 0.3 refuse the member
             payload["More"] = [" ".join(one).strip() for one in others]

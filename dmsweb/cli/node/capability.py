@@ -14,8 +14,8 @@ from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, table
 from dmsweb.cli.common.session import Session, about, on_node, verb
-from node.capability.rules.benchmark import NAMES, shown
-from node.capability.rules.money import RATES_HINT, Rates, Unclear
+from node.capability.rules.benchmark import FIGURE_LABELS, format_benchmark_figure
+from node.capability.rules.money import RATES_HINT, InvalidSettingError, Rates
 from node.capability.rules.preferences import STORED_AS
 
 POLL_S = 0.3
@@ -50,7 +50,11 @@ def _figures(out: Output, answer: answers.BenchmarkResponse) -> None:
         out.line(f"{answer['Status']}{': ' + answer['Reason'] if answer['Reason'] else ''}")
         return
     rows = [
-        [NAMES.get(name, name), shown(found), str(found.get("method") or found.get("error", ""))]
+        [
+            FIGURE_LABELS.get(name, name),
+            format_benchmark_figure(found),
+            str(found.get("method") or found.get("error", "")),
+        ]
         for name, found in answer["Results"].items()
     ]
     out.table(table(["figure", "value", "method"], rows))
@@ -103,7 +107,7 @@ def capability(
 def _price(text: str) -> dict[str, str]:
     try:
         return Rates.parse(text).document() if text else {}
-    except Unclear as fault:
+    except InvalidSettingError as fault:
         raise Refusal("invalid_capability", f"--price {text[:80]}: {fault}", hint=RATES_HINT) from None
 
 

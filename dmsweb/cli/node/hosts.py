@@ -17,7 +17,7 @@ from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.common.simple import says
 from dmsweb.launch import control
-from node.pages.rules.states import word_of
+from node.pages.rules.states import get_state_label
 
 LOOK_S = 0.5
 
@@ -31,7 +31,11 @@ def hosts(out: Output, answer: answers.HostsResponse) -> None:
     rows = [
         [
             host["Name"],
-            "leads" if host["Leads"] else "can take over" if host["Present"] else word_of(host["State"]),
+            "leads"
+            if host["Leads"]
+            else "can take over"
+            if host["Present"]
+            else get_state_label(host["State"]),
             host["URL"],
             "stops or loses data" if host["Risks"] else "goes on",
         ]

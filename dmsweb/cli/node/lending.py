@@ -12,9 +12,9 @@ from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
-from node.machine.rules.quantities import show_bytes
-from node.pages.rules.formats import cores, gib
-from node.pages.rules.states import word_of
+from node.machine.rules.quantities import format_byte_size
+from node.pages.rules.formats import format_core_number, format_gib
+from node.pages.rules.states import get_state_label
 
 
 @verb(
@@ -75,15 +75,22 @@ def _print_lending(answer: answers.LendingResponse, out: Output) -> None:
             work["Name"],
             work["Site"],
             work["Machine"],
-            word_of(work["Status"]),
+            get_state_label(work["Status"]),
             _size(work["Size"]),
         ]
         for work in answer["Work"]
     ]
     for guest in answer.get("Sleeping", ()):
-        disk = f"{show_bytes(guest['DiskBytes'])} of disk"
+        disk = f"{format_byte_size(guest['DiskBytes'])} of disk"
         rows.append(
-            [guest["ID"][:8], guest["Name"], guest["Site"], guest["Machine"], word_of("sleeping"), disk]
+            [
+                guest["ID"][:8],
+                guest["Name"],
+                guest["Site"],
+                guest["Machine"],
+                get_state_label("sleeping"),
+                disk,
+            ]
         )
     if rows:
         out.table(table(["id", "name", "for", "machine", "state", "size"], rows))
@@ -98,4 +105,4 @@ def _describe_machine(machine: answers.LentMachine) -> str:
 
 def _size(amount: answers.Amount) -> str:
     unit = "core" if amount["Centicores"] == 100 else "cores"
-    return f"{cores(amount['Centicores'])} {unit} and {gib(amount['MemoryBytes'])} GiB"
+    return f"{format_core_number(amount['Centicores'])} {unit} and {format_gib(amount['MemoryBytes'])} GiB"

@@ -13,8 +13,8 @@ from dmsweb.cli.common.options import Finite
 from dmsweb.cli.common.output import Output, Table, table
 from dmsweb.cli.common.session import Session, about, on_node, verb
 from dmsweb.cli.common.simple import says
-from node.machine.rules.quantities import show_bytes, show_cores
-from node.pages.rules.formats import count
+from node.machine.rules.quantities import format_byte_size, format_cores
+from node.pages.rules.formats import format_count
 
 STORED = ("volumes", "images", "kept_containers")
 
@@ -75,10 +75,13 @@ def onboard(
     offered = answer["config"]["onboarded_resources"]
 
     def people(out: Output) -> None:
-        cpu, memory = show_cores(round(offered["cpu"]["cores"] * 100)), show_bytes(offered["ram"]["size"])
-        gpus = count(len(offered["gpus"]), "GPU") if offered["gpus"] else "no GPU"
+        cpu, memory = (
+            format_cores(round(offered["cpu"]["cores"] * 100)),
+            format_byte_size(offered["ram"]["size"]),
+        )
+        gpus = format_count(len(offered["gpus"]), "GPU") if offered["gpus"] else "no GPU"
         out.line(
-            f"onboarded: {cpu}, {memory} of memory, {show_bytes(offered['disk']['size'])} of disk, {gpus}"
+            f"onboarded: {cpu}, {memory} of memory, {format_byte_size(offered['disk']['size'])} of disk, {gpus}"
         )
         for note in answer.get("notes") or ():
             out.line(note)

@@ -14,7 +14,7 @@ from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.common.simple import Cells, lists, says
 from dmsweb.cli.common.ways import told
-from node.pages.rules.states import word_of
+from node.pages.rules.states import get_state_label
 
 peers = verbs(
     "peers",
@@ -27,7 +27,7 @@ peers = verbs(
 def listing(peer: answers.PeerEntry) -> Cells:
     return {
         "name": peer["name"] or peer["did"][-12:],
-        "state": word_of(peer["state"]),
+        "state": get_state_label(peer["state"]),
         "via": peer["via"] + (f" through {peer['relay']}" if peer["relay"] else ""),
         "address": peer["host"],
         "rtt": f"{peer['rtt_ms']:.0f} ms" if peer["rtt_ms"] is not None else "",
@@ -118,7 +118,7 @@ def unblock(answer: answers.BlockResponse) -> str:
 def outgoing(session: Session, undelivered: bool) -> None:
     answer = session.call("/dms/node/peers/outgoing", {"State": "undelivered" if undelivered else ""})
     lines = [
-        [str(one["id"]), one["name"] or one["did"][-12:], word_of(one["state"]), one["behavior"]]
+        [str(one["id"]), one["name"] or one["did"][-12:], get_state_label(one["state"]), one["behavior"]]
         + [one["since"][:16], str(one["tries"]), one["why"]]
         for one in answer["Messages"]
     ]

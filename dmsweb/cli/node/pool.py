@@ -11,8 +11,8 @@ from dmsweb.cli.common.options import Finite
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import verb
 from dmsweb.cli.common.simple import says
-from node.pages.rules.formats import cores, gib
-from node.pages.rules.states import word_of
+from node.pages.rules.formats import format_core_number, format_gib
+from node.pages.rules.states import get_state_label
 
 HEADERS = (
     "machine",
@@ -63,10 +63,14 @@ def _cells(site: answers.PoolSite, machine: answers.PoolMachine) -> list[str]:
     return [
         machine["Name"],
         site["Name"] if site["DID"] else "your site",
-        word_of(machine["State"] if site["Current"] else "not answering"),
+        get_state_label(machine["State"] if site["Current"] else "not answering"),
         ", ".join(gpus),
-        _of(cores(machine["CenticoresFree"]), cores(machine.get("Centicores") or 0)) if told else "",
-        _of(gib(machine["MemoryFreeBytes"]), gib(machine.get("MemoryBytes") or 0)) if told else "",
+        _of(format_core_number(machine["CenticoresFree"]), format_core_number(machine.get("Centicores") or 0))
+        if told
+        else "",
+        _of(format_gib(machine["MemoryFreeBytes"]), format_gib(machine.get("MemoryBytes") or 0))
+        if told
+        else "",
         f"{age(site['AnsweredAt'])} ago" if "AnsweredAt" in site else "",
         machine["Price"] or ("no charge" if told else ""),
     ]
@@ -75,7 +79,7 @@ def _cells(site: answers.PoolSite, machine: answers.PoolMachine) -> list[str]:
 def _describe_gpus(kind: answers.PoolGpus) -> str:
     # A site of an earlier release sends only the memory.
     details = {
-        "{} GiB": kind["VRAMBytes"] and gib(kind["VRAMBytes"]),
+        "{} GiB": kind["VRAMBytes"] and format_gib(kind["VRAMBytes"]),
         "driver {}": kind.get("Driver"),
         "CUDA {}": kind.get("CUDA"),
         "compute capability {}": kind.get("ComputeCapability"),

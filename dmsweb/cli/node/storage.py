@@ -13,7 +13,7 @@ from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.launch.backups import LOOK_S, SET_TIMEOUT_S, asked, detach
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 
 STATUS: Final = "/dms/storage/status"
 
@@ -52,7 +52,9 @@ def storage(session: Session, address: str, region: str, abandon: bool, detach: 
 
 
 def _lines(out: Output, state: answers.StorageResponse) -> None:
-    held = "" if state["Kind"] == "home" else f", {state['Files']:,} files, {show_bytes(state['Bytes'])}"
+    held = (
+        "" if state["Kind"] == "home" else f", {state['Files']:,} files, {format_byte_size(state['Bytes'])}"
+    )
     out.line(f"storage: {state['Address']}{held}")
     if state["Moving"]:
         out.line(f"the move is unfinished, and goes on by itself: {state['Progress'] or 'it begins'}")

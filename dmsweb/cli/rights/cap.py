@@ -89,9 +89,13 @@ def is_key(text: str) -> bool:
 
 def ways_after(taken: Iterable[tuple[str, Sequence[str]]]) -> list[answers.CapWay]:
     """Return the ways by which each DID still has at this site the paths that were taken from it."""
-    from node.cap.ways import ways_left
+    from node.cap.ways import list_remaining_access_routes
 
-    return [cast("answers.CapWay", way.wire()) for did, paths in taken for way in ways_left(did, paths)]
+    return [
+        cast("answers.CapWay", way.wire())
+        for did, paths in taken
+        for way in list_remaining_access_routes(did, paths)
+    ]
 
 
 def read_tokens(text: str) -> tuple[Token, ...]:

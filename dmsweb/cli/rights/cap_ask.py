@@ -26,10 +26,11 @@ from dmsweb.cli.rights.cap import NODE, cap, context_option, did_of_subject, rea
 def check(session: Session, context: str, who: str, can: str, on: str) -> None:
     """Exit with code 1 if the call is not allowed, and with 4 if only the other node knows and did not answer."""
     who = did_of_subject(session, who)
-    from node.cap.behaviors.check import answered
+    from node.cap.behaviors.check import evaluate_capability_check
 
     answer = cast(
-        "answers.CapCheckResponse", answered(who, can, on, "" if context == NODE else context).wire()
+        "answers.CapCheckResponse",
+        evaluate_capability_check(who, can, on, "" if context == NODE else context).wire(),
     )
     session.show(answer, lambda out: _told(out, answer))
     if not answer["Allowed"]:

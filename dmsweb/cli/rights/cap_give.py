@@ -193,9 +193,9 @@ def renew(session: Session, number: int) -> None:
     accounts(session)
     from capabilities.token import services as grants
     from capabilities.token.rules.tokens import TokenList
-    from node.cap.behaviors.tokens import token_row
+    from node.cap.behaviors.tokens import get_issued_token_row
 
-    row = token_row(number, "")
+    row = get_issued_token_row(number, "")
     token = grants.renew_grant(row, key=_signer(session, row.context) if row.context else None)
     note("/dms/cap/renew", {"ID": number})
     session.output.json(TokenList((token,)).document())

@@ -17,8 +17,8 @@ from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.common.simple import says
 from dmsweb.cli.run.schedule_lines import SCHEDULES, local_time, next_time, schedules_table
-from node.pages.rules.formats import span
-from node.pages.rules.states import word_of
+from node.pages.rules.formats import format_time_span
+from node.pages.rules.states import get_state_label
 
 schedule = verbs(
     "schedule", help=f"List, run, pause, change or delete schedules. {DMS} run --schedule makes one."
@@ -120,8 +120,8 @@ def show(out: Output, answer: answers.ScheduleEntry) -> None:
     rows = [
         (
             local_time(run["DueAt"], answer),
-            word_of(run["State"]),
-            span(run["Seconds"]) if "Seconds" in run else "",
+            get_state_label(run["State"]),
+            format_time_span(run["Seconds"]) if "Seconds" in run else "",
             run["EnsembleID"][:8],
             "; ".join(filter(None, (run["AskedBy"] and f"run by {run['AskedBy']}", run["Reason"]))),
         )
@@ -138,7 +138,7 @@ def run_now(session: Session, name: str) -> None:
     if key := run["EnsembleID"]:
         session.show(run, f"{key}\n{DMS} logs -f {key[:8]} follows it")
         return
-    session.show(run, f"{word_of(run['State']).lower()}: {run['Reason']}")
+    session.show(run, f"{get_state_label(run['State']).lower()}: {run['Reason']}")
     if run["State"] == "refused":
         session.exit(EXIT_FAILED)
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Table, table
-from node.pages.rules.states import word_of
+from node.pages.rules.states import get_state_label
 
 SCHEDULES: Final = "/dms/node/deployment/list/schedules"
 
@@ -26,7 +26,7 @@ def next_time(found: answers.ScheduleEntry) -> str:
 
 
 def _results(found: answers.ScheduleEntry) -> str:
-    return ", ".join(word_of(run["State"]) for run in found["Runs"][:3])
+    return ", ".join(get_state_label(run["State"]) for run in found["Runs"][:3])
 
 
 def schedules_table(found: Sequence[answers.ScheduleEntry]) -> Table:

@@ -23,7 +23,7 @@ from dmsweb.cli.deployment.waiting import wait_for
 from dmsweb.cli.files.upload import upload
 from dmsweb.cli.run.single import port
 from dmsweb.cli.vm.image import demand_checksum, image
-from node.pages.rules.states import word_of
+from node.pages.rules.states import get_state_label
 
 vm = verbs("vm", help="Start, list and stop virtual machines, and keep images for them.")
 vm.add_command(image)
@@ -103,7 +103,7 @@ def start(
     if document["status"] != "Running":
         hint = f"{DMS} show {name} has the details"
         raise Refusal(
-            "not_started", f"{name}: {document['reason'] or word_of(document['status'])}", hint=hint
+            "not_started", f"{name}: {document['reason'] or get_state_label(document['status'])}", hint=hint
         )
     (row,) = session.get("/allocations/", deployment=answer["EnsembleID"])["items"]
 
@@ -147,7 +147,7 @@ def listing(item: answers.ContainerItem) -> Cells:
     return {
         "deployment": item["Deployment"],
         "name": item["Name"],
-        "state": word_of(item["State"]),
+        "state": get_state_label(item["State"]),
         "since": moment(item["Since"]) if item.get("Since") else "-",
         "ports": ", ".join(f"{one['public']}:{one['private']}" for one in item["Ports"]) or "-",
     }

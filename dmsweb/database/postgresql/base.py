@@ -31,7 +31,7 @@ class DatabaseWrapper(base.DatabaseWrapper):
     def init_connection_state(self) -> None:
         super().init_connection_state()
         DatabaseWrapper._answered = Server(self.connection.info.host, str(self.connection.info.port))
-        if term := lease.own_term():
+        if term := lease.get_own_leader_term():
             self._enter(term)
 
     def _enter(self, term: int) -> None:

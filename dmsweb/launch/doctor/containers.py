@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 from capabilities.rules.full_disk import find_least_free_folder
 from dmsweb.launch.doctor.check import Check
-from node.machine.rules.engines import DOCKER_SOCKET, Traits, list_other_sockets
+from node.machine.rules.engines import DOCKER_SOCKET, EngineTraits, list_other_sockets
 
 COST = "no containers; commands run in the process sandbox only"
 DEFAULT_SOCKET = DOCKER_SOCKET
@@ -56,13 +56,13 @@ def _accepts_connections(path: str) -> bool:
     return True
 
 
-def read_traits() -> Traits | None:
+def read_traits() -> EngineTraits | None:
     """Return the traits of the engine; None if none answers on this machine."""
     if _is_remote():
         return None
     path = engine_socket()
     try:
-        return Traits.of(ask(path, "/version"), ask(path, "/info"))
+        return EngineTraits.from_engine_info(ask(path, "/version"), ask(path, "/info"))
     except OSError:
         return None
 
@@ -91,7 +91,9 @@ def engine_folder() -> Path | None:
     except OSError:
         return None
     here = facts.get("KernelVersion") == platform.release()
-    return find_least_free_folder(Traits.of({}, facts).folders()) if here else None
+    return (
+        find_least_free_folder(EngineTraits.from_engine_info({}, facts).list_data_folders()) if here else None
+    )
 
 
 def abilities() -> Check | None:
@@ -99,7 +101,7 @@ def abilities() -> Check | None:
     if _is_remote():
         return None
     try:
-        lacks = Traits.of(ask(engine_socket(), "/version"), {}).cannot.values()
+        lacks = EngineTraits.from_engine_info(ask(engine_socket(), "/version"), {}).limitations.values()
     except OSError:
         return None
     if not lacks:
@@ -161,7 +163,7 @@ def networks() -> Check | None:
         facts, bridge = ask(engine_socket(), "/info"), ask(engine_socket(), "/networks/bridge")
     except OSError:
         return None
-    if Traits.of({}, facts).rootless:
+    if EngineTraits.from_engine_info({}, facts).rootless:
         why = "the engine is rootless"
     elif facts.get("KernelVersion", platform.release()) != platform.release():
         why = "the engine runs in a virtual machine"
@@ -181,7 +183,7 @@ def _link_is_missing(name: str | None) -> bool:
 
 
 def _version(path: str) -> str:
-    return f"{Traits.of(ask(path, '/version'), {}).title} at {path}"
+    return f"{EngineTraits.from_engine_info(ask(path, '/version'), {}).title} at {path}"
 
 
 def _refused(path: str) -> str:

@@ -7,7 +7,7 @@ import shutil
 
 from dmsweb.launch.doctor.check import Check
 from dmsweb.launch.doctor.containers import ask, engine_socket
-from node.machine.rules.engines import Traits
+from node.machine.rules.engines import EngineTraits
 from node.machine.rules.gpus import AMD, NVIDIA, NVIDIA_HOOK, get_gpu_root
 
 NVIDIA_PCI_ID = "0x10de"
@@ -54,11 +54,11 @@ def _has_nvidia_card() -> bool:
 def _nvidia() -> Check:
     try:
         facts = ask(engine_socket(), "/info")
-        traits = Traits.of(ask(engine_socket(), "/version"), facts)
+        traits = EngineTraits.from_engine_info(ask(engine_socket(), "/version"), facts)
     except OSError:
         return Check("gpu", True, "NVIDIA GPU, but no Docker Engine that could use it")
     if not traits.podman and "nvidia" in (facts.get("Runtimes") or {}):
         return Check("gpu", True, "NVIDIA GPU, and the engine has NVIDIA's runtime")
-    if traits.nvidia_names() or (not traits.podman and shutil.which(NVIDIA_HOOK)):
+    if traits.list_nvidia_cdi_names() or (not traits.podman and shutil.which(NVIDIA_HOOK)):
         return Check("gpu", True, "NVIDIA GPU, and the engine finds NVIDIA's container toolkit")
     return Check("gpu", True, "NVIDIA GPU, which the node gives to containers without NVIDIA's toolkit")

@@ -10,7 +10,7 @@ from node.peers.rules import hosting
 
 def packages() -> Check:
     """Check whether the packages of the libp2p host are installed. Without them the site uses only HTTPS."""
-    if not hosting.wanted():
+    if not hosting.is_p2p_enabled():
         return Check("libp2p", True, "off (DMS_P2P): this site uses only HTTPS")
     why = optional.missing(ROOT)
     if not why:
@@ -19,6 +19,6 @@ def packages() -> Check:
         "libp2p",
         False,
         why,
-        f"{hosting.WITHOUT}: it has no gossip, and cannot find sites without an HTTPS address",
+        f"{hosting.HTTPS_ONLY_TEXT}: it has no gossip, and cannot find sites without an HTTPS address",
         f"{optional.hint()}, then start again",
     )

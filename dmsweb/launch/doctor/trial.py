@@ -9,7 +9,7 @@ from dmsweb.home import Home
 from dmsweb.launch.doctor.check import Check, tried
 from node.machine.rules.gpu_state import GpuState, GpuStatus, find_gpu_states
 from node.machine.rules.gpus import NVIDIA, Gpu
-from node.pages.rules.states import word_of
+from node.pages.rules.states import get_state_label
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.nvidia import list_device_ids
 from workers.executors.docker.self_test import VOLUME, TrialError, find_gpu_problem, run_trial_container
@@ -52,7 +52,7 @@ def check_cards(home: Home, states: Sequence[GpuState] | None, *, compute: bool)
 
 def _check_card(home: Home, state: GpuState, *, compute: bool) -> Check:
     gpu = state.gpu
-    findings = [gpu.kind, gpu.traits.summary, word_of(state.status).lower(), state.reason]
+    findings = [gpu.kind, gpu.traits.summary, get_state_label(state.status).lower(), state.reason]
     problem = ""
     if state.status is GpuStatus.FREE:
         try:

@@ -20,7 +20,7 @@ from dmsweb.launch.broker import broker_listen
 from dmsweb.launch.hosts.membership import Membership
 from dmsweb.launch.listen import site_url
 from dmsweb.launch.processes.child import Child, Recipe
-from node.hosts.rules.lease import now_s
+from node.hosts.rules.lease import read_boot_clock_s
 
 SOCKET_VARIABLE: Final = "DMS_ELECTOR_FD"
 WILDCARDS: Final = ("0.0.0.0", "::")
@@ -92,7 +92,7 @@ class Election:
     @property
     def hands_over(self) -> bool:
         """Whether this host is asked to let another one lead, and may still act meanwhile."""
-        return self._outcome.hands_over and now_s() < self._outcome.until_s
+        return self._outcome.hands_over and read_boot_clock_s() < self._outcome.until_s
 
     @property
     def one_host(self) -> bool:
@@ -109,7 +109,11 @@ class Election:
                     self._outcome = outcome
         newest = self._outcome
         if newest.term:
-            return Leading(newest.term) if now_s() < newest.until_s and not newest.hands_over else None
+            return (
+                Leading(newest.term)
+                if read_boot_clock_s() < newest.until_s and not newest.hands_over
+                else None
+            )
         return Following(newest.leader_url, newest.leader_broker) if newest.leader_url else None
 
     def forget(self) -> None:

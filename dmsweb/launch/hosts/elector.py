@@ -23,7 +23,7 @@ from capabilities.config.numbers import NUMBERS
 from dmsweb.database.address import DatabaseAddress
 from dmsweb.env import env_text
 from dmsweb.launch.hosts.election import SOCKET_VARIABLE, Outcome
-from node.hosts.rules.lease import LOCK_CLASS, Candidate, Lease, now_s
+from node.hosts.rules.lease import LOCK_CLASS, LeaderCandidate, LeaderLease, read_boot_clock_s
 
 logger = logging.getLogger(__name__)
 READ = "SELECT term, counter, holder, successor, released, url, broker FROM node_leadership"
@@ -49,7 +49,7 @@ class Elector:
     def __init__(self, database: DatabaseAddress, peer_id: str, url: str, broker: str) -> None:
         self._database = database
         self._own = {"peer_id": peer_id, "url": url, "broker": broker}
-        self._candidate = Candidate(peer_id) if peer_id else None
+        self._candidate = LeaderCandidate(peer_id) if peer_id else None
         self._connection: psycopg.Connection | None = None
         # The term that this host has taken, or 0.
         self._term = 0
@@ -63,7 +63,7 @@ class Elector:
                 self._connection.close()
             self._connection = None
             if self._candidate is not None:
-                self._candidate.missed()
+                self._candidate.record_failed_poll()
             return Outcome(trouble=f"waiting for the database: {' '.join(str(fault).split())[:500]}")
 
     def release(self) -> None:
@@ -80,7 +80,7 @@ class Elector:
         if not self._term:
             return None
         connection = self._connected()
-        began_s = now_s()
+        began_s = read_boot_clock_s()
         row = connection.execute(RENEW, [self._term]).fetchone()
         if row is None:
             self._term = 0
@@ -96,8 +96,8 @@ class Elector:
             return Outcome(one_host=True)
         if row is None:
             return Outcome(trouble="the database in DATABASE_URL has no site with several hosts")
-        lease = Lease(*row)
-        if self._candidate is not None and self._candidate.may_take(lease, now_s()):
+        lease = LeaderLease(*row)
+        if self._candidate is not None and self._candidate.can_take_lease(lease, read_boot_clock_s()):
             taken = connection.execute(TAKE, {**asdict(lease), **self._own}).fetchone()
             self._term = taken[0] if taken else 0
             if outcome := self._renewed():

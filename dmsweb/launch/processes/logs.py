@@ -6,7 +6,7 @@ import os
 import shutil
 from pathlib import Path
 
-from node.logger.rules.lines import plain
+from node.logger.rules.lines import extract_log_message
 
 
 def rotate(log: Path, max_bytes: int) -> bool:
@@ -40,4 +40,4 @@ def last_line(log: Path) -> str:
             ]
     except OSError:
         return ""
-    return plain(lines[-1]) if lines else ""
+    return extract_log_message(lines[-1]) if lines else ""

@@ -24,14 +24,20 @@ from dmsweb.pages.rules import left as bar_left
 from dmsweb.pages.wording.rules.terms import with_capital, without_groups
 from dmsweb.pages.wording.shown import LONG_ID, as_text, with_links
 from node.actors import invocation
-from node.capability.rules.money import Total, money_or_none
-from node.machine.rules.instances import public_id
-from node.machine.rules.quantities import show_bytes
+from node.capability.rules.money import HourlyTotal, parse_money_or_none
+from node.machine.rules.instances import to_public_allocation_id
+from node.machine.rules.quantities import format_byte_size
 from node.models import Node
-from node.pages.panel import place_of
-from node.pages.rules.formats import cores, gib, short, since, span
+from node.pages.panel import reverse_page_url
+from node.pages.rules.formats import (
+    format_core_number,
+    format_gib,
+    format_relative_time,
+    format_time_span,
+    shorten_id,
+)
 from node.pages.rules.meters import Meter
-from node.pages.rules.states import ACTIONS, STATES, state_of, word_of
+from node.pages.rules.states import ACTIONS, STATES, get_state_display, get_state_label
 
 register = template.Library()
 # A list draws the same icons and badges hundreds of times.
@@ -75,7 +81,7 @@ def control(field: Any) -> SafeString:
 def may(context: template.Context, path: str, deployment: Deployment | None = None) -> bool:
     """Say whether the person may invoke the behavior `path` on `deployment`, so that pages offer only that."""
     identity = context.get("identity")
-    if identity is None or not invocation.may(identity, path):
+    if identity is None or not invocation.can_invoke(identity, path):
         return False
     return deployment is None or not lacks_on(identity, deployment, path)
 
@@ -83,7 +89,7 @@ def may(context: template.Context, path: str, deployment: Deployment | None = No
 @register.simple_tag(takes_context=True)
 def place(context: template.Context, name: str, *args: Any) -> str:
     """Return the address of a page, or that of its place in the admin panel if the person works there."""
-    return place_of(context["request"], name, *args)
+    return reverse_page_url(context["request"], name, *args)
 
 
 @register.simple_tag(takes_context=True)
@@ -97,7 +103,7 @@ def team_groups(context: template.Context) -> str:
 @lru_cache(maxsize=DRAWINGS_KEPT)
 def badge(name: str, detail: str = "", before: str = "") -> SafeString:
     """Draw a state with its word, icon and colour."""
-    state = state_of(str(name))
+    state = get_state_display(str(name))
     text = f"{before} {state.word.lower() if before else state.word} {detail}".strip()
     mark = icon(state.icon, "state-moving" if state.moving else "")
     return format_html('<span class="state state-{}">{}<span>{}</span></span>', state.colour, mark, text)
@@ -106,7 +112,7 @@ def badge(name: str, detail: str = "", before: str = "") -> SafeString:
 @register.filter
 def word(name: str) -> str:
     """Return the word of a state."""
-    return word_of(str(name))
+    return get_state_label(str(name))
 
 
 @register.simple_tag
@@ -157,7 +163,7 @@ def said(text: object) -> str:
 @register.filter
 def colour(name: str) -> str:
     """Return the colour of a state."""
-    return state_of(str(name)).colour
+    return get_state_display(str(name)).colour
 
 
 @register.simple_tag
@@ -170,7 +176,9 @@ def time_ago(moment: datetime | None, ticking: bool = False) -> SafeString:
         moment.isoformat(),
         moment.strftime("%Y-%m-%d %H:%M:%S UTC"),
         format_html(' data-span="{}"', "since") if ticking else "",
-        span((timezone.now() - moment).total_seconds()) if ticking else since(moment, timezone.now()),
+        format_time_span((timezone.now() - moment).total_seconds())
+        if ticking
+        else format_relative_time(moment, timezone.now()),
     )
 
 
@@ -199,7 +207,7 @@ def short_id(value: object, label: str = "id") -> SafeString:
         '<span class="ident"><span class="mono" title="{0}">{1}</span>'
         '<button type="button" class="copy" data-copy="{0}" aria-label="Copy {2}">{3}</button></span>',
         text,
-        short(text),
+        shorten_id(text),
         label,
         icon("copy"),
     )
@@ -215,7 +223,7 @@ def middle(text: str, most: int) -> str:
 @register.filter
 def duration(seconds: float | None) -> str:
     """Write a duration in its largest units."""
-    return "" if seconds is None else span(float(seconds))
+    return "" if seconds is None else format_time_span(float(seconds))
 
 
 @register.simple_tag
@@ -223,7 +231,7 @@ def size(value: int | None) -> SafeString:
     """Write bytes in GiB, with the exact number on hover."""
     if value is None:
         return format_html("{}", "–")
-    return format_html('<span title="{} bytes">{} GiB</span>', f"{int(value):,}", gib(int(value)))
+    return format_html('<span title="{} bytes">{} GiB</span>', f"{int(value):,}", format_gib(int(value)))
 
 
 @register.simple_tag
@@ -232,7 +240,9 @@ def bytes_shown(value: float | None, per: str = "") -> SafeString:
     if value is None:
         return format_html("{}", "–")
     exact = f"{int(value):,} bytes{per}"
-    return format_html('<span class="figure" title="{}">{}{}</span>', exact, show_bytes(int(value)), per)
+    return format_html(
+        '<span class="figure" title="{}">{}{}</span>', exact, format_byte_size(int(value)), per
+    )
 
 
 @register.filter
@@ -280,13 +290,13 @@ def query(context: template.Context, **changes: Any) -> str:
 @register.simple_tag
 def lasted(start: datetime, end: datetime) -> str:
     """Write the time between `start` and `end`."""
-    return span((end - start).total_seconds())
+    return format_time_span((end - start).total_seconds())
 
 
 @register.filter
 def an_hour(price: Any) -> str:
     """Write the price of a bid; empty if it names none."""
-    return Total.of([money_or_none(price)]).words
+    return HourlyTotal.from_prices([parse_money_or_none(price)]).words
 
 
 @register.filter
@@ -339,7 +349,7 @@ def with_names(text: str, names: dict[str, str]) -> str:
 @register.filter
 def short_ids(text: object) -> str:
     """Shorten all ids of deployments, DIDs and peer ids in a text or path."""
-    return LONG_ID.sub(lambda found: short(found[0]), str(text))
+    return LONG_ID.sub(lambda found: shorten_id(found[0]), str(text))
 
 
 @register.filter
@@ -355,16 +365,16 @@ def event_colour(event: Any) -> str:
 @register.filter(name="cores")
 def cores_filter(centicores: int) -> str:
     """Write hundredths of a core as cores."""
-    return cores(centicores)
+    return format_core_number(centicores)
 
 
 @register.simple_tag
 def amount(of: Any) -> SafeString:
     """Write the CPU, memory, disk and GPUs of an object, with the exact numbers on hover."""
     parts = [
-        f"{cores(of.cpu_centicores)} core{'' if of.cpu_centicores == 100 else 's'}",
-        f"{gib(of.ram_bytes)} GiB",
-        f"{gib(of.disk_bytes)} GiB disk",
+        f"{format_core_number(of.cpu_centicores)} core{'' if of.cpu_centicores == 100 else 's'}",
+        f"{format_gib(of.ram_bytes)} GiB",
+        f"{format_gib(of.disk_bytes)} GiB disk",
     ]
     count = len(of.gpus)
     if count:
@@ -375,7 +385,7 @@ def amount(of: Any) -> SafeString:
     return format_html('<span title="{}">{}</span>', exact, " · ".join(parts))
 
 
-register.filter("allocation_id", public_id)
+register.filter("allocation_id", to_public_allocation_id)
 
 
 @register.simple_tag(takes_context=True)
@@ -390,4 +400,4 @@ def deployments_on(context: template.Context, node: Node) -> dict[str, str]:
 @register.filter
 def allocation_name(key: str) -> str:
     """Return the name of the service or task in a full allocation id."""
-    return public_id(key).partition("_")[2].partition(".")[2] or key
+    return to_public_allocation_id(key).partition("_")[2].partition(".")[2] or key

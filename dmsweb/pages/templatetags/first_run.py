@@ -7,7 +7,7 @@ from django import template
 from capabilities.models import Identity
 from deployments.models import Deployment
 from dmsweb.site.behaviors import SET
-from node.actors.invocation import may
+from node.actors.invocation import can_invoke
 from node.models import Onboarding, Peer
 
 register = template.Library()
@@ -16,4 +16,6 @@ register = template.Library()
 @register.filter
 def finds_a_new_site(identity: Identity) -> bool:
     """Say whether the person may set the site up, and nobody has put it to work yet."""
-    return may(identity, SET) and not any(kind.objects.exists() for kind in (Onboarding, Deployment, Peer))
+    return can_invoke(identity, SET) and not any(
+        kind.objects.exists() for kind in (Onboarding, Deployment, Peer)
+    )

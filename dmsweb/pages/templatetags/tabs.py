@@ -10,7 +10,7 @@ from deployments.models import Allocation
 from deployments.pages.detail import DeploymentPage
 from deployments.pages.tabs.head import Head
 from dmsweb.proxy.rules.hosts import service_host, split
-from node.site.selectors import apps_domain
+from node.site.selectors import get_apps_domain
 
 register = template.Library()
 
@@ -44,4 +44,4 @@ def web_host(head: Head) -> str:
     at = head.request.get_host()
     if found.domain:
         return f"{found.domain}{split(at)[1]}"
-    return service_host(at, found.name, apps_domain()) or ""
+    return service_host(at, found.name, get_apps_domain()) or ""

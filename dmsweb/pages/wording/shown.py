@@ -17,7 +17,7 @@ from deployments.views import NEW
 from dmsweb.pages.navigation import SECTIONS
 from dmsweb.pages.wording.rules.commands import Command, pieces
 from dmsweb.pages.wording.rules.terms import in_page_words
-from node.pages.rules.formats import short
+from node.pages.rules.formats import shorten_id
 
 DID: Final = re.compile(r"\bdid:key:[1-9A-HJ-NP-Za-km-z]{20,}")
 LONG_ID: Final = re.compile(rf"\b[0-9a-f]{{64}}|{DID.pattern}|\b12D3Koo[1-9A-HJ-NP-Za-km-z]{{40,}}")
@@ -54,7 +54,7 @@ def with_links(sentence: str, may: May) -> SafeString:
 def _worded(text: str) -> str:
     dids = DID.findall(text)
     names = load_names_by_did(dids) if dids else {}
-    return LONG_ID.sub(lambda found: names.get(found[0]) or short(found[0]), in_page_words(text))
+    return LONG_ID.sub(lambda found: names.get(found[0]) or shorten_id(found[0]), in_page_words(text))
 
 
 def _marked(text: str) -> SafeString:

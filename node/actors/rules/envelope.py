@@ -28,17 +28,17 @@ from capabilities.rules.gojson import (
 )
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.handle import EMPTY, Handle
-from node.logger.rules.traceparent import TRACE_HEADER, foreign_parent
+from node.logger.rules.traceparent import TRACE_HEADER, sanitize_traceparent
 
 Payload = Mapping[str, Any] | Sequence[Any] | str | int | bool | None
 
 _SIGNED_PREFIX = b"dms:msg:"
-_MEMBERS = frozenset({"to", "be", "from", "nonce", "opt", "msg", "cap", "sig", TRACE_HEADER})
+_FIELDS = frozenset({"to", "be", "from", "nonce", "opt", "msg", "cap", "sig", TRACE_HEADER})
 _OPTIONS = frozenset({"exp", "cont", "topic"})
 _PATH_MAX = 1024
 
 
-class EnvelopeFault(Refusal, ValueError):
+class EnvelopeError(Refusal, ValueError):
     """A refusal of the envelope itself, before its behavior is looked up.
 
     `code`: invalid_message, message_expired, signature_verification_failed, invalid_security_context.
@@ -66,20 +66,20 @@ class Envelope:
 
     @classmethod
     def parse(cls, data: bytes, *, max_bytes: int = NUMBERS.envelope_max_bytes) -> Envelope:
-        """Return the envelope in `data`. Raise EnvelopeFault (invalid_message) when it is malformed."""
+        """Return the envelope in `data`. Raise EnvelopeError (invalid_message) when it is malformed."""
         try:
             return cls.from_document(loads(data, max_bytes=max_bytes))
-        except EnvelopeFault:
+        except EnvelopeError:
             raise
-        except Refusal as fault:
-            raise EnvelopeFault(
-                "invalid_message", f"invalid message: {fault.detail}", hint=fault.hint
+        except Refusal as error:
+            raise EnvelopeError(
+                "invalid_message", f"invalid message: {error.detail}", hint=error.hint
             ) from None
 
     @classmethod
     def from_document(cls, document: Any) -> Envelope:
         """Return the envelope in a JSON value. Raise the fault of the member that is wrong."""
-        get = read_json_fields(document, _MEMBERS, "envelope").get
+        get = read_json_fields(document, _FIELDS, "envelope").get
         options = get("opt")
         option = read_json_fields({} if options is None else options, _OPTIONS, "opt").get
         to, sender = get("to"), get("from")
@@ -94,7 +94,7 @@ class Envelope:
             read_json_bytes(get("msg"), "msg"),
             read_json_bytes(get("cap"), "cap") or b"",
             read_json_bytes(get("sig"), "sig") or b"",
-            foreign_parent(get(TRACE_HEADER)),
+            sanitize_traceparent(get(TRACE_HEADER)),
         )
         if max(len(envelope.behavior), len(envelope.reply_to), len(envelope.topic)) > _PATH_MAX:
             raise InvalidJsonError("a behavior or topic is too long", f"At most {_PATH_MAX} characters.")
@@ -113,7 +113,7 @@ class Envelope:
         document: Any = json.loads(self.message or b"{}")
         return str(document["type"]).rpartition(":")[2]
 
-    def expired(self, now_ns: int) -> bool:
+    def is_expired(self, now_ns: int) -> bool:
         """Return whether the message has expired. At the very nanosecond of its expiry it has not."""
         return now_ns > self.expires_ns
 
@@ -133,7 +133,7 @@ class Envelope:
             **({TRACE_HEADER: self.traceparent} if self.traceparent else {}),
         }
 
-    def _unsigned(self) -> str:
+    def _serialize_unsigned(self) -> str:
         reply_to = f',"cont":{quote(self.reply_to)}' if self.reply_to else ""
         topic = f',"topic":{quote(self.topic)}' if self.topic else ""
         message = "null" if self.message is None else quote_bytes(self.message)
@@ -145,45 +145,45 @@ class Envelope:
 
     def signed_bytes(self) -> bytes:
         """Return the bytes that the sender signs."""
-        return _SIGNED_PREFIX + self._unsigned().encode() + b"}"
+        return _SIGNED_PREFIX + self._serialize_unsigned().encode() + b"}"
 
     def to_json(self) -> bytes:
         """Return the envelope as Go writes it, with the traceparent if it has one."""
         signature = f',"sig":{quote_bytes(self.signature)}' if self.signature else ""
         trace = f',"{TRACE_HEADER}":{quote(self.traceparent)}' if self.traceparent else ""
-        return f"{self._unsigned()}{signature}{trace}}}".encode()
+        return f"{self._serialize_unsigned()}{signature}{trace}}}".encode()
 
     def sign(self, private_key: Signer) -> Envelope:
         """Return the envelope signed with its sender's key. Sign last: the signature covers what it says."""
         if self.sender.public_key != private_key.public:
-            raise EnvelopeFault(
+            raise EnvelopeError(
                 "invalid_security_context",
                 "invalid security context: the key that signs is not the sender's id",
                 status=403,
                 hint="Sign with the key of `from.id`.",
             )
-        fit = replace(
+        sanitized = replace(
             self,
-            to=_well_formed(self.to),
-            sender=_well_formed(self.sender),
+            to=_sanitize_handle(self.to),
+            sender=_sanitize_handle(self.sender),
             behavior=replace_surrogates(self.behavior),
             reply_to=replace_surrogates(self.reply_to),
             topic=replace_surrogates(self.topic),
         )
-        return replace(fit, signature=private_key.sign(fit.signed_bytes()))
+        return replace(sanitized, signature=private_key.sign(sanitized.signed_bytes()))
 
     def verify(self) -> bool:
-        """Return True when the sender has signed the message. Raise EnvelopeFault otherwise; never return False."""
+        """Return True when the sender has signed the message. Raise EnvelopeError otherwise; never return False."""
         key = self.sender.public_key
         if key is None or not self.signature:
-            raise EnvelopeFault(
+            raise EnvelopeError(
                 "signature_verification_failed",
                 "signature verification failed: the message is not signed",
                 status=401,
                 hint="Sign `dms:msg:` and the JSON without `sig` with the key of `from.id`.",
             )
         if not key.verify(self.signed_bytes(), self.signature):
-            raise EnvelopeFault(
+            raise EnvelopeError(
                 "signature_verification_failed",
                 f"signature verification failed: {self.sender.id_did} has not signed this message",
                 status=401,
@@ -192,10 +192,10 @@ class Envelope:
         return True
 
     def check_expiry(self, now_ns: int, *, max_ahead_s: float = NUMBERS.envelope_max_ahead_s) -> None:
-        """Raise EnvelopeFault, with both clocks, when the message has expired or expires too far ahead."""
+        """Raise EnvelopeError, with both clocks, when the message has expired or expires too far ahead."""
         ahead_ns = self.expires_ns - now_ns
         if ahead_ns < 0:
-            raise EnvelopeFault(
+            raise EnvelopeError(
                 "message_expired",
                 f"message expired: at {self.expires_ns} ns, the clock here says {now_ns} ns",
                 hint="Send it again; if this happens at once, compare the clocks.",
@@ -203,7 +203,7 @@ class Envelope:
                 now_ns=now_ns,
             )
         if ahead_ns > max_ahead_s * 1_000_000_000:
-            raise EnvelopeFault(
+            raise EnvelopeError(
                 "invalid_message",
                 f"invalid message: it expires {ahead_ns / 1e9:.0f} s ahead of the clock here ({now_ns} ns)",
                 hint=f"At most {max_ahead_s:.0f} s ahead.",
@@ -217,10 +217,10 @@ class Envelope:
         `source` is the replying actor. A reply to a broadcast needs it, because a broadcast has no receiver.
         """
         if not self.reply_to:
-            raise EnvelopeFault("invalid_message", "invalid message: no behavior to reply to")
+            raise EnvelopeError("invalid_message", "invalid message: no behavior to reply to")
         sender = self.to if source is None else source
         if sender.empty:
-            raise EnvelopeFault(
+            raise EnvelopeError(
                 "invalid_message", "invalid message: the reply to a broadcast needs a named sender"
             )
         return Envelope(
@@ -228,14 +228,14 @@ class Envelope:
         )
 
     def payload(self, *, max_bytes: int = NUMBERS.envelope_max_bytes) -> Any:
-        """Return the JSON value in the message, None when the message is empty. Raise EnvelopeFault when it is not
+        """Return the JSON value in the message, None when the message is empty. Raise EnvelopeError when it is not
         JSON."""
         if not self.message:
             return None
         try:
             return loads(self.message, max_bytes=max_bytes)
-        except InvalidJsonError as fault:
-            raise EnvelopeFault("invalid_message", f"invalid message: msg: {fault.detail}") from None
+        except InvalidJsonError as error:
+            raise EnvelopeError("invalid_message", f"invalid message: msg: {error.detail}") from None
 
 
 def encode_payload(payload: Payload) -> bytes:
@@ -245,7 +245,7 @@ def encode_payload(payload: Payload) -> bytes:
     return json.dumps(payload, separators=(",", ":"), allow_nan=False).encode()
 
 
-def compose(
+def compose_envelope(
     *,
     to: Handle,
     behavior: str,
@@ -273,7 +273,7 @@ def compose(
     )
 
 
-def _well_formed(handle: Handle) -> Handle:
+def _sanitize_handle(handle: Handle) -> Handle:
     if handle.host.isascii() and handle.inbox.isascii():
         return handle
     return replace(handle, host=replace_surrogates(handle.host), inbox=replace_surrogates(handle.inbox))

@@ -20,7 +20,7 @@ from capabilities.token.rules.token_format import (
 )
 
 ROOT_INBOX = "root"
-_MEMBERS = frozenset({"id", "did", "addr"})
+_FIELDS = frozenset({"id", "did", "addr"})
 _ID = frozenset({"pub"})
 _ADDRESS = frozenset({"host", "inbox"})
 _ACTOR_KEYS = (KeyType.Ed25519, KeyType.Secp256k1)
@@ -31,7 +31,7 @@ _DIGITS = str.maketrans("ABCDEFGHIJKLMNOPQRSTUVWXYZ234567", "0123456789abcdefghi
 _TEXT = re.compile(r"(?P<id>[^\[\]]*)\[(?P<did>[^\[\]]*)\]@(?P<host>[^:\[\]]*):(?P<inbox>.*)", re.DOTALL)
 
 
-class HandleFault(Refusal, ValueError):
+class HandleError(Refusal, ValueError):
     """The value is not a handle; `detail` says what is wrong with it."""
 
     def __init__(self, detail: str, hint: str = "") -> None:
@@ -72,7 +72,7 @@ class Handle:
 
     def __post_init__(self) -> None:
         if self.public_key is not None and self.public_key.type not in _ACTOR_KEYS:
-            raise HandleFault(
+            raise HandleError(
                 f"{self.public_key.type.name} keys cannot be actor ids", "Use an Ed25519 or secp256k1 key."
             )
 
@@ -86,7 +86,7 @@ class Handle:
         """The did:key of the id; empty when there is none. Tokens in messages name it as their subject."""
         return "" if self.public_key is None else encode_did_key(self.public_key)
 
-    def id_text(self) -> str:
+    def encode_id(self) -> str:
         """Return the id as it goes over the wire: base32 of libp2p's protobuf of the key."""
         if not self._id and self.public_key is not None:
             object.__setattr__(self, "_id", b32encode(self.public_key.marshal()).decode("ascii"))
@@ -100,7 +100,7 @@ class Handle:
         if self.inbox:
             address["inbox"] = self.inbox
         return {
-            "id": {"pub": self.id_text()},
+            "id": {"pub": self.encode_id()},
             "did": build_did_object(self.did),
             "addr": address,
         }
@@ -110,7 +110,7 @@ class Handle:
         if not self._json:
             address = [f'"host":{quote(self.host)}'] if self.host else []
             address += [f'"inbox":{quote(self.inbox)}'] if self.inbox else []
-            text = f'{{"id":{{"pub":"{self.id_text()}"}},"did":{format_did_json(self.did)},"addr":{{{",".join(address)}}}}}'
+            text = f'{{"id":{{"pub":"{self.encode_id()}"}},"did":{format_did_json(self.did)},"addr":{{{",".join(address)}}}}}'
             object.__setattr__(self, "_json", text)
         return self._json
 
@@ -119,8 +119,8 @@ class Handle:
 
     @classmethod
     def parse(cls, document: Any) -> Handle:
-        """Return the handle in a JSON object. Raise HandleFault, or the fault of the part that is wrong."""
-        value = read_json_fields(document, _MEMBERS, "handle")
+        """Return the handle in a JSON object. Raise HandleError, or the fault of the part that is wrong."""
+        value = read_json_fields(document, _FIELDS, "handle")
         identity, address = value.get("id"), value.get("addr")
         pub = (
             ""
@@ -128,7 +128,7 @@ class Handle:
             else read_json_string(read_json_fields(identity, _ID, "id").get("pub"), "id.pub")
         )
         parts = {} if address is None else read_json_fields(address, _ADDRESS, "addr")
-        return _handle(
+        return _build_handle(
             pub,
             parse_did_object(value.get("did"), "did"),
             read_json_string(parts.get("host"), "addr.host"),
@@ -140,52 +140,54 @@ class Handle:
         """Return the handle that `str` wrote: `<did of the id>[<did>]@<host>:<inbox>`."""
         match = _TEXT.fullmatch(text)
         if match is None:
-            raise HandleFault(f"{text[:200]!r} is not its text form", "<id DID>[<DID>]@<host>:<inbox>")
+            raise HandleError(f"{text[:200]!r} is not its text form", "<id DID>[<DID>]@<host>:<inbox>")
         key = decode_did_key(match["id"]) if match["id"] else None
         pub = "" if key is None else b32encode(key.marshal()).decode("ascii")
-        return _handle(pub, parse_did_object({"uri": match["did"]}, "did"), match["host"], match["inbox"])
+        return _build_handle(
+            pub, parse_did_object({"uri": match["did"]}, "did"), match["host"], match["inbox"]
+        )
 
     @classmethod
-    def of_key(cls, key: PublicKey, inbox: str = ROOT_INBOX) -> Handle:
+    def from_key(cls, key: PublicKey, inbox: str = ROOT_INBOX) -> Handle:
         """Return the handle of the actor whose id, DID and host all come from one key."""
         return cls(key, encode_did_key(key), key.peer_id(), inbox)
 
     @classmethod
-    def of_did(cls, did: str) -> Handle:
+    def from_did(cls, did: str) -> Handle:
         """Return the root actor's handle of the node with this did:key; InvalidDidError when it carries no key."""
-        return cls.of_key(decode_did_key(did))
+        return cls.from_key(decode_did_key(did))
 
     @classmethod
-    def of_peer_id(cls, peer_id: str) -> Handle:
+    def from_peer_id(cls, peer_id: str) -> Handle:
         """Return the root actor's handle of the node with this peer id; InvalidKeyError when it carries no key."""
-        return cls.of_key(PublicKey.from_peer_id(peer_id))
+        return cls.from_key(PublicKey.from_peer_id(peer_id))
 
 
 EMPTY = Handle()
 
 
 @lru_cache(maxsize=4096)
-def _key_of_id(text: str) -> PublicKey:
+def _decode_id_key(text: str) -> PublicKey:
     """Return the key in `id.pub`. Only the canonical base32 passes, so that nothing needs encoding again."""
     if not _BASE32.fullmatch(text) or len(text) % 8 or len(text) > _ID_MAX:
-        raise HandleFault("id.pub is not base32", "Upper case, padded.")
+        raise HandleError("id.pub is not base32", "Upper case, padded.")
     digits = text.rstrip("=")
     size, spare = divmod(5 * len(digits), 8)
     number = int(digits.translate(_DIGITS), 32)
     if spare > 4 or number & ((1 << spare) - 1):
-        raise HandleFault("id.pub is not base32", "Unused bits are zero.")
+        raise HandleError("id.pub is not base32", "Unused bits are zero.")
     try:
         return PublicKey.unmarshal((number >> spare).to_bytes(size, "big"))
-    except InvalidKeyError as fault:
-        raise HandleFault(fault.detail, fault.hint) from None
+    except InvalidKeyError as error:
+        raise HandleError(error.detail, error.hint) from None
 
 
 @lru_cache(maxsize=4096)
-def _handle(pub: str, did: str, host: str, inbox: str) -> Handle:
+def _build_handle(pub: str, did: str, host: str, inbox: str) -> Handle:
     if len(host) > _HOST_MAX or len(inbox) > _INBOX_MAX:
-        raise HandleFault(
+        raise HandleError(
             "its host or inbox is too long", f"host {_HOST_MAX}, inbox {_INBOX_MAX} characters."
         )
-    handle = Handle(_key_of_id(pub) if pub else None, did, host, inbox)
+    handle = Handle(_decode_id_key(pub) if pub else None, did, host, inbox)
     object.__setattr__(handle, "_id", pub)
     return handle

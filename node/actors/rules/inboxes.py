@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.envelope import Envelope, EnvelopeFault, Payload
+from node.actors.rules.envelope import Envelope, EnvelopeError, Payload
 from node.peers.rules.delivery import Unreachable
 
 # A route turns an inbox, a behavior and a payload into the behavior and payload to run. It returns None when the
@@ -21,13 +21,13 @@ Route = Callable[[str, str, Payload], tuple[str, Payload] | None]
 ROUTES: list[Route] = []
 
 
-def routed(inbox: str, behavior: str, payload: Payload) -> tuple[str, Payload]:
+def route_inbox_message(inbox: str, behavior: str, payload: Payload) -> tuple[str, Payload]:
     """Return the behavior and payload to run for a message to an inbox. Raise Refusal `unknown_receiver` when no
     route knows the inbox."""
     for route in ROUTES:
-        found = route(inbox, behavior, payload)
-        if found is not None:
-            return found
+        target = route(inbox, behavior, payload)
+        if target is not None:
+            return target
     raise Refusal(
         "unknown_receiver",
         f"this node has no inbox {inbox[:300]}",
@@ -39,19 +39,19 @@ def routed(inbox: str, behavior: str, payload: Payload) -> tuple[str, Payload]:
 REPLY_TO = "/dms/actor/replyto/"
 
 
-def reply_read(data: bytes) -> tuple[Envelope, Any]:
+def parse_signed_reply(data: bytes) -> tuple[Envelope, Any]:
     """Return a signed reply and its payload. Raise Unreachable when the bytes are not one. The caller checks the
     sender."""
     try:
         reply = Envelope.parse(data)
         reply.verify()
         return reply, reply.payload()
-    except EnvelopeFault as fault:
-        raise Unreachable("http", f"the answer is not a signed reply: {fault.detail}") from None
+    except EnvelopeError as error:
+        raise Unreachable("http", f"the answer is not a signed reply: {error.detail}") from None
 
 
 @dataclass(frozen=True, slots=True)
-class Awaited:
+class PendingReply:
     """A reply that an actor waits for: from which sender, and until when."""
 
     sender: str
@@ -59,21 +59,21 @@ class Awaited:
     future: Future[Envelope] = field(default_factory=Future)
 
 
-class Replies:
+class PendingReplies:
     """The replies an actor waits for, by path."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._awaited: dict[str, Awaited] = {}
+        self._awaited: dict[str, PendingReply] = {}
 
     def __len__(self) -> int:
         return len(self._awaited)
 
-    def expect(self, question: Envelope) -> Future[Envelope]:
-        """Wait for the one reply to `question`, from its receiver, until it expires."""
-        awaited = Awaited(question.to.id_text(), question.expires_ns)
+    def expect(self, request: Envelope) -> Future[Envelope]:
+        """Wait for the one reply to `request`, from its receiver, until it expires."""
+        awaited = PendingReply(request.to.encode_id(), request.expires_ns)
         with self._lock:
-            self._awaited[question.reply_to] = awaited
+            self._awaited[request.reply_to] = awaited
         return awaited.future
 
     def forget(self, path: str) -> None:
@@ -88,7 +88,7 @@ class Replies:
         Only the receiver of the question may answer it. A reply from anybody else does not end the wait.
         """
         with self._lock:
-            self._sweep(now_ns)
+            self._drop_expired(now_ns)
             awaited = self._awaited.get(reply.behavior)
             if awaited is None:
                 raise Refusal(
@@ -97,7 +97,7 @@ class Replies:
                     status=404,
                     hint="it has been answered already, or its question has expired",
                 )
-            if awaited.sender != reply.sender.id_text():
+            if awaited.sender != reply.sender.encode_id():
                 raise Refusal(
                     "not_authorized",
                     f"{reply.sender.id_did} is not the actor whose reply is awaited at {reply.behavior}",
@@ -109,7 +109,7 @@ class Replies:
         if awaited.future.set_running_or_notify_cancel():
             awaited.future.set_result(reply)
 
-    def _sweep(self, now_ns: int) -> None:
-        over = [path for path, awaited in self._awaited.items() if awaited.expires_ns < now_ns]
-        for path in over:
+    def _drop_expired(self, now_ns: int) -> None:
+        expired_paths = [path for path, awaited in self._awaited.items() if awaited.expires_ns < now_ns]
+        for path in expired_paths:
             self._awaited.pop(path).future.cancel()

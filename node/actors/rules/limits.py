@@ -18,7 +18,7 @@ PUBLIC = "/public/"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Limits:
+class ConcurrencyLimits:
     """How many handlers may run at once, by class. ValueError when the numbers contradict each other."""
 
     public_allow: int = 4096
@@ -40,12 +40,12 @@ class Limits:
         if self.topic_default <= 0:
             raise ValueError(f"topic_default must be positive, not {self.topic_default}")
 
-    def topic(self, name: str) -> int:
+    def get_topic_limit(self, name: str) -> int:
         """Return how many handlers may run for the topic `name`."""
         return self.topics.get(name, self.topic_default)
 
 
-def rate_limit_exceeded(what: str, active: int, limit: int) -> Refusal:
+def build_rate_limit_refusal(what: str, active: int, limit: int) -> Refusal:
     """Return the refusal for a class that is full."""
     return Refusal(
         "rate_limit_exceeded",
@@ -55,22 +55,22 @@ def rate_limit_exceeded(what: str, active: int, limit: int) -> Refusal:
     )
 
 
-class Limiter:
+class ConcurrencyLimiter:
     """Counts running handlers; shared by all actors of the process."""
 
-    def __init__(self, limits: Limits | None = None) -> None:
-        self._limits = limits or Limits()
+    def __init__(self, limits: ConcurrencyLimits | None = None) -> None:
+        self._limits = limits or ConcurrencyLimits()
         self._lock = threading.Lock()
         self._public = 0
         self._broadcast = 0
         self._topics: Counter[str] = Counter()
 
-    def configure(self, limits: Limits) -> None:
+    def configure(self, limits: ConcurrencyLimits) -> None:
         """Use other limits from now on. Running handlers are not affected."""
         with self._lock:
             self._limits = limits
 
-    def active(self) -> dict[str, int]:
+    def count_active(self) -> dict[str, int]:
         """Return how many handlers of each class run."""
         with self._lock:
             return {"public": self._public, "broadcast": self._broadcast, **self._topics}
@@ -80,7 +80,7 @@ class Limiter:
         with self._lock:
             limits = self._limits
             if topic:
-                return self._full(topic, limits.broadcast_allow) is None
+                return self._find_broadcast_refusal(topic, limits.broadcast_allow) is None
             return not path.startswith(PUBLIC) or self._public < limits.public_allow
 
     def acquire(self, path: str, topic: str = "") -> None:
@@ -88,14 +88,14 @@ class Limiter:
         with self._lock:
             limits = self._limits
             if topic:
-                full = self._full(topic, limits.broadcast_acquire)
+                full = self._find_broadcast_refusal(topic, limits.broadcast_acquire)
                 if full is not None:
                     raise full
                 self._broadcast += 1
                 self._topics[topic] += 1
             elif path.startswith(PUBLIC):
                 if self._public >= limits.public_acquire:
-                    raise rate_limit_exceeded("public behaviors", self._public, limits.public_acquire)
+                    raise build_rate_limit_refusal("public behaviors", self._public, limits.public_acquire)
                 self._public += 1
 
     def release(self, path: str, topic: str = "") -> None:
@@ -112,26 +112,26 @@ class Limiter:
             elif path.startswith(PUBLIC) and self._public:
                 self._public -= 1
 
-    def _full(self, topic: str, limit: int) -> Refusal | None:
+    def _find_broadcast_refusal(self, topic: str, limit: int) -> Refusal | None:
         if self._broadcast >= limit:
-            return rate_limit_exceeded("broadcasts", self._broadcast, limit)
-        most = self._limits.topic(topic)
-        if self._topics.get(topic, 0) >= most:
-            return rate_limit_exceeded(f"broadcasts on {topic}", self._topics[topic], most)
+            return build_rate_limit_refusal("broadcasts", self._broadcast, limit)
+        topic_limit = self._limits.get_topic_limit(topic)
+        if self._topics.get(topic, 0) >= topic_limit:
+            return build_rate_limit_refusal(f"broadcasts on {topic}", self._topics[topic], topic_limit)
         return None
 
 
 # A customer of an internet provider usually has an IPv6 network of this size.
-PREFIX = 64
+IPV6_PREFIX_LENGTH = 64
 
 
-def address_key(address: str) -> str:
+def compute_rate_limit_key(address: str) -> str:
     """Return the key under which refusals are counted: an IPv4 address, the network of an IPv6 address, or the text
     itself."""
     try:
-        found = ip_address(address)
+        ip = ip_address(address)
     except ValueError:
         return address[:64]
-    if isinstance(found, IPv6Address):
-        return str(ip_network((found, PREFIX), strict=False))
-    return str(found)
+    if isinstance(ip, IPv6Address):
+        return str(ip_network((ip, IPV6_PREFIX_LENGTH), strict=False))
+    return str(ip)

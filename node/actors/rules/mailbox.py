@@ -16,11 +16,11 @@ Result = TypeVar("Result")
 IDLE_S = 10.0
 
 
-def nothing() -> None:
+def do_nothing() -> None:
     """Do nothing after a message."""
 
 
-def _closed() -> Refusal:
+def _build_closed_refusal() -> Refusal:
     return Refusal("mailbox_closed", "this actor is stopping", status=503, hint="try again later")
 
 
@@ -36,8 +36,8 @@ class Mailbox:
         workers: int,
         *,
         name: str = "mailbox",
-        after: Callable[[], None] = nothing,
-        closing: Callable[[], None] = nothing,
+        after: Callable[[], None] = do_nothing,
+        closing: Callable[[], None] = do_nothing,
     ) -> None:
         if depth <= 0 or workers <= 0:
             raise ValueError(f"depth ({depth}) and workers ({workers}) must be positive")
@@ -63,7 +63,7 @@ class Mailbox:
         future: Future[Result] = Future()
         with self._lock:
             if self._stopped:
-                raise _closed()
+                raise _build_closed_refusal()
             if not self._senders.has_capacity(sender, self._depth):
                 raise Refusal(
                     "mailbox_full",
@@ -75,7 +75,7 @@ class Mailbox:
             self._senders.add(sender)
             self._waiting.put_nowait((future, work, sender))
             if self._waiting.qsize() > self._idle and len(self._threads) < self._workers:
-                thread = threading.Thread(target=self._work, name=self._name, daemon=True)
+                thread = threading.Thread(target=self._run_worker, name=self._name, daemon=True)
                 self._threads.append(thread)
                 thread.start()
         return future
@@ -90,7 +90,7 @@ class Mailbox:
         for thread in threads:
             thread.join()
 
-    def _work(self) -> None:
+    def _run_worker(self) -> None:
         while True:
             with self._lock:
                 self._idle += 1
@@ -116,7 +116,7 @@ class Mailbox:
             result = work()
         except Interrupted:
             self._after()
-            future.set_exception(_closed())
+            future.set_exception(_build_closed_refusal())
         except BaseException as error:  # noqa: BLE001 - the caller that waits gets it
             self._after()
             future.set_exception(error)

@@ -13,21 +13,23 @@ from typing import Any, get_args
 from pydantic import AliasChoices, BaseModel, ConfigDict, Field, model_validator
 
 
-def _folded(name: str) -> str:
+def _normalize_field_name(name: str) -> str:
     return name.replace("_", "").replace("-", "").lower()
 
 
 @cache
-def _members(kind: type[BaseModel]) -> tuple[dict[str, str], set[str]]:
+def _index_fields(kind: type[BaseModel]) -> tuple[dict[str, str], set[str]]:
     """Return the name of each member by its spellings, and the members whose default stands in for null."""
-    known, defaulted = dict[str, str](), set[str]()
+    field_by_spelling, defaulted = dict[str, str](), set[str]()
     for name, field in kind.model_fields.items():
         target = field.alias or name
         others = field.validation_alias.choices if isinstance(field.validation_alias, AliasChoices) else ()
-        known |= {_folded(str(spelling)): target for spelling in (name, target, *others)}
+        field_by_spelling |= {
+            _normalize_field_name(str(spelling)): target for spelling in (name, target, *others)
+        }
         if not field.is_required() and type(None) not in get_args(field.annotation):
             defaulted.add(target)
-    return known, defaulted
+    return field_by_spelling, defaulted
 
 
 class Message(BaseModel):
@@ -41,9 +43,11 @@ class Message(BaseModel):
     def _accept_spellings(cls, data: Any) -> Any:
         if not isinstance(data, dict):
             return data
-        known, defaulted = _members(cls)
-        named = {known.get(_folded(str(key)), key): value for key, value in data.items()}
-        return {key: value for key, value in named.items() if value is not None or key not in defaulted}
+        field_by_spelling, defaulted = _index_fields(cls)
+        normalized = {
+            field_by_spelling.get(_normalize_field_name(str(key)), key): value for key, value in data.items()
+        }
+        return {key: value for key, value in normalized.items() if value is not None or key not in defaulted}
 
     def wire(self) -> dict[str, Any]:
         """Return the JSON object that goes over the wire, under the original's names."""

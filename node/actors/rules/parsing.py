@@ -16,26 +16,30 @@ from node.actors.rules.message import Message
 INTEGER_MAX = 2**63 - 1
 
 
-def parse(kind: type[Message], payload: Any, to: str) -> Message:
+def parse_request(kind: type[Message], payload: Any, to: str) -> Message:
     """Return the request to the behavior `to` as a `kind`. Raise Refusal `invalid_request` with every bad field."""
     if not isinstance(payload, Mapping):
-        raise _invalid(to, Reason("type", "the request must be a JSON object", hint="send {...}"))
+        raise _build_invalid_request_refusal(
+            to, Reason("type", "the request must be a JSON object", hint="send {...}")
+        )
     try:
-        fault = unstorable(payload)
+        problem = find_unstorable_value(payload)
     except RecursionError:
-        fault = Reason("depth", "the request is nested too deeply")
-    if fault:
-        raise _invalid(to, fault)
+        problem = Reason("depth", "the request is nested too deeply")
+    if problem:
+        raise _build_invalid_request_refusal(to, problem)
     try:
         request = kind.model_validate(payload)
     except ValidationError as error:
-        raise _invalid(to, *(_reason(kind, item) for item in error.errors(include_url=False))) from None
-    if reasons := tuple(_too_large(request)):
-        raise _invalid(to, *reasons)
+        raise _build_invalid_request_refusal(
+            to, *(_convert_validation_error(kind, item) for item in error.errors(include_url=False))
+        ) from None
+    if reasons := tuple(_list_oversized_integers(request)):
+        raise _build_invalid_request_refusal(to, *reasons)
     return request
 
 
-def _too_large(request: Message) -> Iterator[Reason]:
+def _list_oversized_integers(request: Message) -> Iterator[Reason]:
     """Yield the whole numbers that have no bound of their own and that no query could take."""
     for name, value in request:
         if isinstance(value, int) and abs(value) > INTEGER_MAX:
@@ -45,12 +49,12 @@ def _too_large(request: Message) -> Iterator[Reason]:
                 yield Reason("less_than_equal", f"{path}: the number is too large", path, str(INTEGER_MAX))
 
 
-def unstorable(value: Any, path: str = "") -> Reason | None:
+def find_unstorable_value(value: Any, path: str = "") -> Reason | None:
     """Return the first text or number in a JSON value that a database could not store, or an answer not repeat."""
     if isinstance(value, str):
-        found = UNSTORABLE.search(value)
-        said = found and f"text must not contain the character U+{ord(found[0]):04X}"
-        return Reason("text", said, path or "(request)") if said else None
+        match = UNSTORABLE.search(value)
+        message = match and f"text must not contain the character U+{ord(match[0]):04X}"
+        return Reason("text", message, path or "(request)") if message else None
     if isinstance(value, float) and not math.isfinite(value):
         return Reason("finite_number", f"{path}: the number is too large", path)
     if isinstance(value, Mapping):
@@ -60,12 +64,14 @@ def unstorable(value: Any, path: str = "") -> Reason | None:
     else:
         return None
     for key, item in items:
-        if fault := unstorable(key, path) or unstorable(item, f"{path}.{key}" if path else str(key)):
-            return fault
+        if problem := find_unstorable_value(key, path) or find_unstorable_value(
+            item, f"{path}.{key}" if path else str(key)
+        ):
+            return problem
     return None
 
 
-def _invalid(to: str, *reasons: Reason) -> Refusal:
+def _build_invalid_request_refusal(to: str, *reasons: Reason) -> Refusal:
     plural = "s" if len(reasons) > 1 else ""
     return Refusal(
         "invalid_request",
@@ -75,42 +81,46 @@ def _invalid(to: str, *reasons: Reason) -> Refusal:
     )
 
 
-def _reason(kind: type[Message], item: ErrorDetails) -> Reason:
-    path = ".".join(str(part) for part in item["loc"])
-    hint, given = "", repr(item.get("input"))[:80]
+def _convert_validation_error(kind: type[Message], error: ErrorDetails) -> Reason:
+    path = ".".join(str(part) for part in error["loc"])
+    hint, input_text = "", repr(error.get("input"))[:80]
     # The value of an unknown member may be a secret under a wrong name.
-    if item["type"] == "extra_forbidden":
-        hint, given = _members_at(kind, item["loc"][:-1]), ""
-    elif item["type"] == "missing":
-        hint, given = f"add {path}", ""
-    context = item.get("ctx") or {}
+    if error["type"] == "extra_forbidden":
+        hint, input_text = _describe_known_fields(kind, error["loc"][:-1]), ""
+    elif error["type"] == "missing":
+        hint, input_text = f"add {path}", ""
+    context = error.get("ctx") or {}
     expected = context.get("expected") or context.get("ge") or context.get("gt") or context.get("le")
     return Reason(
-        check=item["type"],
-        message=f"{path or 'request'}: {item['msg']}",
+        check=error["type"],
+        message=f"{path or 'request'}: {error['msg']}",
         path=path,
         needed="" if expected is None else str(expected),
-        available="" if SECRET.search(path) else given,
+        available="" if SECRET.search(path) else input_text,
         hint=hint,
     )
 
 
-def _members_at(kind: type[BaseModel], place: Sequence[int | str]) -> str:
+def _describe_known_fields(kind: type[BaseModel], place: Sequence[int | str]) -> str:
     """Return the hint for an unknown member at `place`. Indexes of lists and keys of mappings name no field."""
     for step in place:
         for name, field in kind.model_fields.items():
             if step in (name, field.alias):
-                kind = next(_messages_in(field.annotation), kind)
+                kind = next(_iter_nested_models(field.annotation), kind)
                 break
-    known = ", ".join(sorted(field.alias or name for name, field in kind.model_fields.items()))
-    if not known:
+    field_names = ", ".join(sorted(field.alias or name for name, field in kind.model_fields.items()))
+    if not field_names:
         return "this request has no members"
-    return f"known members of {'.'.join(map(str, place))}: {known}" if place else f"known members: {known}"
+    return (
+        f"known members of {'.'.join(map(str, place))}: {field_names}"
+        if place
+        else f"known members: {field_names}"
+    )
 
 
-def _messages_in(annotation: Any) -> Iterator[type[BaseModel]]:
+def _iter_nested_models(annotation: Any) -> Iterator[type[BaseModel]]:
     inner = get_args(annotation)
     if not inner and isinstance(annotation, type) and issubclass(annotation, BaseModel):
         yield annotation
-    for one in inner:
-        yield from _messages_in(one)
+    for argument in inner:
+        yield from _iter_nested_models(argument)

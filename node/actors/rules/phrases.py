@@ -10,13 +10,13 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Either:
+class ConditionalPhrase:
     """Two phrases: which one holds depends on a member of the request, or on its default."""
 
     member: str
     default: object
-    yes: str | Either
+    yes: str | ConditionalPhrase
     no: str
 
 
-Phrase = str | Either
+Phrase = str | ConditionalPhrase

@@ -23,7 +23,7 @@ _Shape = TypeVar("_Shape")
 
 
 @dataclass(frozen=True, slots=True)
-class Described:
+class SchemaOnly:
     """Marks a JSON object that is only described, and never checked: by `model`, or else by the annotated type."""
 
     model: type[BaseModel] | None = None
@@ -33,27 +33,27 @@ class Described:
         return core_schema.dict_schema(keys, values, metadata={SHAPE: self.model or source})
 
 
-Shaped = Annotated[_Shape, Described()]
+Shaped = Annotated[_Shape, SchemaOnly()]
 
 
-class WithShapes(GenerateJsonSchema):
+class ShapeSchemaGenerator(GenerateJsonSchema):
     """Makes JSON schemas in which each `Shaped` member names its shape."""
 
     def dict_schema(self, schema: core_schema.DictSchema) -> JsonSchemaValue:
         """Return the schema of a JSON object."""
         shape = schema.get("metadata", {}).get(SHAPE)
-        return super().dict_schema(schema) if shape is None else schema_of(shape)
+        return super().dict_schema(schema) if shape is None else build_annotation_schema(shape)
 
 
-def schema_of(annotation: Any) -> JsonSchemaValue:
+def build_annotation_schema(annotation: Any) -> JsonSchemaValue:
     """Return the JSON schema of an annotation of plain types, lists, maps and shapes."""
     origin, arguments = get_origin(annotation), get_args(annotation)
     if origin in (Union, UnionType):
-        return {"anyOf": [schema_of(one) for one in arguments]}
+        return {"anyOf": [build_annotation_schema(argument) for argument in arguments]}
     if origin is list:
-        return {"type": "array", "items": schema_of(arguments[0])}
+        return {"type": "array", "items": build_annotation_schema(arguments[0])}
     if origin is dict:
-        return {"type": "object", "additionalProperties": schema_of(arguments[1]) or True}
+        return {"type": "object", "additionalProperties": build_annotation_schema(arguments[1]) or True}
     if annotation in (Any, object):
         return {}
     if annotation in _PLAIN:

@@ -25,7 +25,7 @@ SFTP: Final = (
 HOST_KEY: Final = re.compile(r"(?:^|\s)((?:ssh|ecdsa)-[a-z0-9-]+) (AAAA[A-Za-z0-9+/]+={0,2})(?:\s|$)")
 
 
-class Kind(StrEnum):
+class RepositoryKind(StrEnum):
     """The kinds of places that hold a repository."""
 
     FOLDER = "folder"
@@ -34,10 +34,10 @@ class Kind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Address:
+class RepositoryAddress:
     """The parts of an address in restic's notation. With SFTP, a relative `path` begins at the user's home."""
 
-    kind: Kind
+    kind: RepositoryKind
     path: str
     host: str = ""
     port: int = 0
@@ -45,7 +45,7 @@ class Address:
 
 
 @dataclass(frozen=True, slots=True)
-class Location:
+class RepositoryLocation:
     """A repository with all that opens it. `key` decrypts it; the other members admit the site to its server."""
 
     address: str
@@ -56,59 +56,68 @@ class Location:
     ssh_key: str = field(default="", repr=False)
     host_key: str = ""
 
-    def checked(self) -> Address:
+    def validate(self) -> RepositoryAddress:
         """Return the parts of the address. Raises Refusal if something that its kind needs is missing."""
-        address = address_of(self.address)
+        address = parse_repository_address(self.address)
         if not self.key or not self.key.isprintable():
-            raise invalid(
+            raise build_backup_setting_refusal(
                 "key",
                 "the repository's key is missing",
                 f"give it as one line of text, as with {DMS} restore ADDRESS --key-file FILE",
             )
-        self.check_s3()
-        if address.kind is Kind.SFTP:
-            host_key_of(self.host_key)
+        self.validate_s3()
+        if address.kind is RepositoryKind.SFTP:
+            parse_ssh_host_key(self.host_key)
             if "PRIVATE KEY" not in self.ssh_key:
-                raise invalid("ssh_key", "SFTP needs a private SSH key", "give one without a passphrase")
+                raise build_backup_setting_refusal(
+                    "ssh_key", "SFTP needs a private SSH key", "give one without a passphrase"
+                )
         return address
 
-    def check_s3(self) -> None:
+    def validate_s3(self) -> None:
         """Raise Refusal if the region is no name, or if an address on S3 lacks its keys."""
         # Without both, a client would look for other credentials, at last at the metadata address of a cloud.
         pair = (self.access_key, self.secret_key)
-        if address_of(self.address).kind is Kind.S3 and not all(
+        if parse_repository_address(self.address).kind is RepositoryKind.S3 and not all(
             key.strip() and key.isprintable() for key in pair
         ):
-            raise invalid(
+            raise build_backup_setting_refusal(
                 "secret_key",
                 "S3 needs an access key and its secret key",
                 "give both; a command reads AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
             )
         if not re.fullmatch(r"[A-Za-z0-9_-]*", self.region):
-            raise invalid("region", "the region is not a name", "write it as in eu-central-1")
+            raise build_backup_setting_refusal(
+                "region", "the region is not a name", "write it as in eu-central-1"
+            )
 
 
-def address_of(text: str) -> Address:
+def parse_repository_address(text: str) -> RepositoryAddress:
     """Return the parts of an address. Raises Refusal, which does not quote it: it might hold a password."""
     if len(text) <= ADDRESS_MAX and text.isprintable():
         if text.startswith("/"):
-            return Address(Kind.FOLDER, posixpath.normpath(text))
-        for kind, pattern in ((Kind.S3, S3), *((Kind.SFTP, one) for one in SFTP)):
-            parts = found.groupdict("") if (found := pattern.fullmatch(text)) else {}
+            return RepositoryAddress(RepositoryKind.FOLDER, posixpath.normpath(text))
+        for kind, pattern in (
+            (RepositoryKind.S3, S3),
+            *((RepositoryKind.SFTP, sftp_pattern) for sftp_pattern in SFTP),
+        ):
+            parts = match.groupdict("") if (match := pattern.fullmatch(text)) else {}
             if parts and (port := int(parts.get("port") or 0)) < 1 << 16:
-                return Address(kind, parts["path"], parts["host"].strip("[]"), port, parts.get("user", ""))
-    raise invalid("address", "this is not the address of a repository", FORMS)
+                return RepositoryAddress(
+                    kind, parts["path"], parts["host"].strip("[]"), port, parts.get("user", "")
+                )
+    raise build_backup_setting_refusal("address", "this is not the address of a repository", FORMS)
 
 
-def host_key_of(text: str) -> str:
+def parse_ssh_host_key(text: str) -> str:
     """Return the type and the public key from a line of `ssh-keyscan`, of `known_hosts` or of a `.pub` file."""
-    if found := HOST_KEY.search(text):
-        return f"{found[1]} {found[2]}"
+    if match := HOST_KEY.search(text):
+        return f"{match[1]} {match[2]}"
     hint = "give the line of the server's /etc/ssh/ssh_host_ed25519_key.pub, which begins with ssh-ed25519"
-    raise invalid("host_key", "SFTP needs the public key of the server", hint)
+    raise build_backup_setting_refusal("host_key", "SFTP needs the public key of the server", hint)
 
 
-def invalid(member: str, fault: str, hint: str) -> Refusal:
+def build_backup_setting_refusal(field_name: str, problem: str, hint: str) -> Refusal:
     """Return the refusal of one member of the settings."""
-    reason = Reason("invalid", fault, path=member, hint=hint)
-    return Refusal("invalid_request", fault, hint=hint, reasons=(reason,))
+    reason = Reason("invalid", problem, path=field_name, hint=hint)
+    return Refusal("invalid_request", problem, hint=hint, reasons=(reason,))

@@ -8,11 +8,11 @@ from datetime import datetime
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from node.backup.rules.tags import Tags
+from node.backup.rules.tags import SnapshotTags
 
 
 @dataclass(frozen=True, slots=True)
-class Saved:
+class SavedSnapshot:
     """A new snapshot. `root` is the folder at its top, and `unread` has the files that restic could not read."""
 
     id: str
@@ -24,13 +24,13 @@ class Saved:
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class ListedSnapshot:
     """A snapshot that the repository lists."""
 
     id: str
     root: str
     at: datetime
-    tags: Tags
+    tags: SnapshotTags
 
     def is_site(self, did: str = "") -> bool:
         """Say whether it holds a site, and no volume. With `did`, it must be that site."""
@@ -38,7 +38,7 @@ class Stored:
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class SnapshotFile:
     """A file in a snapshot. `type` is restic's word, such as file, dir or symlink; `path` begins with /ROOT."""
 
     path: str
@@ -50,15 +50,15 @@ class Entry:
     modified_at: datetime
 
 
-def site_snapshot(listed: Sequence[Stored], wanted: str = "") -> Stored:
-    """Return the snapshot of a site whose id begins with `wanted`, or the newest. Raises Refusal if that is unclear."""
-    found = [one for one in listed if one.is_site() and one.id.startswith(wanted)]
+def select_site_snapshot(snapshots: Sequence[ListedSnapshot], id_prefix: str = "") -> ListedSnapshot:
+    """Return the snapshot of a site whose id begins with `id_prefix`, or the newest. Raises Refusal if that is unclear."""
+    matches = [snapshot for snapshot in snapshots if snapshot.is_site() and snapshot.id.startswith(id_prefix)]
     hint = f"{DMS} restore ADDRESS --list shows the backups, and --snapshot chooses one"
-    if not found:
-        which = f" whose id begins with {wanted[:64]!r}" if wanted else ""
+    if not matches:
+        which = f" whose id begins with {id_prefix[:64]!r}" if id_prefix else ""
         raise Refusal("not_found", f"the repository has no backup of a site{which}", status=404, hint=hint)
-    if wanted and found[1:]:
-        raise Refusal("ambiguous", f"the ids of {len(found)} backups begin with {wanted!r}", hint=hint)
-    if len({one.tags.site for one in found}) > 1:
+    if id_prefix and matches[1:]:
+        raise Refusal("ambiguous", f"the ids of {len(matches)} backups begin with {id_prefix!r}", hint=hint)
+    if len({snapshot.tags.site for snapshot in matches}) > 1:
         raise Refusal("ambiguous", "the repository has the backups of several sites", hint=hint)
-    return max(found, key=lambda one: one.at)
+    return max(matches, key=lambda snapshot: snapshot.at)

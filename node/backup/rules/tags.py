@@ -8,7 +8,7 @@ from typing import Self
 
 
 @dataclass(frozen=True, slots=True)
-class Tags:
+class SnapshotTags:
     """`site` and `owner` are DIDs. The snapshot of the site itself has no `node`, `folder` and `name`."""
 
     site: str = ""
@@ -19,12 +19,12 @@ class Tags:
     owner: str = ""
     incomplete: str = ""
 
-    def words(self) -> list[str]:
+    def to_restic_tags(self) -> list[str]:
         """Return the tags as restic takes them."""
         return [f"{name}={value}" for name, value in asdict(self).items() if value]
 
     @classmethod
-    def read(cls, words: Iterable[str]) -> Self:
+    def from_restic_tags(cls, tags: Iterable[str]) -> Self:
         """Return what the tags of a snapshot say. Those that other programs have set are ignored."""
-        given = {name: value for name, _, value in (word.partition("=") for word in words)}
-        return cls(**{one.name: given.get(one.name, "") for one in fields(cls)})
+        values = {name: value for name, _, value in (tag.partition("=") for tag in tags)}
+        return cls(**{field.name: values.get(field.name, "") for field in fields(cls)})

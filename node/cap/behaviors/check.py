@@ -21,15 +21,15 @@ from capabilities.token.rules.tokens import Token, TokenList
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
-from node.cap import door
-from node.cap.behaviors.tokens import TOKENS, known_key, tokens_in
+from node.cap import site_access
+from node.cap.behaviors.tokens import TOKENS_DESCRIPTION, parse_token_field, validate_key_did
 from node.models import Peer
-from node.peers.exclusions import CODE
+from node.peers.exclusions import PEER_ENDED_CODE
 from node.peers.rules.delivery import RefusedThere
-from node.peers.services.sending import ask, of_peer
+from node.peers.services.sending import build_peer_destination, invoke_peer
 
 CHECK = "/dms/cap/check"
-SAID_MAX = 1000
+REMOTE_REASON_MAX_CHARS = 1000
 
 
 class CapCheckRequest(Message):
@@ -41,7 +41,7 @@ class CapCheckRequest(Message):
     provide: dict[str, Any] = Field(
         default_factory=dict,
         alias="Provide",
-        description=f"Tokens that `Who` sends with its messages. {TOKENS}",
+        description=f"Tokens that `Who` sends with its messages. {TOKENS_DESCRIPTION}",
     )
 
 
@@ -70,92 +70,104 @@ def cap_check(call: Call, request: CapCheckRequest) -> CapCheckResponse:
             status=403,
             hint=f"ask about yourself: {call.invoker.did}",
         )
-    return answered(request.who, request.can, request.on, sent=tokens_in(request.provide, "Provide"))
+    return evaluate_capability_check(
+        request.who, request.can, request.on, sent=parse_token_field(request.provide, "Provide")
+    )
 
 
-def answered(
+def evaluate_capability_check(
     who: str, can: str, on: str = "", name: str = "", sent: Iterable[Token] = ()
 ) -> CapCheckResponse:
     """Answer the question from the tables of this site, by the context `name`; an empty name means the node's own.
 
     `sent` are tokens that `who` sends with its messages, besides those that this site knows.
     """
-    known_key(who)
+    validate_key_did(who)
     now_ns, site = time.time_ns(), get_site_context()
     context = site if on == site.did else contexts.load_context(name or CONTEXT)
-    sent = (*sent, *door.sent_by(who))
+    sent = (*sent, *site_access.list_known_delegations(who))
     if on in ("", context.did) and context.did == site.did:
-        answer = door.decided(who, can, sent)
+        verdict = site_access.evaluate_site_access(who, can, sent)
     elif on in ("", context.did):
         held, option = list_held_tokens(who), f"-c {name} "
-        answer = access_check.check_local_access(context, who, can, held, now_ns, sent=sent, option=option)
+        verdict = access_check.check_local_access(context, who, can, held, now_ns, sent=sent, option=option)
     else:
-        known_key(on, "On")
+        validate_key_did(on, "On")
         context = site
-        answer = access_check.check_remote_access(site, who, can, on, sent, now_ns)
+        verdict = access_check.check_remote_access(site, who, can, on, sent, now_ns)
         # The other site answers this site only questions about this site.
         if who == site.did:
             offered = tuple(access_check.iter_usable_delegations(site, sent, who, can, on, now_ns, []))
-            answer = _asked(answer, who, can, on, offered)
-    chain = inspect_token_chain(answer.chain[0], now_ns, context.anchors.revoked) if answer.chain else ()
+            verdict = _query_remote_site(verdict, who, can, on, offered)
+    chain = inspect_token_chain(verdict.chain[0], now_ns, context.anchors.revoked) if verdict.chain else ()
     return CapCheckResponse(
-        allowed=answer.allowed,
-        why=answer.why,
+        allowed=verdict.allowed,
+        why=verdict.why,
         chain=[link.document() for link in chain],
-        missing=answer.missing,
-        commands=list(answer.commands),
-        known=answer.known,
+        missing=verdict.missing,
+        commands=list(verdict.commands),
+        known=verdict.known,
     )
 
 
-def _asked(
-    answer: AccessCheckResult, who: str, can: str, on: str, offered: tuple[Token, ...]
+def _query_remote_site(
+    verdict: AccessCheckResult, who: str, can: str, on: str, offered: tuple[Token, ...]
 ) -> AccessCheckResult:
-    """Ask the site `on` and return its answer. If it gives none, return `answer`, with the reason if it is uncertain.
+    """Ask the site `on` and return its answer. If it gives none, return `verdict`, with the reason if it is uncertain.
 
     The site is asked even if the chain is good: it may have revoked a token or blocked this site.
     """
     peer = Peer.objects.filter(did=on).first()
     if peer is None:
-        return _unconfirmed(answer, "this site cannot ask that node, because it knows no site with this DID")
-    question: dict[str, object] = {"Who": who, "Can": can}
+        return _mark_unconfirmed(
+            verdict, "this site cannot ask that node, because it knows no site with this DID"
+        )
+    request: dict[str, object] = {"Who": who, "Can": can}
     if offered:
-        question["Provide"] = TokenList(offered).document()
+        request["Provide"] = TokenList(offered).document()
     try:
-        said = ask(of_peer(peer), CHECK, question, timeout_s=NUMBERS.peer_hello_timeout_s, rounds=1).payload
+        response = invoke_peer(
+            build_peer_destination(peer), CHECK, request, timeout_s=NUMBERS.peer_hello_timeout_s, rounds=1
+        ).payload
     except Refusal as refusal:
-        there = isinstance(refusal, RefusedThere) and refusal.members["signed"]
-        if there and refusal.code == "peer_blocked":
+        refused_remotely = isinstance(refusal, RefusedThere) and refusal.members["signed"]
+        if refused_remotely and refusal.code == "peer_blocked":
             unblock = f"at {on}: {DMS} peers unblock {who}"
             return AccessCheckResult(
                 False, refusal.detail, missing="the removal of the block there", commands=(unblock,)
             )
-        if there and refusal.code == CODE:
-            again = (f"at {on}: {DMS} invite", f"here: {DMS} join LINK")
-            return AccessCheckResult(False, refusal.detail, missing="a new invitation", commands=again)
-        may_not_ask = there and refusal.members.get("capability") == CHECK
-        let = (f"or, so that it may answer, at {on}: {DMS} cap grant {who} {CHECK}",) if may_not_ask else ()
-        return _unconfirmed(answer, refusal.detail, let)
-    if not isinstance(said, dict) or not isinstance(said.get("Allowed"), bool):
-        return _unconfirmed(answer, "this site does not understand the answer of that node")
+        if refused_remotely and refusal.code == PEER_ENDED_CODE:
+            rejoin_commands = (f"at {on}: {DMS} invite", f"here: {DMS} join LINK")
+            return AccessCheckResult(
+                False, refusal.detail, missing="a new invitation", commands=rejoin_commands
+            )
+        may_not_ask = refused_remotely and refusal.members.get("capability") == CHECK
+        grant_commands = (
+            (f"or, so that it may answer, at {on}: {DMS} cap grant {who} {CHECK}",) if may_not_ask else ()
+        )
+        return _mark_unconfirmed(verdict, refusal.detail, grant_commands)
+    if not isinstance(response, dict) or not isinstance(response.get("Allowed"), bool):
+        return _mark_unconfirmed(verdict, "this site does not understand the answer of that node")
     # Show its reason, but never a command that it proposes.
-    why = f"{on} says: {str(said.get('Why', ''))[:SAID_MAX]}"
-    if not said["Allowed"]:
-        missing = answer.missing or f"a delegation of {can} to {who} that {on} still accepts"
-        commands = answer.commands or (f"at {on}: {DMS} cap grant {who} {can}",)
-        return AccessCheckResult(False, why, missing=missing, commands=commands)
-    used = next((given for given in offered if given.key in _keys(said.get("Chain"))), None)
-    return AccessCheckResult(True, why, tuple(used.iter_chain()) if used else ())
+    reason = f"{on} says: {str(response.get('Why', ''))[:REMOTE_REASON_MAX_CHARS]}"
+    if not response["Allowed"]:
+        missing = verdict.missing or f"a delegation of {can} to {who} that {on} still accepts"
+        commands = verdict.commands or (f"at {on}: {DMS} cap grant {who} {can}",)
+        return AccessCheckResult(False, reason, missing=missing, commands=commands)
+    used = next((token for token in offered if token.key in _list_chain_keys(response.get("Chain"))), None)
+    return AccessCheckResult(True, reason, tuple(used.iter_chain()) if used else ())
 
 
-def _unconfirmed(answer: AccessCheckResult, why: str, commands: tuple[str, ...] = ()) -> AccessCheckResult:
-    """Return the answer of this site alone. If it is not certain, add `why` the other site gave none."""
-    if answer.allowed:
-        return answer
-    return replace(answer, why=f"{answer.why}; {why}", commands=answer.commands + commands)
+def _mark_unconfirmed(
+    verdict: AccessCheckResult, reason: str, commands: tuple[str, ...] = ()
+) -> AccessCheckResult:
+    """Return the answer of this site alone. If it is not certain, add `reason` the other site gave none."""
+    if verdict.allowed:
+        return verdict
+    return replace(verdict, why=f"{verdict.why}; {reason}", commands=verdict.commands + commands)
 
 
-def _keys(chain: Any) -> list[Any]:
+def _list_chain_keys(chain: Any) -> list[Any]:
     return [link.get("key") for link in chain if isinstance(link, dict)] if isinstance(chain, list) else []
 
 
@@ -187,8 +199,8 @@ def cap_inspect(call: Call, request: CapInspectRequest) -> CapInspectResponse:
     `/dms/cap/check` says whether a node accepts the chain.
     """
     now_ns, revoked = time.time_ns(), get_site_context().anchors.revoked
-    found = []
+    inspected = []
     for token in TokenList.from_token_or_list(request.token).tokens:
         chain = [link.document() for link in inspect_token_chain(token, now_ns, revoked)]
-        found.append(Inspected(links=chain, holds=all(link["holds"] for link in chain)))
-    return CapInspectResponse(tokens=found)
+        inspected.append(Inspected(links=chain, holds=all(link["holds"] for link in chain)))
+    return CapInspectResponse(tokens=inspected)

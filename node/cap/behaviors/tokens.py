@@ -27,11 +27,11 @@ from capabilities.token.waiver import waive_own_token
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
-from node.cap.ways import WaysLeft, ways_left
+from node.cap.ways import WaysLeft, list_remaining_access_routes
 from node.network.admission import REVOCATION
 
-TOKENS = "A token, or a token list."
-LONGEST_S = 36_500 * 86_400
+TOKENS_DESCRIPTION = "A token, or a token list."
+MAX_LIFETIME_S = 36_500 * 86_400
 
 
 class CapListRequest(Message):
@@ -66,15 +66,15 @@ class CapAnchorRequest(Message):
     """The tokens to anchor in the node's context. A message cannot add a root."""
 
     root: list[dict[str, str]] = Field(default_factory=list, alias="Root", description="Must be empty.")
-    require: dict[str, Any] = Field(default_factory=dict, alias="Require", description=TOKENS)
-    provide: dict[str, Any] = Field(default_factory=dict, alias="Provide", description=TOKENS)
-    revoke: dict[str, Any] = Field(default_factory=dict, alias="Revoke", description=TOKENS)
+    require: dict[str, Any] = Field(default_factory=dict, alias="Require", description=TOKENS_DESCRIPTION)
+    provide: dict[str, Any] = Field(default_factory=dict, alias="Provide", description=TOKENS_DESCRIPTION)
+    revoke: dict[str, Any] = Field(default_factory=dict, alias="Revoke", description=TOKENS_DESCRIPTION)
 
 
 class TokensRequest(Message):
     """Tokens of one kind."""
 
-    token: dict[str, Any] = Field(alias="Token", description=TOKENS)
+    token: dict[str, Any] = Field(alias="Token", description=TOKENS_DESCRIPTION)
 
 
 class CapAnchorResponse(Message):
@@ -109,7 +109,7 @@ class CapGiveRequest(Message):
 class CapGrantRequest(CapGiveRequest):
     """The DID that gets capabilities, for how long, and how often it may delegate them."""
 
-    lifetime_s: float = Field(NUMBERS.role_grant_lifetime_s, alias="LifetimeSeconds", gt=0, le=LONGEST_S)
+    lifetime_s: float = Field(NUMBERS.role_grant_lifetime_s, alias="LifetimeSeconds", gt=0, le=MAX_LIFETIME_S)
 
 
 class CapDelegateRequest(CapGiveRequest):
@@ -119,7 +119,7 @@ class CapDelegateRequest(CapGiveRequest):
         None,
         alias="LifetimeSeconds",
         gt=0,
-        le=LONGEST_S,
+        le=MAX_LIFETIME_S,
         description="Without it: as long as the token that the delegation rests on.",
     )
     anchor: str = Field(
@@ -168,8 +168,8 @@ def cap_list(call: Call, request: CapListRequest) -> CapListResponse:
         raise not_found("context", name)
     did, anchors = contexts.load_valid_anchors(name)
     ended = sorted(get_site_context().ended) if name == CONTEXT else ()
-    listed = [build_did_object(one) for one in ended]
-    return CapListResponse(context=name, ended=listed, **anchors.document(did))
+    ended_documents = [build_did_object(ended_did) for ended_did in ended]
+    return CapListResponse(context=name, ended=ended_documents, **anchors.document(did))
 
 
 @behavior(
@@ -189,11 +189,11 @@ def cap_anchor(call: Call, request: CapAnchorRequest) -> CapAnchorResponse:
             hint=f"on the machine itself: {DMS} cap anchor --root DID",
             reasons=(Reason("root_not_by_message", "must be empty", "Root"),),
         )
-    return _anchored(
+    return _anchor_tokens(
         call,
-        require=tokens_in(request.require, "Require"),
-        provide=tokens_in(request.provide, "Provide"),
-        revoke=tokens_in(request.revoke, "Revoke"),
+        require=parse_token_field(request.require, "Require"),
+        provide=parse_token_field(request.provide, "Provide"),
+        revoke=parse_token_field(request.revoke, "Revoke"),
     )
 
 
@@ -206,7 +206,7 @@ def cap_anchor(call: Call, request: CapAnchorRequest) -> CapAnchorResponse:
 )
 def require_anchor(call: Call, request: TokensRequest) -> CapAnchorResponse:
     """Accept the tokens of the DIDs that these tokens name."""
-    return _anchored(call, require=tokens_in(request.token, "Token"))
+    return _anchor_tokens(call, require=parse_token_field(request.token, "Token"))
 
 
 @behavior(
@@ -218,7 +218,7 @@ def require_anchor(call: Call, request: TokensRequest) -> CapAnchorResponse:
 )
 def provide_anchor(call: Call, request: TokensRequest) -> CapAnchorResponse:
     """Keep tokens that others gave to this node, so that it can use them there."""
-    return _anchored(call, provide=tokens_in(request.token, "Token"))
+    return _anchor_tokens(call, provide=parse_token_field(request.token, "Token"))
 
 
 @behavior(
@@ -230,7 +230,7 @@ def provide_anchor(call: Call, request: TokensRequest) -> CapAnchorResponse:
 )
 def revoke_anchor(call: Call, request: TokensRequest) -> CapAnchorResponse:
     """Apply revocations: the revoked tokens are invalid here at once, and at other sites soon."""
-    return _anchored(call, revoke=tokens_in(request.token, "Token"))
+    return _anchor_tokens(call, revoke=parse_token_field(request.token, "Token"))
 
 
 @behavior(
@@ -247,7 +247,9 @@ def cap_remove(call: Call, request: CapRemoveRequest) -> CapRemoveResponse:
         contexts.remove_anchors(CONTEXT, provide=(token,))
         return CapRemoveResponse()
     contexts.remove_anchors(CONTEXT, require=(token,))
-    return CapRemoveResponse(ways=ways_left(token.subject, token.capabilities) if call.is_root else [])
+    return CapRemoveResponse(
+        ways=list_remaining_access_routes(token.subject, token.capabilities) if call.is_root else []
+    )
 
 
 @behavior(
@@ -266,7 +268,7 @@ def cap_grant(call: Call, request: CapGrantRequest) -> CapTokensResponse:
             status=403,
             hint="delegate capabilities that you hold yourself: /dms/cap/delegate",
         )
-    return _given(call.node.identity, request, request.lifetime_s, services.grant_capabilities)
+    return _issue_token(call.node.identity, request, request.lifetime_s, services.grant_capabilities)
 
 
 @behavior(
@@ -282,7 +284,9 @@ def cap_delegate(call: Call, request: CapDelegateRequest) -> CapTokensResponse:
     The new token rests on the token that gives these capabilities, and ends with it.
     """
     if not request.anchor:
-        return _given(call.invoker, request, request.lifetime_s or LONGEST_S, services.delegate_capabilities)
+        return _issue_token(
+            call.invoker, request, request.lifetime_s or MAX_LIFETIME_S, services.delegate_capabilities
+        )
     if not call.is_root:
         raise Refusal(
             "not_authorized",
@@ -290,7 +294,7 @@ def cap_delegate(call: Call, request: CapDelegateRequest) -> CapTokensResponse:
             status=403,
             hint="leave Anchor out to delegate capabilities that you hold yourself",
         )
-    _checked(request)
+    _validate_grant_request(request)
     issued = delegate_received_tokens(
         CONTEXT,
         services.load_identity_signer(call.node.identity),
@@ -313,11 +317,11 @@ def cap_delegate(call: Call, request: CapDelegateRequest) -> CapTokensResponse:
 )
 def cap_revoke(call: Call, request: CapRevokeRequest) -> CapRevokeResponse:
     """Revoke a token that was issued here, and every token that rests on it. This cannot be undone."""
-    row = token_row(request.id, request.key)
+    row = get_issued_token_row(request.id, request.key)
     if not call.is_root and row.issuer != call.invoker.did:
         raise not_found("token", request.key or request.id)
     revocation = TokenList((services.revoke_issued_token(row),)).document()
-    ways = ways_left(row.subject, row.capabilities) if call.is_root else []
+    ways = list_remaining_access_routes(row.subject, row.capabilities) if call.is_root else []
     return CapRevokeResponse(token=revocation, ways=ways)
 
 
@@ -347,24 +351,24 @@ def cap_waive(call: Call, request: CapWaiveRequest) -> CapTokensResponse:
 )
 def cap_renew(call: Call, request: CapRevokeRequest) -> CapTokensResponse:
     """Renew a token that was issued here, for as long as it was given. The earlier token is valid until it expires."""
-    row = token_row(request.id, request.key)
+    row = get_issued_token_row(request.id, request.key)
     if not call.is_root and row.issuer != call.invoker.did:
         raise not_found("token", request.key or request.id)
     by = None if row.issuer == call.node.identity.did or call.is_root else call.invoker
     return CapTokensResponse(token=TokenList((grants.renew_grant(row, by),)).document())
 
 
-def known_key(did: str, field: str = "Who") -> None:
+def validate_key_did(did: str, field: str = "Who") -> None:
     """Refuse a text that is not a DID with a key in it."""
     try:
         decode_did_key(did)
-    except InvalidDidError as fault:
+    except InvalidDidError as error:
         hint = f"`{DMS} key did NAME` prints one"
-        reason = Reason("invalid_did", fault.detail, field, hint=hint)
-        raise Refusal("invalid_did", fault.detail, hint=hint, reasons=(reason,)) from None
+        reason = Reason("invalid_did", error.detail, field, hint=hint)
+        raise Refusal("invalid_did", error.detail, hint=hint, reasons=(reason,)) from None
 
 
-def token_row(number: int, key: str) -> TokenRow:
+def get_issued_token_row(number: int, key: str) -> TokenRow:
     """Return the token with this number or key that this node has issued. Raises Refusal."""
     row = (select_token_by_key(key) if key else TokenRow.objects.filter(pk=number)).first()
     if row is None:
@@ -374,25 +378,25 @@ def token_row(number: int, key: str) -> TokenRow:
     return row
 
 
-def _checked(request: CapGiveRequest) -> None:
+def _validate_grant_request(request: CapGiveRequest) -> None:
     """Refuse a subject or path that a token cannot hold, with the field's name."""
-    known_key(request.subject, "Subject")
+    validate_key_did(request.subject, "Subject")
     for field, paths in (("Capabilities", request.capabilities), ("Topics", request.topics)):
         for path in paths:
             try:
                 validate_token_path(path, "capability")
-            except Refusal as fault:
-                fault.reasons = (Reason(fault.code, fault.detail, field, hint=fault.hint),)
+            except Refusal as error:
+                error.reasons = (Reason(error.code, error.detail, field, hint=error.hint),)
                 raise
 
 
-def _given(
-    giver: Identity, request: CapGiveRequest, lifetime_s: float, give: Callable[..., Token]
+def _issue_token(
+    issuer: Identity, request: CapGiveRequest, lifetime_s: float, issue: Callable[..., Token]
 ) -> CapTokensResponse:
-    _checked(request)
+    _validate_grant_request(request)
     contexts.require_peers_not_ended([request.subject])
-    token = give(
-        giver,
+    token = issue(
+        issuer,
         request.subject,
         request.capabilities,
         timedelta(seconds=lifetime_s),
@@ -402,37 +406,39 @@ def _given(
     return CapTokensResponse(token=TokenList((token,)).document())
 
 
-def _anchored(
+def _anchor_tokens(
     call: Call, *, require: Iterable[Token] = (), provide: Iterable[Token] = (), revoke: Iterable[Token] = ()
 ) -> CapAnchorResponse:
-    _may_trust(call, require)
+    _require_held_capabilities(call, require)
     by = None if call.is_root else call.invoker
     contexts.add_anchors(CONTEXT, require=require, provide=provide, revoke=revoke, by=by)
     return CapAnchorResponse()
 
 
-def _may_trust(call: Call, require: Iterable[Token]) -> None:
+def _require_held_capabilities(call: Call, require: Iterable[Token]) -> None:
     """Refuse require anchors for capabilities that the invoker lacks: they could use them to get these capabilities."""
     if call.is_root:
         return
     paths = dict.fromkeys(path for token in require for path in token.capabilities)
-    lacking = [path for path in paths if not services.authorize(call.invoker, path).allowed]
-    if lacking:
+    missing_paths = [path for path in paths if not services.authorize(call.invoker, path).allowed]
+    if missing_paths:
         raise Refusal(
             "not_authorized",
-            f"you cannot accept tokens for capabilities that you lack: {', '.join(lacking)}",
+            f"you cannot accept tokens for capabilities that you lack: {', '.join(missing_paths)}",
             status=403,
             hint="ask a root of this node",
-            reasons=tuple(Reason("capability", f"you do not hold {path}", "Require") for path in lacking),
+            reasons=tuple(
+                Reason("capability", f"you do not hold {path}", "Require") for path in missing_paths
+            ),
         )
 
 
-def tokens_in(document: dict[str, Any], field: str) -> tuple[Token, ...]:
+def parse_token_field(document: dict[str, Any], field: str) -> tuple[Token, ...]:
     """Return the tokens in the member `field` of a request. Raises Refusal that names the field."""
     try:
         return TokenList.from_token_or_list(document).tokens
-    except Refusal as fault:
-        fault.reasons = (Reason(fault.code, fault.detail, field),)
+    except Refusal as error:
+        error.reasons = (Reason(error.code, error.detail, field),)
         raise
 
 

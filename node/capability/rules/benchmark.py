@@ -11,7 +11,7 @@ from typing import Final, TypedDict
 VERSION: Final = 1
 """Version of the method. Raise it with each change: figures of two versions are not comparable."""
 
-NAMES: Final = {
+FIGURE_LABELS: Final = {
     "cpu_single": "CPU, one core",
     "cpu_all": "CPU, all cores",
     "memory": "memory bandwidth",
@@ -35,92 +35,100 @@ class Figure(TypedDict, total=False):
     error: str
 
 
-class Unreadable(ValueError):
+class BenchmarkOutputError(ValueError):
     """The output of a benchmark tool is not in the expected form."""
 
 
-def figure(value: float, unit: str, method: str) -> Figure:
+def build_benchmark_figure(value: float, unit: str, method: str) -> Figure:
     """Return a figure as JSON."""
     return {"value": round(value, 3), "unit": unit, "method": method}
 
 
-def shown(found: Figure) -> str:
+def format_benchmark_figure(measurement: Figure) -> str:
     """Return a figure's value with its unit, as people read it."""
-    if "value" not in found:
+    if "value" not in measurement:
         return "-"
-    value, unit = float(found["value"]), str(found["unit"])
+    value, unit = float(measurement["value"]), str(measurement["unit"])
     if unit == "bytes/s":
         return f"{value / (1 << 30):.2f} GiB/s"
     return f"{value:,.2f} {unit}"
 
 
-def sysbench_cpu(text: str) -> Figure:
-    """Return the events per second of `sysbench cpu run`. Raises Unreadable."""
-    return figure(_number(_EVENTS, text), "events/s", _sysbench(text))
+def parse_sysbench_cpu(text: str) -> Figure:
+    """Return the events per second of `sysbench cpu run`. Raises BenchmarkOutputError."""
+    return build_benchmark_figure(_extract_number(_EVENTS, text), "events/s", _parse_sysbench_version(text))
 
 
-def sysbench_memory(text: str) -> Figure:
-    """Return the bytes per second of `sysbench memory run`. Raises Unreadable."""
-    return figure(_number(_MEMORY, text) * (1 << 20), "bytes/s", _sysbench(text))
+def parse_sysbench_memory(text: str) -> Figure:
+    """Return the bytes per second of `sysbench memory run`. Raises BenchmarkOutputError."""
+    return build_benchmark_figure(
+        _extract_number(_MEMORY, text) * (1 << 20), "bytes/s", _parse_sysbench_version(text)
+    )
 
 
-def _sysbench(text: str) -> str:
-    found = _SYSBENCH.search(text)
-    return f"sysbench {found[1]}" if found else "sysbench"
+def _parse_sysbench_version(text: str) -> str:
+    match = _SYSBENCH.search(text)
+    return f"sysbench {match[1]}" if match else "sysbench"
 
 
-def _number(pattern: re.Pattern[str], text: str) -> float:
-    found = pattern.search(text)
-    if found is None:
-        raise Unreadable(f"no result in {text[:200]!r}")
+def _extract_number(pattern: re.Pattern[str], text: str) -> float:
+    match = pattern.search(text)
+    if match is None:
+        raise BenchmarkOutputError(f"no result in {text[:200]!r}")
     try:
-        return float(found[1])
+        return float(match[1])
     except ValueError:
-        raise Unreadable(f"no number in {text[:200]!r}") from None
+        raise BenchmarkOutputError(f"no number in {text[:200]!r}") from None
 
 
-def fio(text: str) -> dict[str, Figure]:
-    """Return disk_write, disk_read and disk_latency of the jobs `write`, `read` and `latency`. Raises Unreadable."""
+def parse_fio_output(text: str) -> dict[str, Figure]:
+    """Return disk_write, disk_read and disk_latency of the jobs `write`, `read` and `latency`. Raises BenchmarkOutputError."""
     try:
         # Warnings may stand before the document.
         document = json.loads(text[text.index("{") :])
         method = str(document.get("fio version", "fio")).replace("fio-", "fio ")
         jobs = {job["jobname"]: job for job in document["jobs"]}
         return {
-            "disk_write": figure(float(jobs["write"]["write"]["bw_bytes"]), "bytes/s", method),
-            "disk_read": figure(float(jobs["read"]["read"]["bw_bytes"]), "bytes/s", method),
-            "disk_latency": figure(float(jobs["latency"]["write"]["clat_ns"]["mean"]) / 1e6, "ms", method),
+            "disk_write": build_benchmark_figure(
+                float(jobs["write"]["write"]["bw_bytes"]), "bytes/s", method
+            ),
+            "disk_read": build_benchmark_figure(float(jobs["read"]["read"]["bw_bytes"]), "bytes/s", method),
+            "disk_latency": build_benchmark_figure(
+                float(jobs["latency"]["write"]["clat_ns"]["mean"]) / 1e6, "ms", method
+            ),
         }
-    except (ValueError, KeyError, TypeError, AttributeError) as fault:
-        raise Unreadable(f"no result of fio: {fault}") from None
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        raise BenchmarkOutputError(f"no result of fio: {error}") from None
 
 
-def gpu_copies(text: str) -> Figure:
+def parse_gpu_copy_output(text: str) -> Figure:
     """Return the bandwidth from the output of `workers.probes.gpu_copies`. Each copied byte counts twice: read and
     written.
 
-    Raises Unreadable.
+    Raises BenchmarkOutputError.
     """
     try:
-        done = json.loads(text)
-        size, count, seconds = int(done["size_bytes"]), int(done["copies"]), float(done["seconds"])
+        report = json.loads(text)
+        size, count, seconds = int(report["size_bytes"]), int(report["copies"]), float(report["seconds"])
         moved = 2 * size * count / seconds
-    except (ValueError, KeyError, TypeError, ZeroDivisionError) as fault:
-        raise Unreadable(f"no result of copies in the GPU's memory: {fault!r}") from None
-    return figure(
+    except (ValueError, KeyError, TypeError, ZeroDivisionError) as error:
+        raise BenchmarkOutputError(f"no result of copies in the GPU's memory: {error!r}") from None
+    return build_benchmark_figure(
         moved,
         "bytes/s",
         f"built-in (CUDA driver): copies of {size >> 20} MiB within the GPU's memory, read and written",
     )
 
 
-def nominal_gpu_bandwidth(clock_mhz: int, bus_bits: int) -> Figure:
+def compute_nominal_gpu_bandwidth(clock_mhz: int, bus_bits: int) -> Figure:
     """Return the nominal bandwidth of a GPU's memory: two transfers a clock, over the width of its bus. The method
     names it as nominal, because nothing was measured."""
-    return figure(clock_mhz * 1e6 * 2 * bus_bits / 8, "bytes/s", "nominal (NVML: clock and bus width)")
+    return build_benchmark_figure(
+        clock_mhz * 1e6 * 2 * bus_bits / 8, "bytes/s", "nominal (NVML: clock and bus width)"
+    )
 
 
-def hardware_hash(facts: Mapping[str, object]) -> str:
+def compute_hardware_hash(facts: Mapping[str, object]) -> str:
     """Return a fingerprint of the hardware that the figures depend on. Names and times do not count."""
-    kept = {key: facts.get(key) for key in ("cpu", "ram", "disk", "gpus")}
-    return hashlib.sha256(json.dumps(kept, sort_keys=True, default=str).encode()).hexdigest()
+    relevant = {key: facts.get(key) for key in ("cpu", "ram", "disk", "gpus")}
+    return hashlib.sha256(json.dumps(relevant, sort_keys=True, default=str).encode()).hexdigest()

@@ -1,6 +1,6 @@
 """The capability comparator: one comparison of what a job requires with what a node offers.
 
-Each part is Better, Equal or Worse than required, or None if that is unknown. Limiting parts (`Amount`) say whether the
+Each part is Better, Equal or Worse than required, or None if that is unknown. Limiting parts (`CapacityCriterion`) say whether the
 job fits. The others carry a weight and add up to the rank: the lower, the better the node suits. Weights come from the
 node's preference `prefer` and from the ensemble.
 
@@ -16,18 +16,18 @@ from decimal import Decimal
 from typing import Final, TypedDict, cast
 
 from capabilities.rules.refusal import Reason
-from node.machine.rules.quantities import show_bytes, show_cores
+from node.machine.rules.quantities import format_byte_size, format_cores
 from node.machine.rules.resources import Verdict
 
 # The burden of an unknown property: neither the best nor the worst.
-UNKNOWN: Final = 0.5
+UNKNOWN_PENALTY: Final = 0.5
 # The round trip in ms whose burden is 0.5: typical between cities, far below one around the world.
 RTT_HALF_MS: Final = 50.0
 WEIGHT_MAX: Final = 1000.0
 
 
 @dataclass(frozen=True, slots=True)
-class Traits:
+class NodeTraits:
     """The properties of a node that a comparison uses; None where unknown.
 
     `price`: per hour, in the currency of the comparison.
@@ -50,7 +50,7 @@ class Traits:
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class JobRequirements:
     """The requirements of a job, by unit, and the highest price of all nodes that it is compared with."""
 
     needed: Mapping[str, int] = field(default_factory=dict)
@@ -58,7 +58,7 @@ class Job:
 
 
 class ComparedPart(TypedDict):
-    """A `Line` of a comparison as JSON."""
+    """A `CriterionResult` of a comparison as JSON."""
 
     part: str
     about: str
@@ -69,7 +69,7 @@ class ComparedPart(TypedDict):
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class CriterionResult:
     """The comparison of one part. `counted` is what it adds to the rank; None for a limiting part."""
 
     part: str
@@ -85,10 +85,10 @@ class Line:
 
 
 @dataclass(frozen=True, slots=True)
-class Compared:
+class NodeComparison:
     """The comparison of a job with a node."""
 
-    lines: tuple[Line, ...]
+    lines: tuple[CriterionResult, ...]
 
     @property
     def rank(self) -> float:
@@ -98,10 +98,10 @@ class Compared:
     @property
     def verdict(self) -> Verdict:
         """Whether the job fits: all limiting parts together."""
-        found = Verdict.EQUAL
+        combined = Verdict.EQUAL
         for line in self.lines:
-            found = found & line.verdict if line.counted is None else found
-        return found
+            combined = combined & line.verdict if line.counted is None else combined
+        return combined
 
 
 class Criterion(ABC):
@@ -112,186 +112,198 @@ class Criterion(ABC):
     weight: float = 0.0
 
     @abstractmethod
-    def line(self, job: Job, node: Traits, weight: float) -> Line:
+    def evaluate(self, job: JobRequirements, node: NodeTraits, weight: float) -> CriterionResult:
         """Compare this part."""
 
 
-class Amount(Criterion):
+class CapacityCriterion(Criterion):
     """A limiting part: an amount that the node must have free."""
 
     def __init__(self, name: str, about: str, unit: str, show: Callable[[int], str]) -> None:
         self.name, self.about, self._unit, self._show = name, about, unit, show
 
-    def line(self, job: Job, node: Traits, weight: float) -> Line:
+    def evaluate(self, job: JobRequirements, node: NodeTraits, weight: float) -> CriterionResult:
         """Compare the free amount with the needed one."""
         needed, free = job.needed.get(self._unit, 0), node.free.get(self._unit)
         if free is None:
-            return Line(self.name, self.about, Verdict.NONE, None, self._show(needed))
+            return CriterionResult(self.name, self.about, Verdict.NONE, None, self._show(needed))
         verdict = Verdict.WORSE if free < needed else Verdict.BETTER if free > needed else Verdict.EQUAL
-        return Line(self.name, self.about, verdict, None, self._show(needed), self._show(free))
+        return CriterionResult(self.name, self.about, verdict, None, self._show(needed), self._show(free))
 
 
-class Preference(Criterion):
-    """A weighted part. `burden` is 0 for the best node and 1 for the worst, None if it is unknown."""
+class WeightedCriterion(Criterion):
+    """A weighted part. `compute_penalty` is 0 for the best node and 1 for the worst, None if it is unknown."""
 
     weight: float = 1.0
 
     @abstractmethod
-    def burden(self, job: Job, node: Traits) -> float | None:
+    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
         """Return how much this part speaks against the node."""
 
-    def counted(self, job: Job, node: Traits, weight: float) -> float:
+    def compute_weighted_penalty(self, job: JobRequirements, node: NodeTraits, weight: float) -> float:
         """Return what the part adds to the rank."""
-        found = self.burden(job, node)
-        return round(weight * (UNKNOWN if found is None else min(1.0, max(0.0, found))), 6)
+        penalty = self.compute_penalty(job, node)
+        return round(weight * (UNKNOWN_PENALTY if penalty is None else min(1.0, max(0.0, penalty))), 6)
 
-    def line(self, job: Job, node: Traits, weight: float) -> Line:
+    def evaluate(self, job: JobRequirements, node: NodeTraits, weight: float) -> CriterionResult:
         """Compare this part with an ordinary node."""
-        found = self.burden(job, node)
-        verdict = Verdict.NONE if found is None else Verdict.EQUAL
-        if found is not None and found != UNKNOWN:
-            verdict = Verdict.BETTER if found < UNKNOWN else Verdict.WORSE
-        return Line(self.name, self.about, verdict, self.counted(job, node, weight))
+        penalty = self.compute_penalty(job, node)
+        verdict = Verdict.NONE if penalty is None else Verdict.EQUAL
+        if penalty is not None and penalty != UNKNOWN_PENALTY:
+            verdict = Verdict.BETTER if penalty < UNKNOWN_PENALTY else Verdict.WORSE
+        return CriterionResult(
+            self.name, self.about, verdict, self.compute_weighted_penalty(job, node, weight)
+        )
 
 
-class Price(Preference):
+class PriceCriterion(WeightedCriterion):
     """Cheaper is better. It is relative to the dearest node, because nothing else says what is expensive."""
 
     name, about, weight = "price", "its price, relative to the highest price for the same node", 4.0
 
-    def burden(self, job: Job, node: Traits) -> float | None:
+    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
         """Return the price as a fraction of the highest one."""
         return 0.0 if node.price is None or job.dearest <= 0 else float(node.price / job.dearest)
 
 
-class Distance(Preference):
+class DistanceCriterion(WeightedCriterion):
     """Nearer is better."""
 
     name, about = "rtt", "its round trip to the orchestrator"
 
-    def burden(self, job: Job, node: Traits) -> float | None:
+    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
         """Return the round trip, from 0 to 1 for ever longer ones."""
         if node.rtt_ms is None:
             return None
         return max(0.0, node.rtt_ms) / (max(0.0, node.rtt_ms) + RTT_HALF_MS)
 
 
-class Load(Preference):
+class LoadCriterion(WeightedCriterion):
     """Idle is better."""
 
     name, about = "load", "how busy it is"
 
-    def burden(self, job: Job, node: Traits) -> float | None:
+    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
         """Return the load."""
         return node.load
 
 
-class Speed(Preference):
+class SpeedCriterion(WeightedCriterion):
     """Faster is better."""
 
     name, about = "speed", "how slow its benchmark was"
 
-    def burden(self, job: Job, node: Traits) -> float | None:
+    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
         """Return 0.5 for an ordinary core, less for a faster one."""
         return None if node.speed is None else 1 / (1 + max(0.0, node.speed))
 
 
-class Promises(Preference):
+class ReliabilityCriterion(WeightedCriterion):
     """Keeping bids is better."""
 
     name, about, weight = "promises", "how often it broke a promise", 2.0
 
-    def burden(self, job: Job, node: Traits) -> float | None:
+    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
         """Return the fraction of broken promises."""
         return None if node.promises_kept is None else 1 - node.promises_kept
 
 
-class Balance(Preference):
+class BalanceCriterion(WeightedCriterion):
     """Leaving more free is better."""
 
     name, about = "balance", "the fraction of its free resources that is needed"
 
-    def burden(self, job: Job, node: Traits) -> float | None:
+    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
         """Return that fraction."""
         return node.fraction
 
 
-class Known(Preference):
+class FamiliarityCriterion(WeightedCriterion):
     """A site that has run your work before is better."""
 
     name, about, weight = "known", "how little of your work its site has run so far", 0.5
 
-    def burden(self, job: Job, node: Traits) -> float | None:
+    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
         """Return 0 for the own site and 1 for one that has run nothing yet."""
         return None if node.known is None else 1 - node.known
 
 
-class Data(Preference):
+class DataLocalityCriterion(WeightedCriterion):
     """Having the datasets already is better."""
 
     name, about, weight = "data", "how much of the datasets would have to travel to it", 3.0
 
-    def burden(self, job: Job, node: Traits) -> float | None:
+    def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float | None:
         """Return the fraction that it lacks."""
         return node.data_lacking
 
 
-PARTS: dict[str, Criterion] = {}
+CRITERIA: dict[str, Criterion] = {}
 # The weighted ones among them.
-PREFERENCES: dict[str, Preference] = {}
+WEIGHTED_CRITERIA: dict[str, WeightedCriterion] = {}
 
 
-def register(part: Criterion) -> None:
+def register(criterion: Criterion) -> None:
     """Add a part. Raise ValueError when another one has its name."""
-    if PARTS.setdefault(part.name, part) is not part:
-        raise ValueError(f"two parts are called {part.name}")
-    if isinstance(part, Preference):
-        PREFERENCES[part.name] = part
+    if CRITERIA.setdefault(criterion.name, criterion) is not criterion:
+        raise ValueError(f"two parts are called {criterion.name}")
+    if isinstance(criterion, WeightedCriterion):
+        WEIGHTED_CRITERIA[criterion.name] = criterion
 
 
 for _part in (
-    Amount("cores", "the free cores", "cpu_centicores", show_cores),
-    Amount("memory", "the free memory", "ram_bytes", show_bytes),
-    Amount("disk", "the free disk", "disk_bytes", show_bytes),
-    Price(),
-    Distance(),
-    Load(),
-    Speed(),
-    Promises(),
-    Balance(),
-    Known(),
-    Data(),
+    CapacityCriterion("cores", "the free cores", "cpu_centicores", format_cores),
+    CapacityCriterion("memory", "the free memory", "ram_bytes", format_byte_size),
+    CapacityCriterion("disk", "the free disk", "disk_bytes", format_byte_size),
+    PriceCriterion(),
+    DistanceCriterion(),
+    LoadCriterion(),
+    SpeedCriterion(),
+    ReliabilityCriterion(),
+    BalanceCriterion(),
+    FamiliarityCriterion(),
+    DataLocalityCriterion(),
 ):
     register(_part)
 
 
 # The weighted parts of this release with their default weights; the schema of ensembles names them.
-WEIGHTS: Final[Mapping[str, float]] = {name: part.weight for name, part in PREFERENCES.items()}
-TERMS: Final[Mapping[str, str]] = {name: part.about for name, part in PREFERENCES.items()}
+WEIGHTS: Final[Mapping[str, float]] = {
+    name: criterion.weight for name, criterion in WEIGHTED_CRITERIA.items()
+}
+TERMS: Final[Mapping[str, str]] = {name: criterion.about for name, criterion in WEIGHTED_CRITERIA.items()}
 
 
-def compare(job: Job, node: Traits, weights: Mapping[str, float] = WEIGHTS) -> Compared:
+def compare_job_with_node(
+    job: JobRequirements, node: NodeTraits, weights: Mapping[str, float] = WEIGHTS
+) -> NodeComparison:
     """Compare a job with a node, part by part."""
-    return Compared(
-        tuple(part.line(job, node, weights.get(name, part.weight)) for name, part in PARTS.items())
+    return NodeComparison(
+        tuple(
+            criterion.evaluate(job, node, weights.get(name, criterion.weight))
+            for name, criterion in CRITERIA.items()
+        )
     )
 
 
-def counted(job: Job, node: Traits, weights: Mapping[str, float] = WEIGHTS) -> dict[str, float]:
+def compute_weighted_penalties(
+    job: JobRequirements, node: NodeTraits, weights: Mapping[str, float] = WEIGHTS
+) -> dict[str, float]:
     """Return only what each weighted part adds to the rank: placements compare thousands of bids."""
     return {
-        name: part.counted(job, node, weights.get(name, part.weight)) for name, part in PREFERENCES.items()
+        name: criterion.compute_weighted_penalty(job, node, weights.get(name, criterion.weight))
+        for name, criterion in WEIGHTED_CRITERIA.items()
     }
 
 
-def weights_read(text: Mapping[str, object], path: str = "weights") -> tuple[dict[str, float], list[Reason]]:
+def parse_weights(text: Mapping[str, object], path: str = "weights") -> tuple[dict[str, float], list[Reason]]:
     """Return the valid weights of a mapping, and the reasons why others are invalid."""
-    found, faults = dict[str, float](), list[Reason]()
+    weights, errors = dict[str, float](), list[Reason]()
     for name, value in text.items():
         where = f"{path}.{name}"
-        if name not in PREFERENCES:
-            faults.append(
-                Reason("weight", f"there is no weight {name!r}", where, needed=", ".join(PREFERENCES))
+        if name not in WEIGHTED_CRITERIA:
+            errors.append(
+                Reason("weight", f"there is no weight {name!r}", where, needed=", ".join(WEIGHTED_CRITERIA))
             )
             continue
         try:
@@ -300,7 +312,7 @@ def weights_read(text: Mapping[str, object], path: str = "weights") -> tuple[dic
             weight = -1.0
         if not 0 <= weight <= WEIGHT_MAX:
             needed = f"a number from 0 to {WEIGHT_MAX:g}"
-            faults.append(Reason("weight", f"{value!r} is not a valid weight", where, needed=needed))
+            errors.append(Reason("weight", f"{value!r} is not a valid weight", where, needed=needed))
         else:
-            found[name] = weight
-    return found, faults
+            weights[name] = weight
+    return weights, errors

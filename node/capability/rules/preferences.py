@@ -18,15 +18,15 @@ from zoneinfo import ZoneInfo
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Reason
-from node.capability.rules.comparator import weights_read
-from node.capability.rules.money import Money, Unclear
+from node.capability.rules.comparator import parse_weights
+from node.capability.rules.money import InvalidSettingError, Money
 from node.machine.rules.ports import OTHER_SITES, OWN_SITE, PortRange
-from node.machine.rules.quantities import show_bytes, show_cores
-from node.machine.rules.resources import Resources, add
+from node.machine.rules.quantities import format_byte_size, format_cores
+from node.machine.rules.resources import Resources, add_resources
 
 DAYS: Final = ("mon", "tue", "wed", "thu", "fri", "sat", "sun")
-MOST: Final = 1_000
-LOCK_MOST_S: Final = 300.0
+LIST_MAX: Final = 1_000
+LOCK_MAX_S: Final = 300.0
 NOTICE_S: Final = 900.0
 # The preference that gives the hours in which others than the node's owners may use it.
 GUEST_HOURS: Final = "guest_hours"
@@ -45,7 +45,7 @@ INTERRUPTIBLE: Final = "interruptible"
 GUEST_GRACE, OFFLINE_DAYS = "guest_grace", "offline_days"
 GUEST_GRACE_S: Final = 60.0
 DEFAULT, TIGHT = "default", "tight"
-IDLE_MOST_H: Final = 720.0
+IDLE_MAX_H: Final = 720.0
 _CLOCK = re.compile(r"([01][0-9]|2[0-3]):([0-5][0-9])|24:00")
 _DID = re.compile(r"did:[a-z0-9]+:\S{1,250}")
 
@@ -86,7 +86,7 @@ class Preferences(TypedDict, total=False):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
+class WorkRequestFacts:
     """The facts of a request: its owner, the resources and executors it needs, what the owner uses here already, the
     price that the owner offers, and the time. `foreign`: the owner is another site."""
 
@@ -103,7 +103,7 @@ class Facts:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """One kind of preference. `read` returns the setting in its final form or raises Unclear; `judge` gives reasons.
+    """One kind of preference. `read` returns the setting in its final form or raises InvalidSettingError; `judge` gives reasons.
 
     `passing`: the policy may accept later what it declines now, so waiting can help.
     """
@@ -111,7 +111,7 @@ class Policy:
     name: str
     title: str
     read: Callable[[Any], Any]
-    judge: Callable[[Any, Facts], Iterable[Reason]]
+    judge: Callable[[Any, WorkRequestFacts], Iterable[Reason]]
     passing: bool = False
 
 
@@ -127,35 +127,42 @@ def register(policy: Policy) -> Policy:
     return policy
 
 
-def read(settings: Mapping[str, object]) -> tuple[dict[str, Any], list[Reason]]:
+def parse_preferences(settings: Mapping[str, object]) -> tuple[dict[str, Any], list[Reason]]:
     """Return the valid preferences in their final form, and a reason for each other one. Empty settings are left
     out."""
-    found: dict[str, Any] = {}
+    parsed: dict[str, Any] = {}
     reasons = []
     for name, setting in settings.items():
         policy = POLICIES.get(name)
         path = f"Preferences.{name}"
         if policy is None:
-            known = ", ".join(POLICIES)
+            policy_names = ", ".join(POLICIES)
             reasons.append(
-                Reason("preferences", f"there is no preference {name[:60]!r}", path, hint=f"known: {known}")
+                Reason(
+                    "preferences",
+                    f"there is no preference {name[:60]!r}",
+                    path,
+                    hint=f"known: {policy_names}",
+                )
             )
         elif setting not in (None, "", [], {}):
             try:
-                found[name] = policy.read(setting)
-            except Unclear as fault:
-                reasons.append(Reason(f"preferences.{name}", str(fault), path))
-    return found, reasons
+                parsed[name] = policy.read(setting)
+            except InvalidSettingError as error:
+                reasons.append(Reason(f"preferences.{name}", str(error), path))
+    return parsed, reasons
 
 
-def compare(settings: Mapping[str, object], facts: Facts, *, passing: bool = True) -> list[Reason]:
-    """Return every reason why the node declines a request. Without `passing`: only reasons that waiting cannot
+def compare(
+    settings: Mapping[str, object], facts: WorkRequestFacts, *, include_temporary: bool = True
+) -> list[Reason]:
+    """Return every reason why the node declines a request. Without `include_temporary`: only reasons that waiting cannot
     remove."""
-    found: list[Reason] = []
+    reasons: list[Reason] = []
     for name, policy in POLICIES.items():
-        if name in settings and (passing or not policy.passing):
-            found += policy.judge(settings[name], facts)
-    return found
+        if name in settings and (include_temporary or not policy.passing):
+            reasons += policy.judge(settings[name], facts)
+    return reasons
 
 
 def is_interruptible(preferences: Preferences) -> bool:
@@ -173,19 +180,19 @@ def get_offline_limit_s(preferences: Preferences) -> float:
     return preferences.get("offline_days", 0) * 86_400 or NUMBERS.job_orphaned_s
 
 
-def _texts(value: Any, what: str) -> list[str]:
+def _parse_string_list(value: Any, what: str) -> list[str]:
     if not isinstance(value, list) or not all(isinstance(item, str) and item for item in value):
-        raise Unclear(f"write a list of {what}")
-    if len(value) > MOST:
-        raise Unclear(f"at most {MOST} {what} are possible")
+        raise InvalidSettingError(f"write a list of {what}")
+    if len(value) > LIST_MAX:
+        raise InvalidSettingError(f"at most {LIST_MAX} {what} are possible")
     return list(dict.fromkeys(value))
 
 
 def _read_executors(value: Any) -> list[str]:
-    return _texts(value, "executors, such as docker")
+    return _parse_string_list(value, "executors, such as docker")
 
 
-def _judge_executors(allowed: list[str], facts: Facts) -> Iterable[Reason]:
+def _judge_executors(allowed: list[str], facts: WorkRequestFacts) -> Iterable[Reason]:
     for executor in sorted(facts.executors - set(allowed)):
         yield Reason(
             "preferences.executors",
@@ -198,27 +205,27 @@ def _judge_executors(allowed: list[str], facts: Facts) -> Iterable[Reason]:
 
 def _read_percent(value: Any) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= 100:
-        raise Unclear("write a percentage above 0, at most 100")
+        raise InvalidSettingError("write a percentage above 0, at most 100")
     return float(value)
 
 
-def _judge_percent(percent: float, facts: Facts) -> Iterable[Reason]:
-    wanted = add(facts.held, facts.needed)
-    for name, member, show in (
-        ("cpu", "cpu_centicores", show_cores),
-        ("ram", "ram_bytes", show_bytes),
-        ("disk", "disk_bytes", show_bytes),
+def _judge_percent(percent: float, facts: WorkRequestFacts) -> Iterable[Reason]:
+    total = add_resources(facts.held, facts.needed)
+    for name, attribute, show in (
+        ("cpu", "cpu_centicores", format_cores),
+        ("ram", "ram_bytes", format_byte_size),
+        ("disk", "disk_bytes", format_byte_size),
     ):
-        most = int(getattr(facts.onboarded, member) * Decimal(str(percent)) / 100)
-        if getattr(wanted, member) > most:
+        limit = int(getattr(facts.onboarded, attribute) * Decimal(str(percent)) / 100)
+        if getattr(total, attribute) > limit:
             yield Reason(
                 "preferences.owner_share",
                 f"{name}: one owner may use at most {percent:g} % of this node",
                 name,
-                needed=show(getattr(wanted, member)),
-                available=show(most),
-                hint=f"ask for {show(most)} or less"
-                if getattr(facts.needed, member) > most
+                needed=show(getattr(total, attribute)),
+                available=show(limit),
+                hint=f"ask for {show(limit)} or less"
+                if getattr(facts.needed, attribute) > limit
                 else "ask for less, or stop some of your work here",
             )
 
@@ -227,29 +234,29 @@ def _read_price(value: Any) -> dict[str, str]:
     return Money.parse(value).document()
 
 
-def _judge_price(setting: Mapping[str, str], facts: Facts) -> Iterable[Reason]:
-    least = Money.parse(setting)
+def _judge_price(setting: Mapping[str, str], facts: WorkRequestFacts) -> Iterable[Reason]:
+    min_price = Money.parse(setting)
     offered = facts.offered
-    if not least.amount or facts.under_contract:
+    if not min_price.amount or facts.under_contract:
         return
-    if offered is None or offered.currency != least.currency or offered.amount < least.amount:
+    if offered is None or offered.currency != min_price.currency or offered.amount < min_price.amount:
         yield Reason(
             "preferences.min_price",
             "the offered price is below the lowest price per hour of this node",
             "metadata.price",
-            needed=str(least),
+            needed=str(min_price),
             available=str(offered) if offered else "no price offered",
-            hint=f'set it in the ensemble: metadata: {{price: "{least}"}}',
+            hint=f'set it in the ensemble: metadata: {{price: "{min_price}"}}',
         )
 
 
 def _read_switch(value: Any) -> bool:
     if not isinstance(value, bool):
-        raise Unclear("write true or false")
+        raise InvalidSettingError("write true or false")
     return value
 
 
-def _judge_contracts(required: bool, facts: Facts) -> Iterable[Reason]:
+def _judge_contracts(required: bool, facts: WorkRequestFacts) -> Iterable[Reason]:
     if required and facts.foreign and not facts.under_contract:
         yield Reason(
             f"preferences.{CONTRACTS}",
@@ -261,17 +268,17 @@ def _judge_contracts(required: bool, facts: Facts) -> Iterable[Reason]:
 
 def _read_owners(value: Any) -> dict[str, list[str]]:
     if not isinstance(value, Mapping) or set(value) - {"allow", "deny"}:
-        raise Unclear('write {"allow": [DIDs], "deny": [DIDs]}')
-    found = {}
+        raise InvalidSettingError('write {"allow": [DIDs], "deny": [DIDs]}')
+    owners = {}
     for key in ("allow", "deny"):
-        dids = _texts(value.get(key) or [], "DIDs")
+        dids = _parse_string_list(value.get(key) or [], "DIDs")
         if wrong := [did for did in dids if not _DID.fullmatch(did)]:
-            raise Unclear(f"{key}: {wrong[0][:80]!r} is not a DID")
-        found[key] = dids
-    return found
+            raise InvalidSettingError(f"{key}: {wrong[0][:80]!r} is not a DID")
+        owners[key] = dids
+    return owners
 
 
-def _judge_owners(setting: Mapping[str, list[str]], facts: Facts) -> Iterable[Reason]:
+def _judge_owners(setting: Mapping[str, list[str]], facts: WorkRequestFacts) -> Iterable[Reason]:
     denied = facts.owner in setting["deny"]
     if denied or (setting["allow"] and facts.owner not in setting["allow"]):
         yield Reason(
@@ -285,78 +292,78 @@ def _judge_owners(setting: Mapping[str, list[str]], facts: Facts) -> Iterable[Re
 
 def _read_hours(value: Any) -> Hours:
     if not isinstance(value, Mapping) or set(value) - {"zone", "open"}:
-        raise Unclear(
+        raise InvalidSettingError(
             'write {"zone": "Europe/Berlin", "open": [{"days": ["mon"], "from": "08:00", "to": "18:00"}]}'
         )
     zone = value.get("zone", "UTC")
-    _zone(zone)
+    _parse_time_zone(zone)
     spans = value.get("open")
     if not isinstance(spans, list) or not spans or len(spans) > 50:
-        raise Unclear("open must be a list of 1 to 50 periods")
-    found: list[Span] = []
+        raise InvalidSettingError("open must be a list of 1 to 50 periods")
+    valid_spans: list[Span] = []
     for index, span in enumerate(spans):
         if not isinstance(span, Mapping) or set(span) - {"days", "from", "to"}:
-            raise Unclear(f"open[{index}] may have the members days, from and to")
+            raise InvalidSettingError(f"open[{index}] may have the members days, from and to")
         days = span.get("days", list(DAYS))
         if not isinstance(days, list) or not days or any(day not in DAYS for day in days):
-            raise Unclear(f"open[{index}].days must be a list of some of {', '.join(DAYS)}")
-        begin, end = span.get("from", "00:00"), span.get("to", "24:00")
-        for text in (begin, end):
+            raise InvalidSettingError(f"open[{index}].days must be a list of some of {', '.join(DAYS)}")
+        start, end = span.get("from", "00:00"), span.get("to", "24:00")
+        for text in (start, end):
             if not isinstance(text, str) or not _CLOCK.fullmatch(text):
-                raise Unclear(f"open[{index}]: times are written 08:00")
-        if begin in (end, "24:00"):
-            raise Unclear(f"open[{index}]: the period has no length")
-        found.append({"days": sorted(set(days), key=DAYS.index), "from": begin, "to": end})
-    return {"zone": zone, "open": found}
+                raise InvalidSettingError(f"open[{index}]: times are written 08:00")
+        if start in (end, "24:00"):
+            raise InvalidSettingError(f"open[{index}]: the period has no length")
+        valid_spans.append({"days": sorted(set(days), key=DAYS.index), "from": start, "to": end})
+    return {"zone": zone, "open": valid_spans}
 
 
-def _zone(name: Any) -> ZoneInfo:
+def _parse_time_zone(name: Any) -> ZoneInfo:
     try:
         return ZoneInfo(str(name))
     except (KeyError, ValueError, OSError):
-        raise Unclear(
+        raise InvalidSettingError(
             f"{str(name)[:60]!r} is not a time zone; write for example Europe/Berlin or UTC"
         ) from None
 
 
-def _minutes(text: str) -> int:
+def _parse_minute_of_day(text: str) -> int:
     return int(text[:2]) * 60 + int(text[3:])
 
 
-def is_open(setting: Hours, now: datetime) -> bool:
+def is_within_hours(setting: Hours, now: datetime) -> bool:
     """Say whether `now` is in the opening hours. A period that ends before it begins goes over midnight."""
-    local = now.astimezone(_zone(setting["zone"]))
+    local = now.astimezone(_parse_time_zone(setting["zone"]))
     minute, today = local.hour * 60 + local.minute, local.weekday()
     for span in setting["open"]:
-        begin, end = _minutes(span["from"]), _minutes(span["to"])
+        start, end = _parse_minute_of_day(span["from"]), _parse_minute_of_day(span["to"])
         days = {DAYS.index(day) for day in span["days"]}
-        if begin < end:
-            if today in days and begin <= minute < end:
+        if start < end:
+            if today in days and start <= minute < end:
                 return True
-        elif (today in days and minute >= begin) or ((today - 1) % 7 in days and minute < end):
+        elif (today in days and minute >= start) or ((today - 1) % 7 in days and minute < end):
             return True
     return False
 
 
-def opens_at(setting: Hours, now: datetime) -> datetime | None:
+def find_next_opening(setting: Hours, now: datetime) -> datetime | None:
     """Return the next opening within eight days, None when there is none."""
-    zone = _zone(setting["zone"])
-    starts = sorted({_minutes(span["from"]) for span in setting["open"]})
+    zone = _parse_time_zone(setting["zone"])
+    starts = sorted({_parse_minute_of_day(span["from"]) for span in setting["open"]})
     local = now.astimezone(zone)
     for day in range(9):
         date = local.date() + timedelta(days=day)
         for start in starts:
             moment = datetime(date.year, date.month, date.day, start // 60, start % 60, tzinfo=zone)
-            if moment > now and is_open(setting, moment):
+            if moment > now and is_within_hours(setting, moment):
                 return moment
     return None
 
 
-def _judge_hours(setting: Hours, facts: Facts) -> Iterable[Reason]:
-    if is_open(setting, facts.now):
+def _judge_hours(setting: Hours, facts: WorkRequestFacts) -> Iterable[Reason]:
+    if is_within_hours(setting, facts.now):
         return
-    opening = opens_at(setting, facts.now)
-    local = facts.now.astimezone(_zone(setting["zone"]))
+    opening = find_next_opening(setting, facts.now)
+    local = facts.now.astimezone(_parse_time_zone(setting["zone"]))
     yield Reason(
         "preferences.opening_hours",
         "outside the opening hours of this node",
@@ -369,18 +376,18 @@ def _judge_hours(setting: Hours, facts: Facts) -> Iterable[Reason]:
 def _read_guest_hours(value: Any) -> Hours:
     """Return the hours with `own`, whose work may always run, and `notice_s`."""
     if not isinstance(value, Mapping):
-        raise Unclear(
+        raise InvalidSettingError(
             'write {"zone": "Europe/Berlin", "open": [{"from": "18:00", "to": "08:00"}], '
             '"own": [DIDs], "notice_s": 900}'
         )
-    found = _read_hours({key: value[key] for key in value if key not in ("own", "notice_s")})
-    own = _texts(value.get("own") or [], "DIDs")
+    hours = _read_hours({key: value[key] for key in value if key not in ("own", "notice_s")})
+    own = _parse_string_list(value.get("own") or [], "DIDs")
     if wrong := [did for did in own if not _DID.fullmatch(did)]:
-        raise Unclear(f"own: {wrong[0][:80]!r} is not a DID")
+        raise InvalidSettingError(f"own: {wrong[0][:80]!r} is not a DID")
     notice_s = value.get("notice_s", NOTICE_S)
     if isinstance(notice_s, bool) or not isinstance(notice_s, int | float) or not 0 <= notice_s <= 86_400:
-        raise Unclear("notice_s: write seconds from 0 to 86400")
-    return found | {"own": own, "notice_s": float(notice_s)}
+        raise InvalidSettingError("notice_s: write seconds from 0 to 86400")
+    return hours | {"own": own, "notice_s": float(notice_s)}
 
 
 def is_guest(setting: Hours, owner: str) -> bool:
@@ -388,27 +395,27 @@ def is_guest(setting: Hours, owner: str) -> bool:
     return owner not in setting["own"]
 
 
-def closes_at(setting: Hours, now: datetime) -> datetime | None:
+def find_next_closing(setting: Hours, now: datetime) -> datetime | None:
     """Return `now` outside of the hours, else their next end within eight days, None when there is none."""
-    if not is_open(setting, now):
+    if not is_within_hours(setting, now):
         return now
-    zone = _zone(setting["zone"])
-    ends = sorted({_minutes(span["to"]) % 1_440 for span in setting["open"]})
+    zone = _parse_time_zone(setting["zone"])
+    ends = sorted({_parse_minute_of_day(span["to"]) % 1_440 for span in setting["open"]})
     local = now.astimezone(zone)
     for day in range(9):
         date = local.date() + timedelta(days=day)
         for end in ends:
             moment = datetime(date.year, date.month, date.day, end // 60, end % 60, tzinfo=zone)
-            if moment > now and not is_open(setting, moment):
+            if moment > now and not is_within_hours(setting, moment):
                 return moment
     return None
 
 
-def _judge_guest_hours(setting: Hours, facts: Facts) -> Iterable[Reason]:
-    if not is_guest(setting, facts.owner) or is_open(setting, facts.now):
+def _judge_guest_hours(setting: Hours, facts: WorkRequestFacts) -> Iterable[Reason]:
+    if not is_guest(setting, facts.owner) or is_within_hours(setting, facts.now):
         return
-    opening = opens_at(setting, facts.now)
-    local = facts.now.astimezone(_zone(setting["zone"]))
+    opening = find_next_opening(setting, facts.now)
+    local = facts.now.astimezone(_parse_time_zone(setting["zone"]))
     yield Reason(
         "preferences.guest_hours",
         "this node is for its owners now",
@@ -418,41 +425,41 @@ def _judge_guest_hours(setting: Hours, facts: Facts) -> Iterable[Reason]:
     )
 
 
-def _read_number(unit: str, least: float, most: float, value: object) -> float:
-    if isinstance(value, bool) or not isinstance(value, int | float) or not least <= value <= most:
-        raise Unclear(f"write {unit} from {least:g} to {most:g}")
+def _read_number(unit: str, minimum: float, maximum: float, value: object) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float) or not minimum <= value <= maximum:
+        raise InvalidSettingError(f"write {unit} from {minimum:g} to {maximum:g}")
     return float(value)
 
 
-_read_lock = partial(_read_number, "seconds", 1, LOCK_MOST_S)
-_read_idle_hours = partial(_read_number, "hours", 0.25, IDLE_MOST_H)
+_read_lock = partial(_read_number, "seconds", 1, LOCK_MAX_S)
+_read_idle_hours = partial(_read_number, "hours", 0.25, IDLE_MAX_H)
 _read_grace = partial(_read_number, "seconds", 1, 600)
 _read_days = partial(_read_number, "days", 0.01, 365)
 
 
 def _read_rights(value: Any) -> str:
     if value not in (DEFAULT, TIGHT):
-        raise Unclear(f"write {DEFAULT} or {TIGHT}")
+        raise InvalidSettingError(f"write {DEFAULT} or {TIGHT}")
     return str(value)
 
 
 def _read_ports(value: Any) -> str:
     try:
         return str(PortRange.parse(str(value)))
-    except ValueError as fault:
-        raise Unclear(str(fault)) from None
+    except ValueError as error:
+        raise InvalidSettingError(str(error)) from None
 
 
 def _read_weights(value: Any) -> dict[str, float]:
     if not isinstance(value, Mapping):
-        raise Unclear('write weights by name, such as {"price": 8, "known": 2}')
-    found, faults = weights_read(value, "prefer")
-    if faults:
-        raise Unclear(f"{faults[0].message}; needed: {faults[0].needed}")
-    return found
+        raise InvalidSettingError('write weights by name, such as {"price": 8, "known": 2}')
+    weights, errors = parse_weights(value, "prefer")
+    if errors:
+        raise InvalidSettingError(f"{errors[0].message}; needed: {errors[0].needed}")
+    return weights
 
 
-def _judge_nothing(_: Any, __: Facts) -> Iterable[Reason]:
+def _judge_nothing(_: Any, __: WorkRequestFacts) -> Iterable[Reason]:
     """Return no reasons: the preference is used elsewhere, and declines nothing by itself."""
     return ()
 

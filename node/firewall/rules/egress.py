@@ -16,7 +16,7 @@ class Reach(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Opening:
+class FirewallOpening:
     """Addresses that workloads reach in spite of the firewall: at one port, or with 0 at all."""
 
     addresses: IPv4Network
@@ -29,7 +29,7 @@ class Egress:
     """The firewall of one deployment on one node."""
 
     reach: Reach = Reach.EVERYTHING
-    openings: tuple[Opening, ...] = ()
+    openings: tuple[FirewallOpening, ...] = ()
 
     @property
     def guarded(self) -> bool:
@@ -38,7 +38,7 @@ class Egress:
 
 
 @dataclass(frozen=True, slots=True)
-class Proof:
+class FirewallVerification:
     """The result of a node's test of its own firewall. `detail` says why it does not hold, and `hint` what to do."""
 
     holds: bool

@@ -23,7 +23,7 @@ class State(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class FirewallStatus:
     """The state of a firewall, with `detail`, `hint` and `uncovered` of its proof.
 
     `accepted`: the owner lets work run without the firewall while that fails.
@@ -36,7 +36,7 @@ class Standing:
     accepted: bool = False
 
     @classmethod
-    def parse(cls, document: Mapping[str, Any], *, accepted: bool) -> Standing:
+    def parse(cls, document: Mapping[str, Any], *, accepted: bool) -> FirewallStatus:
         """Return the standing of a stored document."""
         return cls(
             State(document.get("state", State.UNPROVED)),

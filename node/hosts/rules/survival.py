@@ -22,7 +22,7 @@ class HostFacts:
 
 
 @dataclass(frozen=True, slots=True)
-class Database:
+class DatabaseTopology:
     """The addresses in DATABASE_URL, that of the primary, and how the primary replicates."""
 
     addresses: frozenset[str]
@@ -32,7 +32,7 @@ class Database:
 
 
 @dataclass(frozen=True, slots=True)
-class Dependency:
+class SiteDependency:
     """Something that the site needs, such as its storage, and the addresses of its server.
 
     With `on_own_disk`, it is a folder that each host has for itself.
@@ -45,41 +45,48 @@ class Dependency:
 
 
 @dataclass(frozen=True, slots=True)
-class Risk:
+class HostLossRisk:
     """A reason why the site would not outlive a machine, and its remedy."""
 
     text: str
     hint: str
 
 
-def risks_of(
-    lost: HostFacts, hosts: Sequence[HostFacts], database: Database, dependencies: Sequence[Dependency]
-) -> list[Risk]:
+def list_host_loss_risks(
+    lost: HostFacts,
+    hosts: Sequence[HostFacts],
+    database: DatabaseTopology,
+    dependencies: Sequence[SiteDependency],
+) -> list[HostLossRisk]:
     """Return what would stop the site, or lose its data, if the host `lost` were gone."""
     others = [host for host in hosts if host != lost and host.present]
-    risks = list(_database_risks(lost, hosts, others, database))
+    risks = list(_list_database_risks(lost, hosts, others, database))
     if not others:
-        risks.insert(0, Risk("no other host runs", f"start another one, or add one with {DMS} invite --host"))
-    for needed in dependencies:
-        if needed.on_own_disk:
-            risks.append(Risk(f"{needed.what} is on the own disk of the leader", needed.hint))
-        elif needed.addresses == {lost.address}:
-            risks.append(Risk(f"{needed.what} is on this machine", needed.hint))
+        risks.insert(
+            0, HostLossRisk("no other host runs", f"start another one, or add one with {DMS} invite --host")
+        )
+    for dependency in dependencies:
+        if dependency.on_own_disk:
+            risks.append(HostLossRisk(f"{dependency.what} is on the own disk of the leader", dependency.hint))
+        elif dependency.addresses == {lost.address}:
+            risks.append(HostLossRisk(f"{dependency.what} is on this machine", dependency.hint))
     return risks
 
 
-def _database_risks(
-    lost: HostFacts, hosts: Sequence[HostFacts], others: Sequence[HostFacts], database: Database
-) -> Iterator[Risk]:
+def _list_database_risks(
+    lost: HostFacts, hosts: Sequence[HostFacts], others: Sequence[HostFacts], database: DatabaseTopology
+) -> Iterator[HostLossRisk]:
     # A database on other machines, such as a managed one, does not depend on any host.
     if not any(host.address in {*database.addresses, database.primary} for host in hosts):
         return
     if database.addresses == {lost.address}:
-        yield Risk("DATABASE_URL names only this machine", "name each server of the database there")
+        yield HostLossRisk("DATABASE_URL names only this machine", "name each server of the database there")
     elif database.primary == lost.address and not database.standbys:
-        yield Risk("it has the database, which has no standby", "start the other servers of the database")
+        yield HostLossRisk(
+            "it has the database, which has no standby", "start the other servers of the database"
+        )
     elif database.primary == lost.address and not database.synchronous:
-        yield Risk(
+        yield HostLossRisk(
             "the database replicates asynchronously, so its newest writes would be lost",
             "set synchronous_mode and synchronous_mode_strict in Patroni",
         )
@@ -87,4 +94,4 @@ def _database_risks(
         count = (
             "the site has two hosts only" if len(hosts) < HOSTS_FOR_DATABASE else "only one other host runs"
         )
-        yield Risk(f"{count}, and one server of the database accepts no writes", "run three hosts")
+        yield HostLossRisk(f"{count}, and one server of the database accepts no writes", "run three hosts")

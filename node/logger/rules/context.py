@@ -21,50 +21,50 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 
-def bound() -> Mapping[str, str]:
+def get_log_ids() -> Mapping[str, str]:
     """Return the ids of the current block."""
     return _bound.get()
 
 
-def request_id() -> str:
+def get_request_id() -> str:
     """Return the id of the request that is being served; empty outside of one."""
-    return bound().get("request", "")
+    return get_log_ids().get("request", "")
 
 
 @contextmanager
-def bind(**ids: str) -> Iterator[None]:
+def bind_log_ids(**ids: str) -> Iterator[None]:
     """Add these ids (of `IDS`) to all log lines inside the block. Empty ones change nothing."""
     unknown = set(ids) - set(IDS)
     if unknown:
         raise ValueError(f"no log line has {', '.join(sorted(unknown))}; there are {', '.join(IDS)}")
-    token = _bound.set({**bound(), **{name: value for name, value in ids.items() if value}})
+    token = _bound.set({**get_log_ids(), **{name: value for name, value in ids.items() if value}})
     try:
         yield
     finally:
         _bound.reset(token)
 
 
-def about(name: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
+def with_log_id(name: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Bind a function's first argument, a key, under `name` while it runs, and continue the trace of that thing."""
 
     def decorate(function: Callable[P, R]) -> Callable[P, R]:
         @wraps(function)
-        def inside(*args: P.args, **kwargs: P.kwargs) -> R:
+        def wrapper(*args: P.args, **kwargs: P.kwargs) -> R:
             key, follow = str(args[0]) if args else "", FOLLOWERS.get(name)
-            with bind(**{name: key}), follow(function.__name__, key) if follow else nullcontext():
+            with bind_log_ids(**{name: key}), follow(function.__name__, key) if follow else nullcontext():
                 return function(*args, **kwargs)
 
-        return inside
+        return wrapper
 
     return decorate
 
 
-def inheriting(function: Callable[P, R]) -> Callable[P, R]:
+def wrap_with_current_context(function: Callable[P, R]) -> Callable[P, R]:
     """Return `function` for other threads: it runs with the ids and in the trace of this block."""
-    here = copy_context()
-    return lambda *args, **kwargs: here.copy().run(function, *args, **kwargs)
+    context = copy_context()
+    return lambda *args, **kwargs: context.copy().run(function, *args, **kwargs)
 
 
-def begin(**ids: str) -> None:
+def set_log_ids(**ids: str) -> None:
     """Set the ids of this thread's log lines from now on, for hooks whose start and end are separate functions."""
     _bound.set({name: value for name, value in ids.items() if value} if ids else _NOTHING)

@@ -20,18 +20,18 @@ from typing import Any, Final
 import httpx
 
 from capabilities.config.numbers import NUMBERS
-from node.logger.rules.lines import Writer, document, process_name
-from node.logger.rules.responses import TOO_LARGE, Outcome, outcome
+from node.logger.rules.lines import LogOrigin, get_process_name, serialize_log_record
+from node.logger.rules.responses import TOO_LARGE, BatchOutcome, parse_batch_response
 from node.logger.rules.settings import LoggerConfig
 
 logger = logging.getLogger(__name__)
-OWN: Final = ("httpx", "httpcore", __name__)
+IGNORED_LOGGERS: Final = ("httpx", "httpcore", __name__)
 ID: Final = "_id"
 # https://opentelemetry.io/docs/specs/otel/logs/data-model/#field-severitynumber
 SEVERITY: Final = {"debug": 5, "info": 9, "warning": 13, "error": 17, "critical": 21}
 
 
-class Queue(logging.Handler):
+class LogQueue(logging.Handler):
     """Keeps the newest lines for the sender and counts those that it drops."""
 
     def __init__(self) -> None:
@@ -47,30 +47,30 @@ class Queue(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Queue a line. This never raises and never waits."""
-        if record.name.startswith(OWN):
+        if record.name.startswith(IGNORED_LOGGERS):
             return
         try:
-            line = document(record) | {ID: next(self._names)}
+            line = serialize_log_record(record) | {ID: next(self._names)}
         except Exception:  # noqa: BLE001 - the other handler reports a message that cannot be formatted
             return
         if len(self._lines) == self._lines.maxlen:
             self.dropped += 1
         self._lines.append(line)
 
-    def take(self, most: int) -> list[dict[str, Any]]:
-        """Remove up to `most` of the oldest lines and return them."""
-        found: list[dict[str, Any]] = []
-        while self._lines and len(found) < most:
+    def take(self, limit: int) -> list[dict[str, Any]]:
+        """Remove up to `limit` of the oldest lines and return them."""
+        lines: list[dict[str, Any]] = []
+        while self._lines and len(lines) < limit:
             try:
-                found.append(self._lines.popleft())
+                lines.append(self._lines.popleft())
             except IndexError:  # another thread took the last one
                 break
-        return found
+        return lines
 
     def put_back(self, lines: list[dict[str, Any]]) -> None:
         """Put lines that could not be sent back into the queue, as far as there is room."""
-        room = max(0, (self._lines.maxlen or 0) - len(self._lines))
-        kept = lines[len(lines) - room :] if room < len(lines) else lines
+        capacity = max(0, (self._lines.maxlen or 0) - len(self._lines))
+        kept = lines[len(lines) - capacity :] if capacity < len(lines) else lines
         self.dropped += len(lines) - len(kept)
         self._lines.extendleft(reversed(kept))
 
@@ -78,25 +78,25 @@ class Queue(logging.Handler):
         return len(self._lines)
 
 
-QUEUE = Queue()
+QUEUE = LogQueue()
 
 
-class Sender:
+class LogSender:
     """Sends the queued lines every `interval_s` from a thread of its own. `configure` changes the target at once."""
 
-    def __init__(self, queue: Queue) -> None:
+    def __init__(self, queue: LogQueue) -> None:
         self._queue = queue
         self._config = LoggerConfig()
-        self._wake = threading.Condition()
+        self._condition = threading.Condition()
         self._thread: threading.Thread | None = None
-        self._refused_told, self._refused_next = 0, 0.0
+        self._refused_reported, self._refused_next = 0, 0.0
 
     def configure(self, config: LoggerConfig) -> None:
         """Send to another target, or to none, from now on."""
         root = logging.getLogger()
-        with self._wake:
+        with self._condition:
             self._config = config
-            self._wake.notify_all()
+            self._condition.notify_all()
             if not config.target:
                 root.removeHandler(self._queue)
                 self._queue.take(NUMBERS.logger_queue_max)
@@ -109,109 +109,116 @@ class Sender:
 
     def _run(self) -> None:
         pause = 0.0
-        told = 0
+        reported = 0
         while True:
-            with self._wake:
+            with self._condition:
                 config = self._config
                 # New settings end the wait, and with it the pause that the old target caused.
-                if self._wake.wait(pause or config.interval_s):
+                if self._condition.wait(pause or config.interval_s):
                     pause = 0.0
                     continue
             if not config.target or not len(self._queue):
                 continue
-            fault = self._send(config)
-            self._queue.fault = fault
-            self._tell_refused(config)
-            if fault:
+            problem = self._send(config)
+            self._queue.fault = problem
+            self._report_refused(config)
+            if problem:
                 if not pause:
-                    logger.warning("log lines cannot be sent to %s: %s", config.target, fault)
+                    logger.warning("log lines cannot be sent to %s: %s", config.target, problem)
                 pause = min(max(1.0, pause * 2), NUMBERS.logger_backoff_max_s)
                 continue
             pause = 0.0
             lost = self._queue.dropped - self._queue.refused
-            if lost > told:
-                logger.warning("%d log lines were dropped before they could be sent", lost - told)
-                told = lost
+            if lost > reported:
+                logger.warning("%d log lines were dropped before they could be sent", lost - reported)
+                reported = lost
 
-    def _tell_refused(self, config: LoggerConfig) -> None:
+    def _report_refused(self, config: LoggerConfig) -> None:
         """Log how many lines the target refused: at once, then at most every `logger_refused_told_s`."""
-        new, now = self._queue.refused - self._refused_told, time.monotonic()
+        new, now = self._queue.refused - self._refused_reported, time.monotonic()
         if new and now >= self._refused_next:
             logger.warning("%s refused %d log lines: %s", config.target, new, self._queue.refusal)
-            self._refused_told, self._refused_next = self._queue.refused, now + NUMBERS.logger_refused_told_s
+            self._refused_reported, self._refused_next = (
+                self._queue.refused,
+                now + NUMBERS.logger_refused_told_s,
+            )
 
     def _send(self, config: LoggerConfig) -> str:
         """Send all queued lines once. Return why some have to wait; empty when none has."""
         headers = {"Authorization": f"ApiKey {config.api_key}"} if config.api_key else {}
-        most, fault = NUMBERS.logger_batch_max, ""
-        again: list[dict[str, Any]] = []
+        batch_size, problem = NUMBERS.logger_batch_max, ""
+        to_retry: list[dict[str, Any]] = []
         try:
             with httpx.Client(timeout=NUMBERS.logger_timeout_s, headers=headers, trust_env=False) as client:
-                while lines := self._queue.take(most):
+                while lines := self._queue.take(batch_size):
                     try:
-                        answer = client.post(config.target, **body(config, lines))
+                        response = client.post(config.target, **build_batch_request(config, lines))
                     except BaseException:
                         self._queue.put_back(lines)
                         raise
-                    found = outcome(answer.status_code, answer.content, len(lines), otlp=config.otlp)
-                    self._count(found, len(lines))
-                    fault = fault or found.fault
-                    left = [lines[place] for place in found.again]
-                    if answer.status_code == TOO_LARGE:
-                        most = max(1, len(lines) // 2)
+                    batch_outcome = parse_batch_response(
+                        response.status_code, response.content, len(lines), otlp=config.otlp
+                    )
+                    self._record_outcome(batch_outcome, len(lines))
+                    problem = problem or batch_outcome.fault
+                    left = [lines[index] for index in batch_outcome.again]
+                    if response.status_code == TOO_LARGE:
+                        batch_size = max(1, len(lines) // 2)
                         self._queue.put_back(left)
                         continue
-                    again += left
-                    if found.stop:
+                    to_retry += left
+                    if batch_outcome.stop:
                         break
         except (httpx.HTTPError, httpx.InvalidURL, OSError) as error:
             return f"{type(error).__name__}: {error}"[:200]
         finally:
-            self._queue.put_back(again)
-        return fault
+            self._queue.put_back(to_retry)
+        return problem
 
-    def _count(self, found: Outcome, lines: int) -> None:
-        self._queue.sent += lines - len(found.again) - found.refused
-        self._queue.dropped += found.refused
-        self._queue.refused += found.refused
-        self._queue.refusal = found.reason or self._queue.refusal
-
-
-SENDER = Sender(QUEUE)
+    def _record_outcome(self, batch_outcome: BatchOutcome, lines: int) -> None:
+        self._queue.sent += lines - len(batch_outcome.again) - batch_outcome.refused
+        self._queue.dropped += batch_outcome.refused
+        self._queue.refused += batch_outcome.refused
+        self._queue.refusal = batch_outcome.reason or self._queue.refusal
 
 
-def body(config: LoggerConfig, lines: list[dict[str, Any]]) -> dict[str, Any]:
+SENDER = LogSender(QUEUE)
+
+
+def build_batch_request(config: LoggerConfig, lines: list[dict[str, Any]]) -> dict[str, Any]:
     """Return what httpx needs to post the lines in the target's format."""
     if config.otlp:
-        return {"json": otlp(lines)}
-    text = "".join(_bulk(dict(line)) for line in lines)
+        return {"json": build_otlp_logs_request(lines)}
+    text = "".join(_format_bulk_line(dict(line)) for line in lines)
     return {"content": text.encode(), "headers": {"Content-Type": "application/x-ndjson"}}
 
 
-def _bulk(line: dict[str, Any]) -> str:
+def _format_bulk_line(line: dict[str, Any]) -> str:
     """Return a line for a bulk request of Elasticsearch. Both data streams and indices accept `create`."""
     name = {ID: line.pop(ID)} if ID in line else {}
     action = json.dumps({"create": name}, separators=(",", ":"))
     return f"{action}\n{json.dumps(line | {'@timestamp': line['time']})}\n"
 
 
-def otlp(lines: list[dict[str, Any]]) -> dict[str, Any]:
+def build_otlp_logs_request(lines: list[dict[str, Any]]) -> dict[str, Any]:
     """Return an ExportLogsServiceRequest in OTLP's JSON.
 
     https://opentelemetry.io/docs/specs/otlp/#otlphttp
     """
-    resource = {"service.name": "dmsweb", "dms.process": process_name(), "dms.node": Writer.node}
+    resource = {"service.name": "dmsweb", "dms.process": get_process_name(), "dms.node": LogOrigin.node}
     return {
         "resourceLogs": [
             {
-                "resource": {"attributes": _attributes(resource)},
-                "scopeLogs": [{"scope": {"name": "dmsweb"}, "logRecords": [_record(line) for line in lines]}],
+                "resource": {"attributes": _build_otlp_attributes(resource)},
+                "scopeLogs": [
+                    {"scope": {"name": "dmsweb"}, "logRecords": [_build_otlp_record(line) for line in lines]}
+                ],
             }
         ]
     }
 
 
-def _record(line: dict[str, Any]) -> dict[str, Any]:
+def _build_otlp_record(line: dict[str, Any]) -> dict[str, Any]:
     from datetime import datetime
 
     moment = datetime.fromisoformat(line["time"])
@@ -227,9 +234,9 @@ def _record(line: dict[str, Any]) -> dict[str, Any]:
         "severityNumber": SEVERITY.get(line["level"], 9),
         "severityText": line["level"].upper(),
         "body": {"stringValue": line["message"]},
-        "attributes": _attributes(rest),
+        "attributes": _build_otlp_attributes(rest),
     }
 
 
-def _attributes(members: Mapping[str, object]) -> list[dict[str, Any]]:
-    return [{"key": name, "value": {"stringValue": str(value)}} for name, value in members.items()]
+def _build_otlp_attributes(fields: Mapping[str, object]) -> list[dict[str, Any]]:
+    return [{"key": name, "value": {"stringValue": str(value)}} for name, value in fields.items()]

@@ -45,14 +45,14 @@ class LoggerConfig:
     @property
     def target(self) -> str:
         """The URL to which lines are sent; empty for none."""
-        return f"{self.url.rstrip('/')}/_bulk" if self.elastic_enabled else self._apm(LINES, TRACES)
+        return f"{self.url.rstrip('/')}/_bulk" if self.elastic_enabled else self._build_apm_url(LINES, TRACES)
 
     @property
     def traces(self) -> str:
         """The URL to which traces are sent; empty for none."""
-        return "" if self.apm_lines_only else self._apm(TRACES, LINES)
+        return "" if self.apm_lines_only else self._build_apm_url(TRACES, LINES)
 
-    def _apm(self, kind: str, other: str) -> str:
+    def _build_apm_url(self, kind: str, other: str) -> str:
         if not self.apm_url or self.apm_url.endswith(other):
             return ""
         return self.apm_url if self.apm_url.endswith(kind) else f"{self.apm_url.rstrip('/')}{kind}"
@@ -62,51 +62,55 @@ class LoggerConfig:
         """Whether the target speaks OTLP; otherwise it takes Elasticsearch's bulk requests."""
         return not self.elastic_enabled
 
-    def changed(self, wanted: Mapping[str, Any]) -> LoggerConfig:
-        """Return the settings with the changes in `wanted`; None keeps a value. Raise Refusal with every fault."""
-        new = replace(self, **{name: value for name, value in wanted.items() if value is not None})
-        lines_only = self.apm_lines_only and wanted.get("apm_url") is None
+    def with_changes(self, changes: Mapping[str, Any]) -> LoggerConfig:
+        """Return the settings with the changes in `changes`; None keeps a value. Raise Refusal with every fault."""
+        new = replace(self, **{name: value for name, value in changes.items() if value is not None})
+        lines_only = self.apm_lines_only and changes.get("apm_url") is None
         new = replace(new, level=str(new.level).strip().lower(), apm_lines_only=lines_only)
-        faults = list(_faults(new))
-        if faults:
+        errors = list(_list_config_errors(new))
+        if errors:
             raise Refusal(
                 "invalid_request",
-                "; ".join(f"{fault.path}: {fault.message}" for fault in faults),
-                hint=faults[0].hint,
-                reasons=tuple(faults),
+                "; ".join(f"{error.path}: {error.message}" for error in errors),
+                hint=errors[0].hint,
+                reasons=tuple(errors),
             )
         return new
 
 
-def _faults(config: LoggerConfig) -> list[Reason]:
-    faults = []
+def _list_config_errors(config: LoggerConfig) -> list[Reason]:
+    errors = []
     if config.level not in LEVELS:
-        faults.append(
-            _fault("level", f"{config.level[:40]!r} is not a log level", "one of " + ", ".join(LEVELS))
+        errors.append(
+            _build_reason("level", f"{config.level[:40]!r} is not a log level", "one of " + ", ".join(LEVELS))
         )
     if not 1 <= config.interval_s <= INTERVAL_MAX_S:
-        faults.append(
-            _fault("interval", f"{config.interval_s} s is out of bounds", f"1 to {INTERVAL_MAX_S} seconds")
+        errors.append(
+            _build_reason(
+                "interval", f"{config.interval_s} s is out of bounds", f"1 to {INTERVAL_MAX_S} seconds"
+            )
         )
     for name, url in (("url", config.url), ("apm_url", config.apm_url)):
-        if url and (why := _bad_url(url)):
-            faults.append(_fault(name, why, "such as https://logs.example.org:9200/dms"))
+        if url and (reason := _describe_url_problem(url)):
+            errors.append(_build_reason(name, reason, "such as https://logs.example.org:9200/dms"))
     if config.elastic_enabled and not config.url:
-        faults.append(_fault("url", "elastic_enabled needs a url", "the index that takes lines"))
+        errors.append(_build_reason("url", "elastic_enabled needs a url", "the index that takes lines"))
     if config.elastic_enabled and config.apm_url.endswith(LINES):
-        faults.append(
-            _fault(
+        errors.append(
+            _build_reason(
                 "apm_url",
                 f"log lines go to one target: url with elastic_enabled, or an apm_url with {LINES}",
                 f'end apm_url with {TRACES}, or set it to ""',
             )
         )
     if len(config.api_key) > KEY_MAX or not config.api_key.isprintable() or not config.api_key.isascii():
-        faults.append(_fault("api_key", "it cannot be sent in a header", f"up to {KEY_MAX} plain characters"))
-    return faults
+        errors.append(
+            _build_reason("api_key", "it cannot be sent in a header", f"up to {KEY_MAX} plain characters")
+        )
+    return errors
 
 
-def _bad_url(url: str) -> str:
+def _describe_url_problem(url: str) -> str:
     if len(url) > URL_MAX or not url.isprintable() or " " in url:
         return "it is not an address"
     try:
@@ -123,5 +127,5 @@ def _bad_url(url: str) -> str:
     return ""
 
 
-def _fault(path: str, message: str, hint: str) -> Reason:
+def _build_reason(path: str, message: str, hint: str) -> Reason:
     return Reason("invalid", message, path, hint=hint)

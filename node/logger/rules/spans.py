@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.cache import LruCache
 from capabilities.rules.gojson import replace_surrogates
-from node.logger.rules.context import bind, bound
-from node.logger.rules.lines import Writer, hidden, process_name
+from node.logger.rules.context import bind_log_ids, get_log_ids
+from node.logger.rules.lines import LogOrigin, get_process_name, redact_credentials
 from node.logger.rules.settings import LoggerConfig
-from node.logger.rules.traceparent import TRACE_HEADER, trace_of
+from node.logger.rules.traceparent import TRACE_HEADER, extract_trace_id
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -32,23 +32,23 @@ if TYPE_CHECKING:
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 logger = logging.getLogger(__name__)
-_current: Final[contextvars.ContextVar[_Open | None]] = contextvars.ContextVar("dms_trace", default=None)
+_current: Final[contextvars.ContextVar[_OpenSpan | None]] = contextvars.ContextVar("dms_trace", default=None)
 _LIBRARY: Final = "opentelemetry"
-FAULT_STATUS: Final = 500
+SERVER_ERROR_STATUS: Final = 500
 # Some attributes repeat what another site has sent.
 VALUE_MAX: Final = 256
 TRACES_COUNTED: Final = 10_000
 T = TypeVar("T")
-Kind = Literal["INTERNAL", "CLIENT", "SERVER", "CONSUMER"]
+SpanKindName = Literal["INTERNAL", "CLIENT", "SERVER", "CONSUMER"]
 
 
 @dataclass(slots=True)
-class _Open:
+class _OpenSpan:
     """A span that has begun, with the id of its trace and its parent in this process."""
 
     span: Span
     trace: str
-    outer: _Open | None
+    outer: _OpenSpan | None
     kept: bool = False
 
     def keep(self) -> None:
@@ -62,7 +62,7 @@ class Traces:
     """Where this process sends its spans, and how many it has sent."""
 
     def __init__(self) -> None:
-        self._to: tuple[str, str, int] = ("", "", 0)
+        self._destination: tuple[str, str, int] = ("", "", 0)
         self._provider: TracerProvider | None = None
         self._lock = threading.Lock()
         self._sizes: LruCache[str, int] = LruCache(TRACES_COUNTED)
@@ -72,17 +72,20 @@ class Traces:
 
     def configure(self, config: LoggerConfig) -> None:
         """Send spans to another server, or none, from now on."""
-        wanted = (config.traces, config.api_key, config.interval_s) if config.traces else ("", "", 0)
+        destination = (config.traces, config.api_key, config.interval_s) if config.traces else ("", "", 0)
         with self._lock:
-            if wanted == self._to:
+            if destination == self._destination:
                 return
-            old, self._provider = self._provider, self._made(*wanted) if config.traces else None
-            self._to, self.fault = wanted, ""
+            old, self._provider = (
+                self._provider,
+                self._build_provider(*destination) if config.traces else None,
+            )
+            self._destination, self.fault = destination, ""
         if old is not None:
             # This sends what is left, and waits for a server that does not answer.
             threading.Thread(target=old.shutdown, name="traces-end", daemon=True).start()
 
-    def _made(self, url: str, api_key: str, interval_s: int) -> TracerProvider:
+    def _build_provider(self, url: str, api_key: str, interval_s: int) -> TracerProvider:
         import requests
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
         from opentelemetry.sdk.resources import Resource
@@ -91,10 +94,10 @@ class Traces:
 
         library = logging.getLogger(_LIBRARY)
         library.propagate = False
-        library.handlers = [_Faults(self)]
+        library.handlers = [_ExportErrorHandler(self)]
         session = requests.Session()
         session.trust_env = False
-        count = self._count
+        count = self._record_export
 
         class Counted(OTLPSpanExporter):
             def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
@@ -108,12 +111,12 @@ class Traces:
             timeout=NUMBERS.logger_timeout_s,
             session=session,
         )
-        members = {"service.name": "dmsweb", "dms.process": process_name(), "dms.node": Writer.node}
-        provider = TracerProvider(resource=Resource(members), shutdown_on_exit=False)
+        attributes = {"service.name": "dmsweb", "dms.process": get_process_name(), "dms.node": LogOrigin.node}
+        provider = TracerProvider(resource=Resource(attributes), shutdown_on_exit=False)
         provider.add_span_processor(BatchSpanProcessor(exporter, schedule_delay_millis=interval_s * 1000))
         return provider
 
-    def _count(self, spans: int, *, arrived: bool, url: str) -> None:
+    def _record_export(self, spans: int, *, arrived: bool, url: str) -> None:
         if arrived:
             self.sent, self.fault = self.sent + spans, ""
             return
@@ -122,7 +125,7 @@ class Traces:
         self.dropped += spans
 
     @property
-    def on(self) -> bool:
+    def is_enabled(self) -> bool:
         """Whether this process sends spans."""
         return self._provider is not None
 
@@ -133,9 +136,9 @@ class Traces:
         *,
         start: bool = False,
         within: str = "",
-        kind: Kind = "INTERNAL",
+        kind: SpanKindName = "INTERNAL",
         quiet: bool = False,
-        **members: str,
+        **attributes: str,
     ) -> Iterator[None]:
         """Measure the block as a part of the current trace, or of the one `within`; `start`: begin one if need be.
 
@@ -149,30 +152,34 @@ class Traces:
         from opentelemetry.trace import Link, SpanKind, Status, StatusCode, set_span_in_context
 
         links = []
-        if outer is not None and within and trace_of(within) != outer.trace:
+        if outer is not None and within and extract_trace_id(within) != outer.trace:
             links, outer = [Link(outer.span.get_span_context())], None
-        parent = set_span_in_context(outer.span) if outer else _propagator().extract({TRACE_HEADER: within})
-        if (self._sizes.get(outer.trace if outer else trace_of(within)) or 0) >= NUMBERS.trace_spans_max:
+        parent = (
+            set_span_in_context(outer.span) if outer else _build_propagator().extract({TRACE_HEADER: within})
+        )
+        if (
+            self._sizes.get(outer.trace if outer else extract_trace_id(within)) or 0
+        ) >= NUMBERS.trace_spans_max:
             if not start:
-                with _inside(None):
+                with _activate_span(None):
                     yield
                 return
             parent, outer = Context(), None
         span = provider.get_tracer("dmsweb").start_span(
-            name, parent, SpanKind[kind], _attributes({**bound(), **members}), links
+            name, parent, SpanKind[kind], _build_attributes({**get_log_ids(), **attributes}), links
         )
-        opened = _Open(span, f"{span.get_span_context().trace_id:032x}", outer)
+        opened = _OpenSpan(span, f"{span.get_span_context().trace_id:032x}", outer)
         try:
-            with _inside(opened), bind(trace=opened.trace):
+            with _activate_span(opened), bind_log_ids(trace=opened.trace):
                 if not quiet:
-                    keep()
+                    keep_current_span()
                 yield
         except BaseException as error:
             opened.keep()
             # A refusal is an answer, and no fault of this site.
             code = str(getattr(error, "code", "") or getattr(error, "cause", "") or type(error).__name__)
             span.set_attribute("dms.error", code)
-            if getattr(error, "status", FAULT_STATUS) >= FAULT_STATUS:
+            if getattr(error, "status", SERVER_ERROR_STATUS) >= SERVER_ERROR_STATUS:
                 span.set_status(Status(StatusCode.ERROR, code))
             raise
         finally:
@@ -181,7 +188,7 @@ class Traces:
                 span.end()
 
 
-class _Faults(logging.Handler):
+class _ExportErrorHandler(logging.Handler):
     """Keeps the last complaint of the library, which would otherwise fill the log while a server is away."""
 
     def __init__(self, traces: Traces) -> None:
@@ -189,7 +196,7 @@ class _Faults(logging.Handler):
         self._traces = traces
 
     def emit(self, record: logging.LogRecord) -> None:
-        self._traces.fault = hidden(record.getMessage())[:200]
+        self._traces.fault = redact_credentials(record.getMessage())[:200]
 
 
 TRACES: Final = Traces()
@@ -203,37 +210,37 @@ def carried() -> str:
 
     opened.keep()
     carrier: dict[str, str] = {}
-    _propagator().inject(carrier, set_span_in_context(opened.span))
+    _build_propagator().inject(carrier, set_span_in_context(opened.span))
     return carrier.get(TRACE_HEADER, "")
 
 
-def keep() -> None:
+def keep_current_span() -> None:
     """Note that something has come of the current span."""
     if opened := _current.get():
         opened.keep()
 
 
-def happened(what: str, **members: str) -> None:
+def add_span_event(event: str, **attributes: str) -> None:
     """Add an event to the current span."""
     if opened := _current.get():
         opened.keep()
-        opened.span.add_event(what, _attributes(members))
+        opened.span.add_event(event, _build_attributes(attributes))
 
 
-def label(*, within: str = "", **members: str) -> None:
+def set_span_attributes(*, within: str = "", **attributes: str) -> None:
     """Add what has become known to the current span and those around it; `within`: only if they are of that trace."""
     opened = _current.get()
-    while opened is not None and (not within or opened.trace == trace_of(within)):
+    while opened is not None and (not within or opened.trace == extract_trace_id(within)):
         if opened.span.is_recording():
-            opened.span.set_attributes(_attributes(members))
+            opened.span.set_attributes(_build_attributes(attributes))
         opened = opened.outer
 
 
-def _attributes(members: Mapping[str, str]) -> dict[str, str]:
-    return {f"dms.{key}": replace_surrogates(value[:VALUE_MAX]) for key, value in members.items() if value}
+def _build_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
+    return {f"dms.{key}": replace_surrogates(value[:VALUE_MAX]) for key, value in attributes.items() if value}
 
 
-def _propagator() -> TraceContextTextMapPropagator:
+def _build_propagator() -> TraceContextTextMapPropagator:
     """Return the propagator of W3C's trace context alone. The library's default one would carry baggage, too."""
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
@@ -241,7 +248,7 @@ def _propagator() -> TraceContextTextMapPropagator:
 
 
 @contextmanager
-def _inside(opened: _Open | None) -> Iterator[None]:
+def _activate_span(opened: _OpenSpan | None) -> Iterator[None]:
     token = _current.set(opened)
     try:
         yield
@@ -249,10 +256,10 @@ def _inside(opened: _Open | None) -> Iterator[None]:
         _current.reset(token)
 
 
-def measured(what: T, kind: str, *methods: str) -> T:
+def trace_methods(target: T, kind: str, *methods: str) -> T:
     """Make calls of these methods of an object spans, named after `kind` and the method."""
 
-    def wrapped(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
+    def wrap(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
         @wraps(method)
         def call(*args: Any, **kwargs: Any) -> Any:
             with TRACES.span(f"{kind}.{name}"):
@@ -261,5 +268,5 @@ def measured(what: T, kind: str, *methods: str) -> T:
         return call
 
     for name in methods:
-        setattr(what, name, wrapped(name, getattr(what, name)))
-    return what
+        setattr(target, name, wrap(name, getattr(target, name)))
+    return target

@@ -11,13 +11,13 @@ from ipaddress import ip_address
 from typing import Final
 
 EXAMPLE: Final = '"127.0.0.1:20432" or "[::1]:20432"'
-_WRITTEN = re.compile(r"(?:\[(?P<six>[0-9A-Fa-f:.]+)\]|(?P<four>[0-9.]+)):(?P<port>[0-9]{1,5})")
+_BINDING_PATTERN = re.compile(r"(?:\[(?P<six>[0-9A-Fa-f:.]+)\]|(?P<four>[0-9.]+)):(?P<port>[0-9]{1,5})")
 
 
-def address_of(text: str) -> str:
+def normalize_bind_address(text: str) -> str:
     """Return an address in its usual form, empty if it means all addresses. Raise ValueError for other text."""
-    found = ip_address(text)
-    return "" if found.is_unspecified else str(found)
+    address = ip_address(text)
+    return "" if address.is_unspecified else str(address)
 
 
 def is_binding(text: str) -> bool:
@@ -25,15 +25,15 @@ def is_binding(text: str) -> bool:
     return ":" in text
 
 
-def read_binding(text: str) -> tuple[str, int]:
+def parse_port_binding(text: str) -> tuple[str, int]:
     """Return address and port of `ADDRESS:PORT`. Raise ValueError for other text."""
-    match = _WRITTEN.fullmatch(text)
+    match = _BINDING_PATTERN.fullmatch(text)
     if match is None:
         raise ValueError(f"{text[:60]!r} is no address with a port")
-    return address_of(match["six"] or match["four"]), int(match["port"])
+    return normalize_bind_address(match["six"] or match["four"]), int(match["port"])
 
 
-def written(address: str, port: int) -> int | str:
+def format_port_binding(address: str, port: int) -> int | str:
     """Return a public port as the format writes it: a number, or `ADDRESS:PORT`."""
     if not address:
         return port
@@ -45,7 +45,7 @@ def is_loopback(address: str) -> bool:
     return bool(address) and ip_address(address).is_loopback
 
 
-class Listeners:
+class PortListeners:
     """The public ports of one machine so far, each with the number of the first entry that has it."""
 
     def __init__(self) -> None:

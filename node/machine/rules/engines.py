@@ -30,32 +30,32 @@ def list_other_sockets(environ: Mapping[str, str], uid: int) -> tuple[str, ...]:
 
 
 @dataclass(frozen=True, slots=True)
-class Inability:
+class EngineLimitation:
     """Something that an engine cannot do, and what to do instead."""
 
     what: str
     hint: str
 
 
-INABILITIES: Final[Mapping[str, Inability]] = {
-    LINKS: Inability(
+ENGINE_LIMITATIONS: Final[Mapping[str, EngineLimitation]] = {
+    LINKS: EngineLimitation(
         "Podman cannot give another container a name that only one container sees (`links`)",
         "give the other service that name under `aliases` of its network, or use Docker",
     ),
-    SUBPATHS: Inability(
+    SUBPATHS: EngineLimitation(
         "Podman cannot mount a folder inside a volume safely (`subpath`)",
         "mount the whole volume, or the whole folder that a service writes, or use Docker",
     ),
-    TAGS: Inability(
+    TAGS: EngineLimitation(
         "Podman cannot ask a registry what a tag names (`apply --pull`)",
         "name the new tag or digest in the file",
     ),
-    IPV6: Inability("Podman publishes ports only for IPv4", "use the service's web address, or IPv4"),
+    IPV6: EngineLimitation("Podman publishes ports only for IPv4", "use the service's web address, or IPv4"),
 }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Traits:
+class EngineTraits:
     """One engine. The defaults describe Docker with its classic image store.
 
     `containerd_store`: one name and id stand for all platforms of an image, and each layer is kept packed, too.
@@ -72,7 +72,7 @@ class Traits:
     cdi_devices: frozenset[str] = frozenset()
 
     @classmethod
-    def of(cls, version: Mapping[str, Any], info: Mapping[str, Any]) -> Traits:
+    def from_engine_info(cls, version: Mapping[str, Any], info: Mapping[str, Any]) -> EngineTraits:
         """Read the engine's two documents about itself."""
         parts = [str(part.get("Name", "")).lower() for part in version.get("Components") or ()]
         status = [str(row[-1]) for row in info.get("DriverStatus") or ()]
@@ -85,7 +85,7 @@ class Traits:
             containerd_store=any(text.startswith("io.containerd.snapshotter") for text in status),
             root=str(info.get("DockerRootDir") or ""),
             containerd_socket=str((info.get("Containerd") or {}).get("Address") or ""),
-            cdi_devices=frozenset(str(one.get("ID")) for one in info.get("DiscoveredDevices") or ()),
+            cdi_devices=frozenset(str(device.get("ID")) for device in info.get("DiscoveredDevices") or ()),
         )
 
     @property
@@ -94,9 +94,9 @@ class Traits:
         return f"{'Podman' if self.podman else 'Docker Engine'} {self.version}"
 
     @property
-    def cannot(self) -> Mapping[str, Inability]:
+    def limitations(self) -> Mapping[str, EngineLimitation]:
         """All that a workload or a person may ask for, and this engine cannot do."""
-        return INABILITIES if self.podman else {}
+        return ENGINE_LIMITATIONS if self.podman else {}
 
     @property
     def log_driver(self) -> str:
@@ -109,11 +109,11 @@ class Traits:
         return 2 if self.containerd_store else 1
 
     @property
-    def updates_limits(self) -> bool:
+    def can_update_limits(self) -> bool:
         """Whether the limits of a container can change after its creation."""
         return not self.podman or tuple(map(int, re.findall(r"\d+", self.version)[:2])) >= (5, 1)
 
-    def folders(self, settings: Path = CONTAINERD_SETTINGS) -> tuple[str, ...]:
+    def list_data_folders(self, settings: Path = CONTAINERD_SETTINGS) -> tuple[str, ...]:
         """Return the folders that fill, if the engine runs on this machine. `settings` are those of its containerd."""
         socket = self.containerd_socket or (MACHINES_CONTAINERD if Path(MACHINES_CONTAINERD).exists() else "")
         if not self.containerd_store or not socket.endswith(MACHINES_CONTAINERD):
@@ -123,7 +123,7 @@ class Traits:
             root = str(tomllib.loads(settings.read_text()).get("root") or root)
         return self.root, root
 
-    def nvidia_names(self, folders: Iterable[Path] | None = None) -> frozenset[str]:
+    def list_nvidia_cdi_names(self, folders: Iterable[Path] | None = None) -> frozenset[str]:
         """Return the names, such as a UUID or `0`, by which the engine gives NVIDIA's GPUs through CDI."""
         if not self.podman:
             pairs = (device.partition("=") for device in self.cdi_devices)
@@ -132,11 +132,11 @@ class Traits:
         for file in (file for folder in folders or CDI_FOLDERS for file in folder.glob("*")):
             with suppress(OSError):
                 text = file.read_text(errors="replace") if file.suffix in (".json", ".yaml") else ""
-                if NVIDIA_KIND in _values(text, "kind"):
-                    names |= _values(text, "name")
+                if NVIDIA_KIND in _extract_cdi_values(text, "kind"):
+                    names |= _extract_cdi_values(text, "name")
         return frozenset(names)
 
 
-def _values(specification: str, key: str) -> set[str]:
+def _extract_cdi_values(specification: str, key: str) -> set[str]:
     """Return the values of a key in a CDI file, which is JSON or YAML. Only its devices have a `name`."""
     return set(re.findall(rf"""(?<!\w){key}["']?\s*:\s*["']?([\w./:-]+)""", specification))

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from capabilities.rules.refusal import Reason
 from node.machine.rules.gpus import Gpu
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 
 
 def add_gpus(left: Sequence[Gpu], right: Sequence[Gpu]) -> tuple[Gpu, ...]:
@@ -19,8 +19,8 @@ def add_gpus(left: Sequence[Gpu], right: Sequence[Gpu]) -> tuple[Gpu, ...]:
     for gpu in sorted((*left, *right), key=Gpu.sort_key):
         if not gpu.identity or not gpu.vram_bytes:
             apart.append(gpu)
-        elif (known := portions.get(gpu.identity)) is not None:
-            portions[gpu.identity] = replace(known, vram_bytes=known.vram_bytes + gpu.vram_bytes)
+        elif (existing := portions.get(gpu.identity)) is not None:
+            portions[gpu.identity] = replace(existing, vram_bytes=existing.vram_bytes + gpu.vram_bytes)
         else:
             portions[gpu.identity] = gpu
     return sort_gpus((*portions.values(), *apart))
@@ -33,30 +33,30 @@ def subtract_gpus(
 
     Exact matches are taken first, then portions of the same GPU, then any GPU of the demanded kind.
     """
-    have = list(left)
+    remaining = list(left)
     open_demands: list[Gpu] = []
     for gpu, count in Counter(right).items():
         for _ in range(count):
-            if gpu in have:
-                have.remove(gpu)
+            if gpu in remaining:
+                remaining.remove(gpu)
             else:
                 open_demands.append(gpu)
     by_kind: list[Gpu] = []
     for gpu in open_demands:
-        same = [other for other in have if gpu.identity and other.identity == gpu.identity]
+        same = [other for other in remaining if gpu.identity and other.identity == gpu.identity]
         holder = next(
             (other for other in same if gpu.vram_bytes and other.vram_bytes >= gpu.vram_bytes), None
         )
         if holder is None:
             by_kind.append(gpu)
         else:
-            have.remove(holder)
-            have.extend(cut_portion(holder, gpu.vram_bytes))
-    chosen, reasons = match_gpus(by_kind, have, total)
+            remaining.remove(holder)
+            remaining.extend(cut_portion(holder, gpu.vram_bytes))
+    chosen, reasons = match_gpus(by_kind, remaining, total)
     for portion, holder in chosen:
-        have.remove(holder)
-        have.extend(cut_portion(holder, portion.vram_bytes))
-    return sort_gpus(have), reasons
+        remaining.remove(holder)
+        remaining.extend(cut_portion(holder, portion.vram_bytes))
+    return sort_gpus(remaining), reasons
 
 
 def cut_portion(holder: Gpu, taken_bytes: int) -> list[Gpu]:
@@ -76,7 +76,7 @@ def match_gpus(
     whole = {gpu.identity: gpu.vram_bytes for gpu in total if gpu.identity}
 
     def fits(demand: Gpu, gpu: Gpu) -> bool:
-        if not demand.satisfied_by(gpu):
+        if not demand.is_satisfied_by(gpu):
             return False
         if demand.vram_bytes:
             return gpu.vram_bytes >= demand.vram_bytes
@@ -123,9 +123,11 @@ def pair_demands(
 
 
 def _explain_missing(demand: Gpu, free: Sequence[Gpu]) -> Reason:
-    size = f"{show_bytes(demand.vram_bytes)} of VRAM" if demand.vram_bytes else "the whole GPU"
-    kind = [gpu for gpu in free if demand.satisfied_by(gpu)]
-    listed = "; ".join(f"{gpu.name}: {show_bytes(gpu.vram_bytes)}" for gpu in kind or free) or "no GPU"
+    size = f"{format_byte_size(demand.vram_bytes)} of VRAM" if demand.vram_bytes else "the whole GPU"
+    kind = [gpu for gpu in free if demand.is_satisfied_by(gpu)]
+    available = (
+        "; ".join(f"{gpu.name}: {format_byte_size(gpu.vram_bytes)}" for gpu in kind or free) or "no GPU"
+    )
     return Reason(
         check="gpus",
         path="gpus",
@@ -133,7 +135,7 @@ def _explain_missing(demand: Gpu, free: Sequence[Gpu]) -> Reason:
         if kind
         else f"this machine has no {demand.name}",
         needed=f"{demand.name}, {size}",
-        available=listed,
+        available=available,
         hint="ask for less VRAM or fewer GPUs"
         if kind
         else "leave out vendor, model or identity, or name one of these"

@@ -8,8 +8,16 @@ from typing import Final
 
 from node.machine.rules.gpu_arithmetic import cut_portion, pair_demands
 from node.machine.rules.gpu_state import GpuState, GpuStatus
-from node.machine.rules.gpus import AMD, INTEL, NVIDIA, Gpu, matches_model, parse_version, vendor_name
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.gpus import (
+    AMD,
+    INTEL,
+    NVIDIA,
+    Gpu,
+    matches_model,
+    normalize_gpu_vendor,
+    parse_version,
+)
+from node.machine.rules.quantities import format_byte_size
 
 # Most images that ask for any GPU work only with CUDA.
 VENDOR_ORDER: Final = (NVIDIA, AMD, INTEL)
@@ -22,16 +30,18 @@ CardKey = tuple[str, ...]
 def find_mismatch(demand: Gpu, offer: Gpu) -> str:
     """Return why an offered card can never meet a demand, as the end of a sentence; empty if it can."""
     traits = offer.traits
-    if not demand.satisfied_by(offer):
+    if not demand.is_satisfied_by(offer):
         return "is another GPU"
     # Nearly all of Intel's GPUs are integrated, so that vendor names them, too.
-    if traits.integrated and not (demand.identity or demand.model or vendor_name(demand.vendor) == INTEL):
+    if traits.integrated and not (
+        demand.identity or demand.model or normalize_gpu_vendor(demand.vendor) == INTEL
+    ):
         return "is integrated graphics, which is used only when it is named"
     card_model, is_slice, _ = offer.kind.partition(" MIG ")
     if is_slice and not (demand.vram_bytes or demand.identity) and matches_model(demand.model, card_model):
         return "is only a slice of such a card"
     if max(demand.vram_bytes, demand.min_memory_bytes) > offer.capacity_bytes:
-        return f"offers {show_bytes(offer.capacity_bytes)}"
+        return f"offers {format_byte_size(offer.capacity_bytes)}"
     if parse_version(demand.min_cuda) > parse_version(traits.cuda):
         return f"has CUDA {traits.cuda} with driver {traits.driver}" if traits.cuda else "has no CUDA"
     if parse_version(demand.min_compute_capability) > parse_version(traits.compute_capability):
@@ -58,7 +68,7 @@ class GpuSupply:
         ranked = sorted(self.unreserved, key=lambda gpu: (gpu.identity not in preferred, self._rank(gpu)))
         by_vendor: dict[str, list[Gpu]] = {}
         for gpu in ranked:
-            by_vendor.setdefault(vendor_name(gpu.vendor), []).append(gpu)
+            by_vendor.setdefault(normalize_gpu_vendor(gpu.vendor), []).append(gpu)
         pairings = (pair_demands(wanted, cards, self.fits) for cards in by_vendor.values())
         portions = []
         for position, gpu in max(pairings, key=len, default={}).items():
@@ -92,7 +102,7 @@ class GpuSupply:
 
     def _rank(self, gpu: Gpu) -> tuple[int, ...]:
         """Return a key that sorts idle cards first, and among those the fullest, so that large ones stay whole."""
-        vendor, state = vendor_name(gpu.vendor), self.states.get(gpu.identity)
+        vendor, state = normalize_gpu_vendor(gpu.vendor), self.states.get(gpu.identity)
         is_active, used_bytes = False, 0
         if state and state.status is not GpuStatus.HELD:
             is_active = state.status is not GpuStatus.FREE or (state.use.busy_percent or 0) >= ACTIVE_PERCENT

@@ -12,7 +12,7 @@ from node.machine.rules.gpu_arithmetic import pair_demands
 from node.machine.rules.gpu_choice import GpuSupply, find_mismatch
 from node.machine.rules.gpu_state import GpuStatus
 from node.machine.rules.gpus import Gpu
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 
 GB: Final = 10**9
 KINDS_SHOWN: Final = 3
@@ -85,7 +85,7 @@ def _describe_demand(demand: Gpu) -> str:
     elif demand.vendor:
         parts.append(demand.vendor)
     if size := max(demand.vram_bytes, demand.min_memory_bytes):
-        parts.append(show_bytes(size, up=True) if size % GB else f"{size // GB} GB")
+        parts.append(format_byte_size(size, up=True) if size % GB else f"{size // GB} GB")
     if demand.min_cuda:
         parts.append(f"CUDA {demand.min_cuda}")
     if demand.min_compute_capability:

@@ -11,7 +11,7 @@ from typing import Final
 from capabilities.config.numbers import NUMBERS
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 
 NOT_REPORTED: Final = "its driver does not report it"
 NO_FAULTS: Final[Mapping[str, str]] = MappingProxyType({})
@@ -79,7 +79,10 @@ def find_gpu_states(
         elif _is_computing(use):
             status, reason = GpuStatus.USED_BY_OWNER, f"other programs keep it {use.busy_percent:.0f} % busy"
         elif use.vram_used_bytes > _compute_tolerated_bytes(gpu, use.gpu):
-            status, reason = GpuStatus.USED_BY_OWNER, f"other programs use {show_bytes(use.vram_used_bytes)}"
+            status, reason = (
+                GpuStatus.USED_BY_OWNER,
+                f"other programs use {format_byte_size(use.vram_used_bytes)}",
+            )
         else:
             status, reason = GpuStatus.FREE, ""
         states.append(GpuState(gpu, status, reason, use or GpuUse(gpu)))

@@ -94,9 +94,9 @@ class Gpu:
         if self.uuid:
             return ("uuid", self.uuid.lower())
         if self.pci_address:
-            return ("pci", pci_name(self.pci_address))
+            return ("pci", normalize_pci_address(self.pci_address))
         if self.index is not None:
-            return ("slot", vendor_name(self.vendor), self.model.lower(), str(self.index))
+            return ("slot", normalize_gpu_vendor(self.vendor), self.model.lower(), str(self.index))
         return ()
 
     @property
@@ -119,8 +119,8 @@ class Gpu:
     @property
     def is_offered_whole(self) -> bool:
         """Whether this offer has as much of its card as an owner can offer."""
-        most_bytes = self.traits.memory_bytes * NUMBERS.onboard_max_percent // 100
-        return 0 < most_bytes <= self.vram_bytes + VRAM_ROUNDING_BYTES
+        max_bytes = self.traits.memory_bytes * NUMBERS.onboard_max_percent // 100
+        return 0 < max_bytes <= self.vram_bytes + VRAM_ROUNDING_BYTES
 
     @property
     def capacity_bytes(self) -> int:
@@ -132,16 +132,16 @@ class Gpu:
         with_ecc_gib = round(size_gib * 16 / 15, 1)
         return math.ceil(size_gib if with_ecc_gib % 8 else with_ecc_gib) * GIB
 
-    def satisfied_by(self, other: Gpu) -> bool:
+    def is_satisfied_by(self, other: Gpu) -> bool:
         """Say whether `other` is the GPU, or a GPU of the kind, that this demand names. VRAM does not count."""
-        if self.vendor and vendor_name(self.vendor) != vendor_name(other.vendor):
+        if self.vendor and normalize_gpu_vendor(self.vendor) != normalize_gpu_vendor(other.vendor):
             return False
         if self.model and not matches_model(self.model, other.kind):
             return False
         if self.uuid and other.uuid:
             return self.uuid.lower() == other.uuid.lower()
         if self.pci_address and other.pci_address:
-            return pci_name(self.pci_address) == pci_name(other.pci_address)
+            return normalize_pci_address(self.pci_address) == normalize_pci_address(other.pci_address)
         if self.uuid or self.pci_address:
             return False
         return self.index is None or self.index == other.index
@@ -224,19 +224,21 @@ def parse_version(text: str) -> tuple[int, int]:
     return (int(match[1]), int(match[2] or 0)) if match else (0, 0)
 
 
-def pci_name(text: str) -> str:
+def normalize_pci_address(text: str) -> str:
     """Return a PCI address in one form, however it is written: `01:00.0` as lspci does, or with 4 or 8 digits of its
     domain as drivers do. Other text is returned in lower case."""
     match = _PCI.fullmatch(text.strip().lower())
     return f"{int(match[1] or '0', 16):04x}:{match[2]}" if match else text.lower()
 
 
-def shared_bytes(wanted: Sequence[Gpu], given: Sequence[Gpu]) -> int:
-    """Return how much of the machine's memory the demands take by the VRAM of unified GPUs. `given`: their portions."""
-    return sum(demand.vram_bytes for demand, portion in zip(wanted, given, strict=False) if portion.unified)
+def sum_unified_vram_bytes(wanted: Sequence[Gpu], portions: Sequence[Gpu]) -> int:
+    """Return how much of the machine's memory the demands take by the VRAM of unified GPUs. `portions`: their portions."""
+    return sum(
+        demand.vram_bytes for demand, portion in zip(wanted, portions, strict=False) if portion.unified
+    )
 
 
-def vendor_name(text: str) -> str:
+def normalize_gpu_vendor(text: str) -> str:
     """Return NVIDIA, AMD/ATI or Intel for any text that contains one of their names; else the text itself."""
     upper = text.upper()
     if "NVIDIA" in upper:

@@ -1,6 +1,6 @@
 """Hardware and usage of a machine, as measured.
 
-`Node.hardware` and `Probe.usage()` have this form: integers for bytes and centicores, GPUs as in the original.
+`Node.hardware` and `HardwareProbe.usage()` have this form: integers for bytes and centicores, GPUs as in the original.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Self, TypedDict, cast
 
 from node.machine.rules.gpus import Gpu, GpuDocument
-from node.machine.rules.quantities import cores_number, parse_centicores
+from node.machine.rules.quantities import centicores_to_cores, parse_centicores
 from node.machine.rules.resources import CpuDocument, CpuTraits, Resources, SizeDocument
 
 
@@ -40,7 +40,7 @@ class HardwareDocument(TypedDict, total=False):
 
 
 class UsageDocument(TypedDict, total=False):
-    """The JSON of a `Usage`, in the form of the original."""
+    """The JSON of a `MachineUsage`, in the form of the original."""
 
     cpu: dict[str, float]
     ram: dict[str, int]
@@ -63,7 +63,7 @@ class HardwareFacts:
     gpu_driver_problem: str = ""
     notes: tuple[str, ...] = ()
 
-    def resources(self) -> Resources:
+    def to_resources(self) -> Resources:
         """Return the hardware as resources."""
         return Resources(self.cpu_centicores, self.ram_bytes, self.disk_bytes, self.gpus, self.cpu)
 
@@ -83,7 +83,7 @@ class HardwareFacts:
             "hostname": self.hostname,
             "address": self.address,
             "system": self.system,
-            **self.resources().document(),
+            **self.to_resources().document(),
             "gpu_driver_problem": self.gpu_driver_problem,
             "notes": list(self.notes),
         }
@@ -137,9 +137,9 @@ class GpuUse:
 
     def document(self) -> GpuUseDocument:
         """Return the usage as JSON."""
-        told = {name: getattr(self, name) for name in GPU_FIGURES}
-        known = {name: value for name, value in told.items() if value is not None}
-        return cast("GpuUseDocument", {**self.gpu.document(), "vram_used": self.vram_used_bytes, **known})
+        figures = {name: getattr(self, name) for name in GPU_FIGURES}
+        reported = {name: value for name, value in figures.items() if value is not None}
+        return cast("GpuUseDocument", {**self.gpu.document(), "vram_used": self.vram_used_bytes, **reported})
 
     @classmethod
     def parse(cls, document: Mapping[str, Any]) -> Self:
@@ -149,7 +149,7 @@ class GpuUse:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Usage:
+class MachineUsage:
     """The use of the machine by all programs. `disk_*` is the file system where work is stored."""
 
     cpu_percent: float = 0.0
@@ -181,7 +181,7 @@ class Usage:
     def document(self) -> UsageDocument:
         """Return the usage as JSON."""
         return {
-            "cpu": {"percent": self.cpu_percent, "cores": cores_number(self.cpu_centicores)},
+            "cpu": {"percent": self.cpu_percent, "cores": centicores_to_cores(self.cpu_centicores)},
             "ram": {"size": self.ram_bytes, "used": self.ram_used_bytes},
             "disk": {
                 "size": self.disk_bytes,

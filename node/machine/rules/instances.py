@@ -7,14 +7,14 @@ other rows hold keys. For people and programs the id alone means the instance th
 from __future__ import annotations
 
 # No later instance has the first round.
-FIRST = "1"
+FIRST_ROUND = "1"
 
 
-def public_id(key: str) -> str:
+def to_public_allocation_id(key: str) -> str:
     """Return the id of the allocation to which an instance belongs."""
     return key.partition("~")[0]
 
 
-def instance_id(key: str) -> str:
+def to_instance_id(key: str) -> str:
     """Return the id that means this instance, also after another one has replaced it."""
-    return key if "~" in key else f"{key}~{FIRST}"
+    return key if "~" in key else f"{key}~{FIRST_ROUND}"

@@ -17,18 +17,18 @@ from capabilities.rules.refusal import Reason, Refusal
 from node.machine.rules.gpu_choice import GpuSupply
 from node.machine.rules.gpu_shortage import explain_gpu_shortage
 from node.machine.rules.gpu_state import GpuState
-from node.machine.rules.gpus import shared_bytes
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.gpus import sum_unified_vram_bytes
+from node.machine.rules.quantities import format_byte_size
 from node.machine.rules.resources import (
     Gpu,
     Resources,
     ResourcesView,
-    Shortage,
-    add,
-    compare,
-    quantity_gaps,
-    subtract,
-    sum_of,
+    ShortageError,
+    add_resources,
+    compare_resources,
+    list_quantity_gaps,
+    subtract_resources,
+    sum_resource_amounts,
 )
 
 NOTHING: Final = Resources()
@@ -70,7 +70,7 @@ class LedgerItem:
 
 
 @dataclass(frozen=True, slots=True)
-class Granted:
+class LedgerGrant:
     """The grant for one allocation: its resources with the chosen GPUs, and its ports, static ones first.
 
     `lenders`: the outdated lines of its deployment that have to end before it starts.
@@ -94,7 +94,7 @@ class Headroom:
     gpu_states: tuple[GpuState, ...] = ()
 
 
-UNKNOWN: Final = Headroom()
+UNKNOWN_HEADROOM: Final = Headroom()
 
 
 class LedgerDocument(TypedDict):
@@ -149,7 +149,7 @@ class LedgerView:
         return cast("LedgerDocument", {name: getattr(self, name).view() for name in names})
 
 
-def view_of(
+def build_ledger_view(
     onboarded: Resources,
     committed: Sequence[Resources],
     allocated: Sequence[Resources],
@@ -158,40 +158,40 @@ def view_of(
     images_bytes: int = 0,
     kept_bytes: int = 0,
 ) -> LedgerView:
-    """Return the ledger with these lines. Raise Shortage when they promise more than is onboarded.
+    """Return the ledger with these lines. Raise ShortageError when they promise more than is onboarded.
 
     Volumes and images may hold more than the rest: they grow while jobs run, and the owner may reduce the offer.
     """
-    committed_sum, allocated_sum = sum_of(committed), sum_of(allocated)
-    free = subtract(onboarded, add(committed_sum, allocated_sum))
+    committed_sum, allocated_sum = sum_resource_amounts(committed), sum_resource_amounts(allocated)
+    free = subtract_resources(onboarded, add_resources(committed_sum, allocated_sum))
     free = replace(free, disk_bytes=max(0, free.disk_bytes - volumes_bytes - images_bytes - kept_bytes))
     volumes, images = Resources(disk_bytes=volumes_bytes), Resources(disk_bytes=images_bytes)
     view = LedgerView(onboarded, committed_sum, allocated_sum, free, used_by_others, volumes, images)
     return replace(view, kept_containers=Resources(disk_bytes=kept_bytes))
 
 
-def decide(
-    view: LedgerView, items: Sequence[LedgerItem], headroom: Headroom = UNKNOWN
+def assign_resources(
+    view: LedgerView, items: Sequence[LedgerItem], headroom: Headroom = UNKNOWN_HEADROOM
 ) -> dict[str, Resources]:
-    """Return the resources for each item, with chosen GPUs. Raise Shortage with every reason when one does not
+    """Return the resources for each item, with chosen GPUs. Raise ShortageError with every reason when one does not
     fit."""
     reasons: dict[Reason, None] = {}
     for item in items:
-        traits = compare(view.onboarded, replace(NOTHING, traits=item.resources.traits))
+        traits = compare_resources(view.onboarded, replace(NOTHING, traits=item.resources.traits))
         reasons.update(dict.fromkeys(traits.reasons))
-    portions, missing = _portion_gpus(view, items, headroom)
-    given = {
-        item.allocation_id: _with_portions(item.resources, portions.get(item.allocation_id, ()))
+    portions, missing = _choose_gpu_portions(view, items, headroom)
+    assigned = {
+        item.allocation_id: _apply_gpu_portions(item.resources, portions.get(item.allocation_id, ()))
         for item in items
     }
-    total = sum_of([replace(amount, gpus=()) for amount in given.values()])
-    short = [_beside_data(gap, view) for gap in quantity_gaps(view.free, total)]
-    short += machine_gaps(headroom, total)
+    total = sum_resource_amounts([replace(amount, gpus=()) for amount in assigned.values()])
+    short = [_annotate_disk_gap(gap, view) for gap in list_quantity_gaps(view.free, total)]
+    short += list_headroom_gaps(headroom, total)
     reasons.update(dict.fromkeys(_mark_lasting_gaps(short, view, headroom, total)))
     reasons.update(dict.fromkeys(missing))
     if reasons:
-        raise Shortage(tuple(reasons))
-    return given
+        raise ShortageError(tuple(reasons))
+    return assigned
 
 
 def _mark_lasting_gaps(
@@ -208,8 +208,8 @@ def _mark_lasting_gaps(
         view.hardware.ram_bytes * NUMBERS.onboard_max_percent // 100,
         disk_bytes * NUMBERS.onboard_max_percent // 100,
     )
-    beyond_offer = {gap.path: gap for gap in quantity_gaps(view.onboarded, need)}
-    beyond_machine = {gap.path for gap in quantity_gaps(largest_offer, need)}
+    beyond_offer = {gap.path: gap for gap in list_quantity_gaps(view.onboarded, need)}
+    beyond_machine = {gap.path for gap in list_quantity_gaps(largest_offer, need)}
 
     def mark(gap: Reason) -> Reason:
         lasting = beyond_offer.get(gap.path)
@@ -227,26 +227,32 @@ def _mark_lasting_gaps(
     return [mark(gap) for gap in gaps]
 
 
-def _with_portions(need: Resources, portions: tuple[Gpu, ...]) -> Resources:
+def _apply_gpu_portions(need: Resources, portions: tuple[Gpu, ...]) -> Resources:
     """Return the need with these GPUs. The VRAM of unified ones is memory of the machine, and counts as such."""
-    return replace(need, gpus=portions, ram_bytes=need.ram_bytes + shared_bytes(need.gpus, portions))
+    return replace(
+        need, gpus=portions, ram_bytes=need.ram_bytes + sum_unified_vram_bytes(need.gpus, portions)
+    )
 
 
-def gaps(view: LedgerView, items: Sequence[LedgerItem], headroom: Headroom = UNKNOWN) -> tuple[Reason, ...]:
+def list_capacity_gaps(
+    view: LedgerView, items: Sequence[LedgerItem], headroom: Headroom = UNKNOWN_HEADROOM
+) -> tuple[Reason, ...]:
     """Return every reason why the items do not fit; empty when they do."""
     try:
-        decide(view, items, headroom)
-    except Shortage as shortage:
+        assign_resources(view, items, headroom)
+    except ShortageError as shortage:
         return shortage.reasons
     return ()
 
 
-def kept_gaps(gaps: Sequence[Reason], plain: Sequence[Reason], whom: str, hint: str) -> tuple[Reason, ...]:
-    """Return the gaps, where those that are not in `plain` say for `whom` the rest is kept.
+def annotate_queue_gaps(
+    gaps: Sequence[Reason], gaps_without_queue: Sequence[Reason], whom: str, hint: str
+) -> tuple[Reason, ...]:
+    """Return the gaps, where those that are not in `gaps_without_queue` say for `whom` the rest is kept.
 
-    `plain`: what would be missing if nobody waited in the queue.
+    `gaps_without_queue`: what would be missing if nobody waited in the queue.
     """
-    missing = {reason.check: reason for reason in plain}
+    missing = {reason.check: reason for reason in gaps_without_queue}
     return tuple(
         missing.get(gap.check)
         or replace(gap, message=f"{gap.message}; the rest is kept for {whom}", hint=hint)
@@ -254,7 +260,7 @@ def kept_gaps(gaps: Sequence[Reason], plain: Sequence[Reason], whom: str, hint: 
     )
 
 
-def machine_gaps(headroom: Headroom, need: Resources) -> tuple[Reason, ...]:
+def list_headroom_gaps(headroom: Headroom, need: Resources) -> tuple[Reason, ...]:
     """Return a reason each for RAM and disk when the machine itself has too little free now."""
     have = Resources(
         need.cpu_centicores,
@@ -268,16 +274,18 @@ def machine_gaps(headroom: Headroom, need: Resources) -> tuple[Reason, ...]:
             message=f"no capacity left on the hardware: {reason.message}",
             hint=f"other programs on this machine use the rest; {reason.hint}",
         )
-        for reason in quantity_gaps(have, need)
+        for reason in list_quantity_gaps(have, need)
     )
 
 
-def _beside_data(gap: Reason, view: LedgerView) -> Reason:
+def _annotate_disk_gap(gap: Reason, view: LedgerView) -> Reason:
     """Add to a lack of disk space how much volumes, images and kept containers hold, and the hint to delete some."""
     held = {name: size for name in STORED if (size := getattr(view, name).disk_bytes)}
     if gap.check != "disk" or not held:
         return gap
-    sizes = ", ".join(f"{name.replace('_', ' ')} hold {show_bytes(size)}" for name, size in held.items())
+    sizes = ", ".join(
+        f"{name.replace('_', ' ')} hold {format_byte_size(size)}" for name, size in held.items()
+    )
     names = " and ".join(held).replace("kept_containers", "stopped deployments")
     commands = ", ".join(STORED[name] for name in held)
     return replace(
@@ -287,21 +295,23 @@ def _beside_data(gap: Reason, view: LedgerView) -> Reason:
     )
 
 
-def resuming(view: LedgerView, headroom: Headroom, own_bytes: int) -> tuple[LedgerView, Headroom]:
+def credit_kept_container_bytes(
+    view: LedgerView, headroom: Headroom, own_bytes: int
+) -> tuple[LedgerView, Headroom]:
     """Return what is free for allocations whose kept containers hold `own_bytes`: their new lines will cover those."""
     view = replace(view, kept_containers=Resources(disk_bytes=view.kept_containers.disk_bytes - own_bytes))
     taken = view.committed.disk_bytes + view.allocated.disk_bytes + view.stored_bytes
     free = replace(view.free, disk_bytes=max(0, view.onboarded.disk_bytes - taken))
-    there = None if headroom.disk_bytes is None else headroom.disk_bytes + own_bytes
-    return replace(view, free=free), replace(headroom, disk_bytes=there)
+    disk_headroom = None if headroom.disk_bytes is None else headroom.disk_bytes + own_bytes
+    return replace(view, free=free), replace(headroom, disk_bytes=disk_headroom)
 
 
-def emptied(view: LedgerView) -> LedgerView:
+def build_empty_ledger_view(view: LedgerView) -> LedgerView:
     """Return the ledger as if nothing were committed, allocated or stored."""
     return LedgerView(view.onboarded, NOTHING, NOTHING, view.onboarded, hardware=view.hardware)
 
 
-def set_aside(
+def set_aside_capacity(
     view: LedgerView, headroom: Headroom, items: Sequence[LedgerItem]
 ) -> tuple[LedgerView, Headroom]:
     """Return what is left for others when resources are kept for `items`, whether these fit yet or not.
@@ -309,16 +319,17 @@ def set_aside(
     The items keep as much of each resource as they need and as is free. While GPUs are missing, they keep all GPUs:
     which of them will fit is known only when they are free.
     """
-    want = sum_of([replace(item.resources, gpus=()) for item in items])
+    want = sum_resource_amounts([replace(item.resources, gpus=()) for item in items])
     ram_bytes = want.ram_bytes
     gpus, vram = view.free.gpus, dict(headroom.gpu_vram_bytes)
     if any(item.resources.gpus for item in items):
-        portions, missing = _portion_gpus(view, items, headroom)
-        taken = sum_of([Resources(gpus=portion) for portion in portions.values()])
+        portions, missing = _choose_gpu_portions(view, items, headroom)
+        taken = sum_resource_amounts([Resources(gpus=portion) for portion in portions.values()])
         ram_bytes += sum(
-            shared_bytes(item.resources.gpus, portions.get(item.allocation_id, ())) for item in items
+            sum_unified_vram_bytes(item.resources.gpus, portions.get(item.allocation_id, ()))
+            for item in items
         )
-        gpus = () if missing else subtract(Resources(gpus=gpus), taken, view.onboarded.gpus).gpus
+        gpus = () if missing else subtract_resources(Resources(gpus=gpus), taken, view.onboarded.gpus).gpus
         for portion in taken.gpus:
             if portion.identity in vram:
                 vram[portion.identity] = max(0, vram[portion.identity] - portion.vram_bytes)
@@ -341,7 +352,7 @@ def set_aside(
     )
 
 
-def _portion_gpus(
+def _choose_gpu_portions(
     view: LedgerView, items: Sequence[LedgerItem], headroom: Headroom
 ) -> tuple[dict[str, tuple[Gpu, ...]], tuple[Reason, ...]]:
     """Choose GPUs for every item in the given order; if that fails, for the most demanding items first.
@@ -375,7 +386,7 @@ def _portion_gpus(
     return {}, missing
 
 
-def duplicate_reasons(items: Sequence[LedgerItem]) -> tuple[Reason, ...]:
+def list_duplicate_item_errors(items: Sequence[LedgerItem]) -> tuple[Reason, ...]:
     """Return a reason for each allocation or static port that the items name twice."""
     reasons = []
     allocations: set[str] = set()
@@ -393,19 +404,21 @@ def duplicate_reasons(items: Sequence[LedgerItem]) -> tuple[Reason, ...]:
     return tuple(reasons)
 
 
-def same_demand(line: Resources, ports: Sequence[int], asked: LedgerItem) -> bool:
-    """Say whether a line and its ports (static ones first) match the demand `asked`, which then was only sent
+def is_same_demand(line: Resources, ports: Sequence[int], ledger_item: LedgerItem) -> bool:
+    """Say whether a line and its ports (static ones first) match the demand `ledger_item`, which then was only sent
     again."""
     quantities = ("cpu_centicores", "ram_bytes", "disk_bytes")
-    granted = _with_portions(asked.resources, line.gpus)
+    granted = _apply_gpu_portions(ledger_item.resources, line.gpus)
     if any(getattr(line, name) != getattr(granted, name) for name in quantities):
         return False
-    static = len(asked.static_ports)
-    same_ports = tuple(ports[:static]) == asked.static_ports and len(ports) == static + asked.dynamic_ports
-    return same_ports and len(line.gpus) == len(asked.resources.gpus)
+    static = len(ledger_item.static_ports)
+    same_ports = (
+        tuple(ports[:static]) == ledger_item.static_ports and len(ports) == static + ledger_item.dynamic_ports
+    )
+    return same_ports and len(line.gpus) == len(ledger_item.resources.gpus)
 
 
-def not_onboarded() -> Refusal:
+def build_not_onboarded_refusal() -> Refusal:
     """Return the refusal of a machine that is not onboarded."""
     return Refusal(
         "not_onboarded",

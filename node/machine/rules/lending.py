@@ -11,12 +11,26 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from node.machine.rules.ledger import NOTHING, UNITS, UNKNOWN, Headroom, LedgerItem, LedgerView, decide
-from node.machine.rules.resources import Resources, Shortage, add, sum_of
-from node.machine.rules.succession import ANYBODY, Entry, after_end, excess, most_at_once
+from node.machine.rules.ledger import (
+    NOTHING,
+    UNITS,
+    UNKNOWN_HEADROOM,
+    Headroom,
+    LedgerItem,
+    LedgerView,
+    assign_resources,
+)
+from node.machine.rules.resources import Resources, ShortageError, add_resources, sum_resource_amounts
+from node.machine.rules.succession import (
+    ANYBODY,
+    LedgerEntry,
+    compute_headroom_after_stop,
+    compute_peak_resources,
+    compute_resource_excess,
+)
 
 
-class Share(NamedTuple):
+class CapacityShare(NamedTuple):
     """The resources of one item, and the lines that have to end before it starts."""
 
     amount: Resources
@@ -24,7 +38,7 @@ class Share(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Room:
+class LendingGroup:
     """Items that all wait for the same lines. Once they fit, `taken` is what they need beyond those."""
 
     lenders: frozenset[str] = frozenset()
@@ -32,16 +46,16 @@ class Room:
     amounts: Mapping[str, Resources] = field(default_factory=dict)
     taken: Resources = Resources()
 
-    def __or__(self, other: Room) -> Room:
-        return Room(self.lenders | other.lenders, (*self.items, *other.items))
+    def __or__(self, other: LendingGroup) -> LendingGroup:
+        return LendingGroup(self.lenders | other.lenders, (*self.items, *other.items))
 
     @property
     def need(self) -> Resources:
         """The sum of the demands."""
-        return sum_of([item.resources for item in self.items])
+        return sum_resource_amounts([item.resources for item in self.items])
 
 
-class Lending:
+class CapacityLender:
     """The room of one node for one deployment. `view` and `headroom` count its outdated lines as held.
 
     `own` has all its lines there, `in_use` what they really use, and `written` their bytes in volumes.
@@ -51,7 +65,7 @@ class Lending:
         self,
         view: LedgerView,
         headroom: Headroom,
-        own: Sequence[Entry],
+        own: Sequence[LedgerEntry],
         in_use: Mapping[str, Resources],
         written: Mapping[str, int],
     ) -> None:
@@ -60,80 +74,97 @@ class Lending:
         self._waiting = [entry for entry in own if entry.lenders]
         self._taken = Resources()
 
-    def share_out(self, items: Sequence[LedgerItem], outdated: frozenset[str]) -> dict[str, Share] | None:
+    def distribute_capacity(
+        self, items: Sequence[LedgerItem], outdated: frozenset[str]
+    ) -> dict[str, CapacityShare] | None:
         """Return the share of each item; None if they fit only when all of them wait for all `outdated` lines."""
-        replacing = (Room(outdated.intersection(item.replaces | item.follows), (item,)) for item in items)
-        lent = (Room(entry.lenders) for entry in self._waiting if entry.lenders <= outdated)
-        rooms, short = [], Room()
-        for room in _joined((*replacing, *lent, *(Room(frozenset({key})) for key in sorted(outdated)))):
-            if fitted := self._take(room):
-                rooms.append(fitted)
+        replacing = (
+            LendingGroup(outdated.intersection(item.replaces | item.follows), (item,)) for item in items
+        )
+        lent = (LendingGroup(entry.lenders) for entry in self._waiting if entry.lenders <= outdated)
+        groups, short = [], LendingGroup()
+        for group in _merge_by_lender(
+            (*replacing, *lent, *(LendingGroup(frozenset({key})) for key in sorted(outdated)))
+        ):
+            if fitted := self._try_reserve(group):
+                groups.append(fitted)
             else:
-                short |= room
+                short |= group
         if short.items:
-            rooms.sort(key=lambda room: (self._helps(room, short), not room.items))
-            while (fitted := self._take(short)) is None:
-                if not rooms:
+            groups.sort(key=lambda group: (self._can_cover_shortage(group, short), not group.items))
+            while (fitted := self._try_reserve(short)) is None:
+                if not groups:
                     return None
-                short |= self._give_back(rooms.pop())
-            rooms.append(fitted)
+                short |= self._release(groups.pop())
+            groups.append(fitted)
         order = {item.allocation_id: number for number, item in enumerate(items)}
         filled = sorted(
-            (one for one in rooms if one.items), key=lambda one: order[one.items[0].allocation_id]
+            (candidate for candidate in groups if candidate.items),
+            key=lambda candidate: order[candidate.items[0].allocation_id],
         )
         return {
-            key: Share(amount, room.lenders)
-            for room in map(self._beside, filled)
-            for key, amount in room.amounts.items()
+            key: CapacityShare(amount, group.lenders)
+            for group in map(self._try_side_by_side, filled)
+            for key, amount in group.amounts.items()
         }
 
-    def _beside(self, room: Room) -> Room:
+    def _try_side_by_side(self, group: LendingGroup) -> LendingGroup:
         """Return the room without the lines that its items replace, if there is room to run beside those."""
-        if not room.lenders or not all(item.beside for item in room.items):
-            return room
-        before, replaced = self._taken, (item.replaces for item in room.items)
-        rest = room.lenders.difference(*replaced, *(entry.lenders for entry in self._waiting))
-        if alone := self._take(Room(rest, self._give_back(room).items)):
+        if not group.lenders or not all(item.beside for item in group.items):
+            return group
+        before, replaced = self._taken, (item.replaces for item in group.items)
+        rest = group.lenders.difference(*replaced, *(entry.lenders for entry in self._waiting))
+        if alone := self._try_reserve(LendingGroup(rest, self._release(group).items)):
             return alone
         self._taken = before
-        return room
+        return group
 
-    def _take(self, room: Room) -> Room | None:
+    def _try_reserve(self, group: LendingGroup) -> LendingGroup | None:
         """Return the room with the resources of its items, which count from now on; None if they do not fit."""
-        if not room.items:
-            return room
-        lent = self._lent(room.lenders)
-        lines = (self._lines[key] for key in room.lenders)
-        headroom = _less(after_end(self._headroom, lines, self._in_use), self._taken)
+        if not group.items:
+            return group
+        lent = self._compute_freed_resources(group.lenders)
+        lines = (self._lines[key] for key in group.lenders)
+        headroom = _subtract_from_headroom(
+            compute_headroom_after_stop(self._headroom, lines, self._in_use), self._taken
+        )
         # The first try keeps an item on the GPU of its lenders.
-        for free in (lent, add(lent, excess(self._view.free, self._taken))):
-            with suppress(Shortage):
-                amounts = decide(replace(self._view, free=free), room.items, headroom)
-                taken = excess(sum_of(list(amounts.values())), lent)
-                self._taken = add(self._taken, taken)
-                return replace(room, amounts=amounts, taken=taken)
+        for free in (lent, add_resources(lent, compute_resource_excess(self._view.free, self._taken))):
+            with suppress(ShortageError):
+                amounts = assign_resources(replace(self._view, free=free), group.items, headroom)
+                taken = compute_resource_excess(sum_resource_amounts(list(amounts.values())), lent)
+                self._taken = add_resources(self._taken, taken)
+                return replace(group, amounts=amounts, taken=taken)
         return None
 
-    def _give_back(self, room: Room) -> Room:
-        self._taken = excess(self._taken, room.taken)
-        return room
+    def _release(self, group: LendingGroup) -> LendingGroup:
+        self._taken = compute_resource_excess(self._taken, group.taken)
+        return group
 
-    def _lent(self, keys: Collection[str]) -> Resources:
+    def _compute_freed_resources(self, keys: Collection[str]) -> Resources:
         """Return what the end of these lines frees: not what others wait for, and not what stays in volumes."""
         lines = [self._lines[key] for key in keys]
         waiting = [entry for entry in self._waiting if not entry.lenders.isdisjoint(keys)]
-        stays = sum(min(self._written.get(one.allocation_id, 0), one.amount.disk_bytes) for one in lines)
-        kept = sum_of([Resources(disk_bytes=stays), *(entry.amount for entry in waiting)])
-        return excess(most_at_once([*lines, *waiting]), kept)
+        stays = sum(min(self._written.get(line.allocation_id, 0), line.amount.disk_bytes) for line in lines)
+        kept = sum_resource_amounts([Resources(disk_bytes=stays), *(entry.amount for entry in waiting)])
+        return compute_resource_excess(compute_peak_resources([*lines, *waiting]), kept)
 
-    def _helps(self, room: Room, short: Room) -> bool:
+    def _can_cover_shortage(self, group: LendingGroup, short: LendingGroup) -> bool:
         """Say whether a room has something to spare that the `short` one lacks."""
-        spare = excess(self._lent(room.lenders), sum_of(list(room.amounts.values())))
-        lack = excess(short.need, add(self._lent(short.lenders), excess(self._view.free, self._taken)))
+        spare = compute_resource_excess(
+            self._compute_freed_resources(group.lenders), sum_resource_amounts(list(group.amounts.values()))
+        )
+        lack = compute_resource_excess(
+            short.need,
+            add_resources(
+                self._compute_freed_resources(short.lenders),
+                compute_resource_excess(self._view.free, self._taken),
+            ),
+        )
         return any(getattr(spare, unit) and getattr(lack, unit) for unit in (*UNITS, "gpus"))
 
 
-def lenders_foreseen(
+def predict_lenders(
     items: Sequence[LedgerItem], outdated: Mapping[str, Resources], free: Mapping[str, int]
 ) -> dict[str, frozenset[str]]:
     """Return the lenders of each item on a node of which only a bid is known: what is `free` without the `outdated`.
@@ -143,33 +174,37 @@ def lenders_foreseen(
     if any(free.get(unit, -1) < 0 for unit in UNITS):
         return {}
 
-    def plain(amount: Resources) -> Resources:
+    def without_gpus(amount: Resources) -> Resources:
         return Resources(amount.cpu_centicores, amount.ram_bytes, amount.disk_bytes)
 
-    own = [Entry(key, ANYBODY.holder, plain(amount)) for key, amount in outdated.items()]
+    own = [LedgerEntry(key, ANYBODY.holder, without_gpus(amount)) for key, amount in outdated.items()]
     whole = Resources(free["cpu_centicores"], free["ram_bytes"], free["disk_bytes"])
-    held = sum_of([entry.amount for entry in own])
-    lending = Lending(LedgerView(whole, NOTHING, held, excess(whole, held)), UNKNOWN, own, {}, {})
+    held = sum_resource_amounts([entry.amount for entry in own])
+    lending = CapacityLender(
+        LedgerView(whole, NOTHING, held, compute_resource_excess(whole, held)), UNKNOWN_HEADROOM, own, {}, {}
+    )
     keys = frozenset(outdated)
-    shares = lending.share_out([replace(item, resources=plain(item.resources)) for item in items], keys)
+    shares = lending.distribute_capacity(
+        [replace(item, resources=without_gpus(item.resources)) for item in items], keys
+    )
     return {item.allocation_id: shares[item.allocation_id].lenders if shares else keys for item in items}
 
 
-def _joined(rooms: Iterable[Room]) -> list[Room]:
+def _merge_by_lender(groups: Iterable[LendingGroup]) -> list[LendingGroup]:
     """Return the rooms, of which those with a common lender are one. Those without lenders come last."""
-    by_lender: dict[str, Room] = {}
+    by_lender: dict[str, LendingGroup] = {}
     alone = []
-    for room in rooms:
+    for group in groups:
         for other in {
-            id(by_lender[key]): by_lender[key] for key in room.lenders if key in by_lender
+            id(by_lender[key]): by_lender[key] for key in group.lenders if key in by_lender
         }.values():
-            room = other | room
-        by_lender |= dict.fromkeys(room.lenders, room)
-        alone += [] if room.lenders else [room]
-    return [*{id(room): room for room in by_lender.values()}.values(), *alone]
+            group = other | group
+        by_lender |= dict.fromkeys(group.lenders, group)
+        alone += [] if group.lenders else [group]
+    return [*{id(group): group for group in by_lender.values()}.values(), *alone]
 
 
-def _less(headroom: Headroom, amount: Resources) -> Headroom:
+def _subtract_from_headroom(headroom: Headroom, amount: Resources) -> Headroom:
     vram = {gpu.identity: gpu.vram_bytes for gpu in amount.gpus}
     return Headroom(
         None if headroom.ram_bytes is None else max(0, headroom.ram_bytes - amount.ram_bytes),

@@ -15,16 +15,16 @@ from capabilities.rules.refusal import Reason, Refusal
 from node.machine.rules.gpu_arithmetic import sort_gpus
 from node.machine.rules.gpus import VRAM_ROUNDING_BYTES, Gpu
 from node.machine.rules.hardware import HardwareFacts
-from node.machine.rules.ledger import NOTHING, Headroom, machine_gaps
-from node.machine.rules.quantities import GIB, parse_bytes, parse_centicores, show_bytes, show_cores
-from node.machine.rules.resources import Resources, Shortage, subtract
+from node.machine.rules.ledger import NOTHING, Headroom, list_headroom_gaps
+from node.machine.rules.quantities import GIB, format_byte_size, format_cores, parse_bytes, parse_centicores
+from node.machine.rules.resources import Resources, ShortageError, subtract_resources
 
 ALL_GPUS: Final = "all"
 MIB: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Limits:
+class OnboardingLimits:
     """The numbers of the checks; the defaults of the product are in `capabilities.config.numbers`."""
 
     min_centicores: int = 100
@@ -32,13 +32,13 @@ class Limits:
     max_percent: int = 90
     min_disk_bytes: int = 1 << 30
 
-    def bounds(self, total: int) -> tuple[int, int]:
+    def compute_bounds(self, total: int) -> tuple[int, int]:
         """Return the lowest and the highest amount of `total` that may be offered."""
         return -(-total * self.min_percent // 100), total * self.max_percent // 100
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
+class OnboardingOffer:
     """The amounts that an owner asks to offer. `gpus` None: every dedicated GPU at the upper bound."""
 
     cpu_centicores: int
@@ -49,20 +49,20 @@ class Offer:
 
 
 def make_default_offer(
-    facts: HardwareFacts, limits: Limits, *, ram_free_bytes: int, disk_free_bytes: int
-) -> Offer:
+    facts: HardwareFacts, limits: OnboardingLimits, *, ram_free_bytes: int, disk_free_bytes: int
+) -> OnboardingOffer:
     """Return a first offer: half of the cores, the memory and the free disk, and the dedicated GPUs."""
     ram_bytes = min(facts.ram_bytes // 2, ram_free_bytes * limits.max_percent // 100)
-    return Offer(
+    return OnboardingOffer(
         max(limits.min_centicores, facts.cpu_centicores // 200 * 100),
-        max(limits.bounds(facts.ram_bytes)[0], ram_bytes // MIB * MIB),
+        max(limits.compute_bounds(facts.ram_bytes)[0], ram_bytes // MIB * MIB),
         max(limits.min_disk_bytes, disk_free_bytes // 2 // GIB * GIB),
     )
 
 
-def read_offer(
-    resources: Mapping[str, Any], gpus_text: str, no_gpu: bool, facts: HardwareFacts, base: Offer
-) -> tuple[Offer, tuple[Reason, ...]]:
+def parse_onboarding_offer(
+    resources: Mapping[str, Any], gpus_text: str, no_gpu: bool, facts: HardwareFacts, base: OnboardingOffer
+) -> tuple[OnboardingOffer, tuple[Reason, ...]]:
     """Return the offer in an onboard request and a reason for each part that cannot be read.
 
     `resources` is the original's object: `cpu.cores`, `ram.size`, `disk.size` (a number is GiB, a text may carry a
@@ -82,30 +82,34 @@ def read_offer(
             if value is not None:
                 values[path] = read(value, path)
         except ValueError as error:
-            reasons.append(_unreadable(path, error))
+            reasons.append(_build_parse_error_reason(path, error))
     gpus: tuple[Gpu, ...] | None = None
-    listed = resources.get("gpus") or ()
-    if no_gpu and (gpus_text or listed):
-        reasons.append(_unreadable("gpus", ValueError("NoGPU and GPUs exclude each other")))
+    gpu_documents = resources.get("gpus") or ()
+    if no_gpu and (gpus_text or gpu_documents):
+        reasons.append(_build_parse_error_reason("gpus", ValueError("NoGPU and GPUs exclude each other")))
     elif no_gpu:
         gpus = ()
-    elif not gpus_text and not listed:
+    elif not gpus_text and not gpu_documents:
         gpus, no_gpu = base.gpus, base.no_gpu
     elif gpus_text.strip().lower() != ALL_GPUS:
         try:
-            wanted = _gpus_of_text(gpus_text) if gpus_text else [_gpu_of_document(item) for item in listed]
-            gpus = _of_machine(wanted, facts)
+            wanted = (
+                _parse_gpu_list(gpus_text)
+                if gpus_text
+                else [_parse_gpu_document(item) for item in gpu_documents]
+            )
+            gpus = _match_installed_gpus(wanted, facts)
         except ValueError as error:
-            reasons.append(_unreadable("gpus", error))
-    offer = Offer(values["cpu.cores"], values["ram.size"], values["disk.size"], gpus, no_gpu)
+            reasons.append(_build_parse_error_reason("gpus", error))
+    offer = OnboardingOffer(values["cpu.cores"], values["ram.size"], values["disk.size"], gpus, no_gpu)
     return offer, tuple(reasons)
 
 
-def decide(
-    offer: Offer,
+def validate_onboarding_offer(
+    offer: OnboardingOffer,
     facts: HardwareFacts,
     *,
-    limits: Limits,
+    limits: OnboardingLimits,
     disk_free_bytes: int,
     headroom: Headroom,
     reserved: Resources,
@@ -115,19 +119,19 @@ def decide(
 
     `disk_free_bytes` and `headroom` count what the node's own allocations use as free, since these may keep it.
     """
-    gpus = _at_highest(facts.dedicated_gpus, limits) if offer.gpus is None else offer.gpus
-    gpus = tuple(gpu if gpu in before.gpus else _clamped(gpu, facts, limits) for gpu in gpus)
+    gpus = _offer_maximum_vram(facts.dedicated_gpus, limits) if offer.gpus is None else offer.gpus
+    gpus = tuple(gpu if gpu in before.gpus else _clamp_vram(gpu, facts, limits) for gpu in gpus)
     amount = Resources(offer.cpu_centicores, offer.ram_bytes, offer.disk_bytes, sort_gpus(gpus))
     changed = replace(amount, gpus=tuple(gpu for gpu in gpus if gpu not in before.gpus))
     unchanged = _find_unchanged_paths(amount, before)
-    broken = _out_of_limits(changed, facts, limits, disk_free_bytes)
+    broken = _list_limit_violations(changed, facts, limits, disk_free_bytes)
     broken = tuple(reason for reason in broken if reason.path not in unchanged)
     out = unchanged | {reason.path for reason in broken}
-    busy = tuple(reason for reason in _high_usage(changed, headroom) if reason.path not in out)
+    busy = tuple(reason for reason in _list_high_usage_reasons(changed, headroom) if reason.path not in out)
     demand: tuple[Reason, ...] = ()
     try:
-        subtract(amount, reserved)
-    except Shortage as shortage:
+        subtract_resources(amount, reserved)
+    except ShortageError as shortage:
         demand = tuple(
             replace(
                 reason,
@@ -140,7 +144,7 @@ def decide(
     reasons = (*broken, *busy, *demand)
     if reasons:
         code = "capacity_not_met" if broken else "machine_has_high_usage" if busy else "demand_too_high"
-        raise refused(code, reasons)
+        raise build_onboarding_refusal(code, reasons)
     return amount
 
 
@@ -152,7 +156,7 @@ def _find_unchanged_paths(amount: Resources, before: Resources) -> set[str]:
     return {path for path, (new, old) in sizes.items() if new == old > 0}
 
 
-def refused(code: str, reasons: tuple[Reason, ...]) -> Refusal:
+def build_onboarding_refusal(code: str, reasons: tuple[Reason, ...]) -> Refusal:
     """Return the refusal of an onboarding with all its reasons."""
     title = f"{code.replace('_', ' ')}: "
     detail = title + "; ".join(reason.message.removeprefix(title) for reason in reasons)
@@ -160,40 +164,40 @@ def refused(code: str, reasons: tuple[Reason, ...]) -> Refusal:
     return Refusal(code, detail, status=status, hint=reasons[0].hint, reasons=reasons)
 
 
-def _out_of_limits(
-    amount: Resources, facts: HardwareFacts, limits: Limits, disk_free_bytes: int
+def _list_limit_violations(
+    amount: Resources, facts: HardwareFacts, limits: OnboardingLimits, disk_free_bytes: int
 ) -> tuple[Reason, ...]:
     reasons = []
 
-    def interval(path: str, value: int, low: int, high: int, show: Any) -> None:
+    def check_range(path: str, value: int, low: int, high: int, show: Any) -> None:
         if low <= value <= high:
             return
         # Round the lowest value up and the highest down, so that both shown limits are accepted.
-        least = show_bytes(low, up=True) if show is show_bytes else show(low)
+        minimum = format_byte_size(low, up=True) if show is format_byte_size else show(low)
         what = path.split(".")[0] if not path.startswith("cpu") else "cores"
         if low > high:
-            message = f"{what}: out of range, {least} at least, but only {show(high)} can be offered here"
+            message = f"{what}: out of range, {minimum} at least, but only {show(high)} can be offered here"
             hint = "free some space on this machine first"
         else:
-            message = f"{what} must be between {least} and {show(high)}, not {show(value)}"
-            hint = f"offer {least} to {show(high)}"
-        available = f"{least} to {show(high)}"
+            message = f"{what} must be between {minimum} and {show(high)}, not {show(value)}"
+            hint = f"offer {minimum} to {show(high)}"
+        available = f"{minimum} to {show(high)}"
         reasons.append(Reason("capacity", message, path, needed=show(value), available=available, hint=hint))
 
-    interval("cpu.cores", amount.cpu_centicores, limits.min_centicores, facts.cpu_centicores, show_cores)
-    interval("ram.size", amount.ram_bytes, *limits.bounds(facts.ram_bytes), show_bytes)
-    disk_most = disk_free_bytes * limits.max_percent // 100
-    interval("disk.size", amount.disk_bytes, limits.min_disk_bytes, disk_most, show_bytes)
+    check_range("cpu.cores", amount.cpu_centicores, limits.min_centicores, facts.cpu_centicores, format_cores)
+    check_range("ram.size", amount.ram_bytes, *limits.compute_bounds(facts.ram_bytes), format_byte_size)
+    max_disk = disk_free_bytes * limits.max_percent // 100
+    check_range("disk.size", amount.disk_bytes, limits.min_disk_bytes, max_disk, format_byte_size)
     machine = {gpu.identity: gpu for gpu in facts.gpus}
     for gpu in amount.gpus:
         total = machine[gpu.identity].vram_bytes
-        interval(f"gpus.{gpu.index}.vram", gpu.vram_bytes, *limits.bounds(total), show_bytes)
+        check_range(f"gpus.{gpu.index}.vram", gpu.vram_bytes, *limits.compute_bounds(total), format_byte_size)
     return tuple(reasons)
 
 
-def _high_usage(amount: Resources, headroom: Headroom) -> tuple[Reason, ...]:
+def _list_high_usage_reasons(amount: Resources, headroom: Headroom) -> tuple[Reason, ...]:
     # Disk has a limit of its own, which is stricter than what is free.
-    gaps = machine_gaps(replace(headroom, disk_bytes=None), amount)
+    gaps = list_headroom_gaps(replace(headroom, disk_bytes=None), amount)
     reasons = [
         replace(gap, message=f"machine has high usage: {gap.message.partition(': ')[2]}") for gap in gaps
     ]
@@ -204,16 +208,16 @@ def _high_usage(amount: Resources, headroom: Headroom) -> tuple[Reason, ...]:
                 Reason(
                     check="machine.gpus",
                     path=f"gpus.{gpu.index}.vram",
-                    message=f"machine has high usage: {gpu.name}: {show_bytes(free)} of VRAM are free",
-                    needed=show_bytes(gpu.vram_bytes),
-                    available=show_bytes(free),
-                    hint=f"offer {show_bytes(free)} or less, or stop the programs that use this GPU",
+                    message=f"machine has high usage: {gpu.name}: {format_byte_size(free)} of VRAM are free",
+                    needed=format_byte_size(gpu.vram_bytes),
+                    available=format_byte_size(free),
+                    hint=f"offer {format_byte_size(free)} or less, or stop the programs that use this GPU",
                 )
             )
     return tuple(reasons)
 
 
-def _gpus_of_text(text: str) -> list[Gpu]:
+def _parse_gpu_list(text: str) -> list[Gpu]:
     wanted = []
     for part in filter(None, (item.strip() for item in text.split(","))):
         index, _, size = part.partition(":")
@@ -224,39 +228,39 @@ def _gpus_of_text(text: str) -> list[Gpu]:
     return wanted
 
 
-def _gpu_of_document(item: Mapping[str, Any]) -> Gpu:
+def _parse_gpu_document(item: Mapping[str, Any]) -> Gpu:
     sizeless = {name: value for name, value in item.items() if name not in ("vram", "vram_bytes")}
     size = item.get("vram", item.get("vram_bytes"))
     vram = parse_bytes(size, "gpus.vram") if size else 0
     return replace(Gpu.parse(sizeless), vram_bytes=vram)
 
 
-def _of_machine(wanted: Sequence[Gpu], facts: HardwareFacts) -> tuple[Gpu, ...]:
+def _match_installed_gpus(wanted: Sequence[Gpu], facts: HardwareFacts) -> tuple[Gpu, ...]:
     """Return the machine's GPUs that `wanted` names, each with the VRAM asked for (0: the upper bound)."""
-    known = ", ".join(f"{gpu.index} ({gpu.model})" for gpu in facts.gpus) or "none"
+    installed = ", ".join(f"{gpu.index} ({gpu.model})" for gpu in facts.gpus) or "none"
     chosen: dict[tuple[str, ...], Gpu] = {}
     for gpu in wanted:
-        fits = [other for other in facts.gpus if gpu.satisfied_by(other) and other.identity not in chosen]
+        fits = [other for other in facts.gpus if gpu.is_satisfied_by(other) and other.identity not in chosen]
         if not fits:
             raise ValueError(
-                f"{gpu.name} is not a GPU of this machine, or named twice; this machine has: {known}"
+                f"{gpu.name} is not a GPU of this machine, or named twice; this machine has: {installed}"
             )
         chosen[fits[0].identity] = replace(fits[0], vram_bytes=gpu.vram_bytes)
     return tuple(chosen.values())
 
 
-def _at_highest(gpus: Sequence[Gpu], limits: Limits) -> tuple[Gpu, ...]:
-    return tuple(replace(gpu, vram_bytes=limits.bounds(gpu.vram_bytes)[1]) for gpu in gpus)
+def _offer_maximum_vram(gpus: Sequence[Gpu], limits: OnboardingLimits) -> tuple[Gpu, ...]:
+    return tuple(replace(gpu, vram_bytes=limits.compute_bounds(gpu.vram_bytes)[1]) for gpu in gpus)
 
 
-def _clamped(gpu: Gpu, facts: HardwareFacts, limits: Limits) -> Gpu:
+def _clamp_vram(gpu: Gpu, facts: HardwareFacts, limits: OnboardingLimits) -> Gpu:
     machine = next(other for other in facts.gpus if other.identity == gpu.identity)
-    most = limits.bounds(machine.vram_bytes)[1]
-    rounded = most < gpu.vram_bytes <= most + VRAM_ROUNDING_BYTES
-    return replace(gpu, vram_bytes=most) if rounded or not gpu.vram_bytes else gpu
+    max_vram = limits.compute_bounds(machine.vram_bytes)[1]
+    rounded = max_vram < gpu.vram_bytes <= max_vram + VRAM_ROUNDING_BYTES
+    return replace(gpu, vram_bytes=max_vram) if rounded or not gpu.vram_bytes else gpu
 
 
-def _unreadable(path: str, error: ValueError) -> Reason:
+def _build_parse_error_reason(path: str, error: ValueError) -> Reason:
     return Reason(
         "request", str(error), path, hint='write for example cpu 2, ram "4GiB", disk "20GiB", gpus "0:4"'
     )

@@ -54,11 +54,11 @@ class PortRange:
     def __str__(self) -> str:
         return f"{self.low}-{self.high}"
 
-    def free(self, held: Collection[int]) -> list[int]:
+    def list_free(self, held: Collection[int]) -> list[int]:
         """Return the ports nobody holds, ascending."""
         return [port for port in range(self.low, self.high + 1) if port not in held]
 
-    def free_count(self, held: Collection[int]) -> int:
+    def count_free(self, held: Collection[int]) -> int:
         """Return how many ports nobody holds."""
         return self.high - self.low + 1 - sum(1 for port in set(held) if port in self)
 
@@ -67,7 +67,7 @@ LOOPBACK: Final = ("127.0.0.1", "localhost", "[::1]")
 _AT = re.compile(r"(?:https?://|/ip[46]/)(?P<host>\[[^]]+\]|[^/:]+)(?::|/tcp/|/udp/)(?P<port>[0-9]{1,5})\b.*")
 
 
-def port_at(address: str, hosts: Collection[str]) -> int:
+def extract_local_port(address: str, hosts: Collection[str]) -> int:
     """Return the port of a site's address (a URL or multiaddr) if it is on one of `hosts`, else 0."""
     match = _AT.fullmatch(address)
     return int(match["port"]) if match and match["host"] in hosts else 0
@@ -81,7 +81,9 @@ class PortRanges:
     drawn: PortRange
 
     @classmethod
-    def of(cls, preferences: Mapping[str, Any], own: bool, usual: PortRange, own_from: int) -> Self:
+    def from_preferences(
+        cls, preferences: Mapping[str, Any], own: bool, usual: PortRange, own_from: int
+    ) -> Self:
         """Return the ranges for people of the node's own site (`own`), or for other sites.
 
         `usual` is the range for others where the node's owner has set none, and `own_from` the first port for the own
@@ -95,18 +97,18 @@ class PortRanges:
         return cls(named, PortRange(usual.low if usual.low in named else named.low, named.high))
 
 
-def _nobody(port: int) -> str:
+def _describe_no_holder(port: int) -> str:
     return ""
 
 
-def static_reasons(
+def list_static_port_conflicts(
     ports: Sequence[int],
     *,
     allocation_id: str,
     held: Mapping[int, str],
     busy: Callable[[int], bool],
     allowed: PortRange,
-    holder: Callable[[int], str] = _nobody,
+    holder: Callable[[int], str] = _describe_no_holder,
 ) -> tuple[Reason, ...]:
     """Return why the allocation cannot reserve `ports`; empty when it can.
 
@@ -145,14 +147,14 @@ def static_reasons(
     return tuple(reasons)
 
 
-def named(name: str, allowed: PortRange) -> Iterator[int]:
+def derive_ports_from_name(name: str, allowed: PortRange) -> Iterator[int]:
     """Yield the ports that belong to a name, the same ones each time."""
     for turn in range(NAMED_TRIES):
         number = int.from_bytes(sha256(f"{name}\0{turn}".encode()).digest()[:8])
         yield allowed.low + number % (allowed.high - allowed.low + 1)
 
 
-def draw(
+def choose_dynamic_ports(
     count: int,
     *,
     held: Collection[int],
@@ -170,28 +172,45 @@ def draw(
     """
     if count < 1:
         raise Refusal("no_ports", f"cannot allocate {count} ports", hint="ask for one port or more")
-    found = allowed.free_count(held)
-    if found >= count:
-        rest, chosen = _shuffled(allowed, held, random), list[int]()
+    free_count = allowed.count_free(held)
+    if free_count >= count:
+        rest, chosen = _iter_shuffled_free_ports(allowed, held, random), list[int]()
         for number, name in enumerate((*names[:count], *[""] * (count - len(names)))):
-            own = sorted(named(name, allowed), key=lambda one: one not in inherited) if name else ()
-            known = chain((one for one in former[number : number + 1] if one in allowed), own, rest)
-            port = next((one for one in known if one not in held and one not in chosen and not busy(one)), 0)
+            name_ports = (
+                sorted(
+                    derive_ports_from_name(name, allowed), key=lambda candidate: candidate not in inherited
+                )
+                if name
+                else ()
+            )
+            candidates = chain(
+                (candidate for candidate in former[number : number + 1] if candidate in allowed),
+                name_ports,
+                rest,
+            )
+            port = next(
+                (
+                    candidate
+                    for candidate in candidates
+                    if candidate not in held and candidate not in chosen and not busy(candidate)
+                ),
+                0,
+            )
             if not port:
                 break
             chosen.append(port)
         else:
             return chosen
-        found = len(chosen)
+        free_count = len(chosen)
     raise Refusal(
         "ports_not_available",
-        f"failed to allocate {count} ports: {found} of [{allowed}] are free",
+        f"failed to allocate {count} ports: {free_count} of [{allowed}] are free",
         status=409,
-        reasons=(ports_reason(count, found, allowed),),
+        reasons=(build_port_shortage_reason(count, free_count, allowed),),
     )
 
 
-def ports_reason(count: int, free: int, allowed: PortRange) -> Reason:
+def build_port_shortage_reason(count: int, free: int, allowed: PortRange) -> Reason:
     """Return the reason for too few free ports."""
     return Reason(
         check="ports",
@@ -199,13 +218,13 @@ def ports_reason(count: int, free: int, allowed: PortRange) -> Reason:
         message=f"failed to allocate {count} ports: {free} of [{allowed}] are free",
         needed=f"{count} dynamic ports",
         available=str(free),
-        hint="ask for fewer ports" + (", or release some" if count <= allowed.free_count({}) else ""),
+        hint="ask for fewer ports" + (", or release some" if count <= allowed.count_free({}) else ""),
     )
 
 
-def _shuffled(allowed: PortRange, held: Collection[int], random: Random) -> Iterator[int]:
+def _iter_shuffled_free_ports(allowed: PortRange, held: Collection[int], random: Random) -> Iterator[int]:
     """Yield the ports nobody holds in random order, doing only as much of the work as is consumed."""
-    ports = allowed.free(held)
+    ports = allowed.list_free(held)
     for position in range(len(ports)):
         other = random.randrange(position, len(ports))
         ports[position], ports[other] = ports[other], ports[position]

@@ -15,11 +15,16 @@ from typing import Any, Self, TypedDict, cast
 from capabilities.rules.refusal import Reason, Refusal
 from node.machine.rules.gpu_arithmetic import add_gpus, match_gpus, subtract_gpus
 from node.machine.rules.gpus import Gpu, GpuDocument
-from node.machine.rules.quantities import cores_number, parse_centicores, show_bytes, show_cores
+from node.machine.rules.quantities import (
+    centicores_to_cores,
+    format_byte_size,
+    format_cores,
+    parse_centicores,
+)
 
 __all__ = [
-    "Comparison", "CpuTraits", "Gpu", "Resources", "Shortage", "Verdict",
-    "add", "assign_gpus", "compare", "subtract", "sum_of",
+    "ResourceComparison", "CpuTraits", "Gpu", "Resources", "ShortageError", "Verdict",
+    "add_resources", "assign_gpus", "compare_resources", "subtract_resources", "sum_resource_amounts",
 ]  # fmt: skip
 
 _ARCHITECTURES = {
@@ -68,7 +73,7 @@ class ResourcesView(TypedDict):
     gpus: list[GpuDocument]
 
 
-def architecture_name(text: str) -> str:
+def normalize_architecture(text: str) -> str:
     """Return one name for each architecture: `x86_64` and `amd64` are the same machine."""
     lower = text.strip().lower()
     return _ARCHITECTURES.get(lower, lower)
@@ -99,7 +104,7 @@ class CpuTraits:
 
     def document(self) -> CpuDocument:
         """Return the known traits under the original's names."""
-        known = {
+        traits = {
             "clock_speed": self.clock_hz,
             "model": ", ".join(sorted(self.models)),
             "vendor": ", ".join(sorted(self.vendors)),
@@ -107,14 +112,14 @@ class CpuTraits:
             "architecture": ", ".join(sorted(self.architectures)),
             "cache_size": self.cache_bytes,
         }
-        return cast("CpuDocument", {name: value for name, value in known.items() if value})
+        return cast("CpuDocument", {name: value for name, value in traits.items() if value})
 
     @classmethod
     def parse(cls, cpu: Mapping[str, Any]) -> CpuTraits:
         """Return the traits in the original's `cpu` object; its clock speed is in hertz."""
         architecture = str(cpu.get("architecture") or "")
         return cls(
-            architectures=frozenset({architecture_name(architecture)}) if architecture else frozenset(),
+            architectures=frozenset({normalize_architecture(architecture)}) if architecture else frozenset(),
             vendors=frozenset({str(cpu["vendor"])}) if cpu.get("vendor") else frozenset(),
             models=frozenset({str(cpu["model"])}) if cpu.get("model") else frozenset(),
             clock_hz=int(cpu.get("clock_speed") or 0),
@@ -142,7 +147,7 @@ class Resources:
     def document(self) -> ResourcesDocument:
         """Return the original's JSON: `cpu.cores`, `ram.size` and `disk.size` in bytes, `gpus`."""
         return {
-            "cpu": {"cores": cores_number(self.cpu_centicores), **self.traits.document()},
+            "cpu": {"cores": centicores_to_cores(self.cpu_centicores), **self.traits.document()},
             "ram": {"size": self.ram_bytes},
             "disk": {"size": self.disk_bytes},
             "gpus": [gpu.document() for gpu in self.gpus],
@@ -151,7 +156,7 @@ class Resources:
     def view(self) -> ResourcesView:
         """Return the flat form that the command line and the REST API show."""
         return {
-            "cpu_cores": cores_number(self.cpu_centicores),
+            "cpu_cores": centicores_to_cores(self.cpu_centicores),
             "ram_bytes": self.ram_bytes,
             "disk_bytes": self.disk_bytes,
             "gpus": [gpu.document() for gpu in self.gpus],
@@ -170,7 +175,7 @@ class Resources:
         )
 
 
-class Shortage(Refusal):
+class ShortageError(Refusal):
     """A demand exceeds what is available. `reasons` lists every gap with its numbers."""
 
     def __init__(self, reasons: tuple[Reason, ...], detail: str = "") -> None:
@@ -183,7 +188,7 @@ class Shortage(Refusal):
         )
 
 
-def add(left: Resources, right: Resources) -> Resources:
+def add_resources(left: Resources, right: Resources) -> Resources:
     """Return the sum. GPUs that only one side has are kept."""
     return Resources(
         left.cpu_centicores + right.cpu_centicores,
@@ -194,7 +199,7 @@ def add(left: Resources, right: Resources) -> Resources:
     )
 
 
-def sum_of(parts: Sequence[Resources]) -> Resources:
+def sum_resource_amounts(parts: Sequence[Resources]) -> Resources:
     """Return the sum of any number of parts."""
     traits = CpuTraits()
     for part in parts:
@@ -208,12 +213,12 @@ def sum_of(parts: Sequence[Resources]) -> Resources:
     )
 
 
-def quantity_gaps(have: Resources, need: Resources) -> tuple[Reason, ...]:
+def list_quantity_gaps(have: Resources, need: Resources) -> tuple[Reason, ...]:
     """Return a reason for each of cores, RAM and disk of which `have` holds less than `need`."""
     rows = (
-        ("cpu", "cpu.cores", have.cpu_centicores, need.cpu_centicores, show_cores),
-        ("ram", "ram.size", have.ram_bytes, need.ram_bytes, show_bytes),
-        ("disk", "disk.size", have.disk_bytes, need.disk_bytes, show_bytes),
+        ("cpu", "cpu.cores", have.cpu_centicores, need.cpu_centicores, format_cores),
+        ("ram", "ram.size", have.ram_bytes, need.ram_bytes, format_byte_size),
+        ("disk", "disk.size", have.disk_bytes, need.disk_bytes, format_byte_size),
     )
     return tuple(
         Reason(
@@ -231,13 +236,13 @@ def quantity_gaps(have: Resources, need: Resources) -> tuple[Reason, ...]:
     )
 
 
-def subtract(left: Resources, right: Resources, total: Sequence[Gpu] = ()) -> Resources:
-    """Subtract `right` from `left`. Raise Shortage with every gap. `total`: see
+def subtract_resources(left: Resources, right: Resources, total: Sequence[Gpu] = ()) -> Resources:
+    """Subtract `right` from `left`. Raise ShortageError with every gap. `total`: see
     `node.machine.rules.gpu_arithmetic.match_gpus`."""
-    gaps = quantity_gaps(left, right)
+    gaps = list_quantity_gaps(left, right)
     gpus, missing = subtract_gpus(left.gpus, right.gpus, total)
     if gaps or missing:
-        raise Shortage((*gaps, *missing))
+        raise ShortageError((*gaps, *missing))
     return Resources(
         left.cpu_centicores - right.cpu_centicores,
         left.ram_bytes - right.ram_bytes,
@@ -248,11 +253,11 @@ def subtract(left: Resources, right: Resources, total: Sequence[Gpu] = ()) -> Re
 
 
 def assign_gpus(wanted: Sequence[Gpu], free: Sequence[Gpu], total: Sequence[Gpu] = ()) -> tuple[Gpu, ...]:
-    """Return the portion that each demand gets, in the order of `wanted`. Raise Shortage with the demands that get
+    """Return the portion that each demand gets, in the order of `wanted`. Raise ShortageError with the demands that get
     none."""
     pairs, missing = match_gpus(wanted, free, total)
     if missing:
-        raise Shortage(missing)
+        raise ShortageError(missing)
     return tuple(portion for portion, _ in pairs)
 
 
@@ -273,27 +278,27 @@ class Verdict(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class ResourceComparison:
     """A verdict and the reason for every part that is Worse or cannot be compared."""
 
     verdict: Verdict
     reasons: tuple[Reason, ...] = ()
 
     @property
-    def suffices(self) -> bool:
+    def is_sufficient(self) -> bool:
         """Whether the left side can carry the right one."""
         return self.verdict in (Verdict.BETTER, Verdict.EQUAL)
 
-    def __and__(self, other: Comparison) -> Comparison:
+    def __and__(self, other: ResourceComparison) -> ResourceComparison:
         """Combine two parts, in either order."""
         reasons = {*self.reasons, *other.reasons}
         key = lambda reason: (reason.check, reason.path, reason.message, reason.needed, reason.available)  # noqa: E731
         return replace(self, verdict=self.verdict & other.verdict, reasons=tuple(sorted(reasons, key=key)))
 
 
-def compare(offer: Resources, demand: Resources, total: Sequence[Gpu] = ()) -> Comparison:
+def compare_resources(offer: Resources, demand: Resources, total: Sequence[Gpu] = ()) -> ResourceComparison:
     """Compare what a machine offers with a demand, part by part."""
-    gaps = {reason.check: reason for reason in quantity_gaps(offer, demand)}
+    gaps = {reason.check: reason for reason in list_quantity_gaps(offer, demand)}
     result = _compare_traits(offer.traits, demand.traits) & _compare_gpus(offer.gpus, demand.gpus, total)
     for check, have, need in (
         ("cpu", offer.cpu_centicores, demand.cpu_centicores),
@@ -301,51 +306,56 @@ def compare(offer: Resources, demand: Resources, total: Sequence[Gpu] = ()) -> C
         ("disk", offer.disk_bytes, demand.disk_bytes),
     ):
         if check in gaps:
-            result &= Comparison(Verdict.WORSE, (gaps[check],))
+            result &= ResourceComparison(Verdict.WORSE, (gaps[check],))
         else:
-            result &= Comparison(Verdict.EQUAL if have == need else Verdict.BETTER)
+            result &= ResourceComparison(Verdict.EQUAL if have == need else Verdict.BETTER)
     return result
 
 
-def _compare_gpus(offer: Sequence[Gpu], demand: Sequence[Gpu], total: Sequence[Gpu]) -> Comparison:
+def _compare_gpus(offer: Sequence[Gpu], demand: Sequence[Gpu], total: Sequence[Gpu]) -> ResourceComparison:
     left, missing = subtract_gpus(offer, demand, total)
     if missing:
-        return Comparison(Verdict.WORSE, missing)
-    return Comparison(Verdict.BETTER if left else Verdict.EQUAL)
+        return ResourceComparison(Verdict.WORSE, missing)
+    return ResourceComparison(Verdict.BETTER if left else Verdict.EQUAL)
 
 
-def _compare_traits(offer: CpuTraits, demand: CpuTraits) -> Comparison:
-    result = Comparison(Verdict.EQUAL)
+def _compare_traits(offer: CpuTraits, demand: CpuTraits) -> ResourceComparison:
+    result = ResourceComparison(Verdict.EQUAL)
     for name, have, need in (
         ("architecture", offer.architectures, demand.architectures),
         ("vendor", offer.vendors, demand.vendors),
         ("model", offer.models, demand.models),
     ):
-        known = {text.lower() for text in have}
+        offered = {text.lower() for text in have}
         for text in sorted(need):
             if not any(
-                text.lower() == other or (name != "architecture" and text.lower() in other) for other in known
+                text.lower() == other or (name != "architecture" and text.lower() in other)
+                for other in offered
             ):
-                result &= Comparison(Verdict.NONE, (_trait_gap(name, text, ", ".join(sorted(have))),))
+                result &= ResourceComparison(
+                    Verdict.NONE, (_build_trait_gap(name, text, ", ".join(sorted(have))),)
+                )
     if demand.clock_hz and not offer.clock_hz:
-        result &= Comparison(Verdict.NONE, (_trait_gap("clock_speed", _ghz(demand.clock_hz), ""),))
+        result &= ResourceComparison(
+            Verdict.NONE, (_build_trait_gap("clock_speed", _format_ghz(demand.clock_hz), ""),)
+        )
     elif demand.clock_hz > offer.clock_hz:
-        gap = _trait_gap("clock_speed", _ghz(demand.clock_hz), _ghz(offer.clock_hz))
-        result &= Comparison(Verdict.WORSE, (gap,))
+        gap = _build_trait_gap("clock_speed", _format_ghz(demand.clock_hz), _format_ghz(offer.clock_hz))
+        result &= ResourceComparison(Verdict.WORSE, (gap,))
     return result
 
 
-def _trait_gap(name: str, needed: str, available: str) -> Reason:
-    known = f"this machine has {available}" if available else "this machine reports none"
+def _build_trait_gap(name: str, needed: str, available: str) -> Reason:
+    actual = f"this machine has {available}" if available else "this machine reports none"
     return Reason(
         check=f"cpu.{name}",
         path=f"cpu.{name}",
-        message=f"cpu.{name}: {needed} is needed, {known}",
+        message=f"cpu.{name}: {needed} is needed, {actual}",
         needed=needed,
         available=available or "unknown",
         hint=f"leave out cpu.{name}" + (f" or ask for {available}" if available else ""),
     )
 
 
-def _ghz(hertz: int) -> str:
+def _format_ghz(hertz: int) -> str:
     return f"{hertz / 10**9:.2f} GHz"

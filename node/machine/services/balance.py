@@ -8,22 +8,37 @@ from datetime import datetime
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.snapshot import read_once
-from node.image.services import images_held
+from node.image.services import sum_image_bytes
 from node.machine.rules.gpu_state import NO_FAULTS, find_gpu_states
-from node.machine.rules.hardware import Usage, UsageDocument
-from node.machine.rules.ledger import Headroom, LedgerItem, LedgerView, decide, resuming, view_of
-from node.machine.rules.lending import Lending, Share
+from node.machine.rules.hardware import MachineUsage, UsageDocument
+from node.machine.rules.ledger import (
+    Headroom,
+    LedgerItem,
+    LedgerView,
+    assign_resources,
+    build_ledger_view,
+    credit_kept_container_bytes,
+)
+from node.machine.rules.lending import CapacityLender, CapacityShare
 from node.machine.rules.resources import Gpu, Resources
-from node.machine.rules.succession import ANYBODY, Account, Claimant, Entry, Holder, after_end, excess
+from node.machine.rules.succession import (
+    ANYBODY,
+    Claimant,
+    LedgerAccount,
+    LedgerEntry,
+    LedgerHolder,
+    compute_headroom_after_stop,
+    compute_resource_excess,
+)
 from node.machine.services.hardware import usage_of
-from node.machine.services.kept import kept_bytes
+from node.machine.services.kept_containers import sum_kept_container_bytes
 from node.models import Node, Onboarding, Reservation
-from node.selectors import amount_of
-from node.volume.services import charges_on, volumes_bytes
+from node.selectors import read_row_resources
+from node.volume.services import sum_charges_by_allocation, sum_settled_volume_bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Balance:
+class ClaimantCapacity:
     """The free room of a node for one deployment. `apart`: the allocations that never run beside it, whose room
     and ports count as free."""
 
@@ -39,15 +54,15 @@ def has_expired(line: Reservation, now: datetime) -> bool:
     )
 
 
-def account_of(lines: Iterable[Reservation], now: datetime) -> Account:
+def build_ledger_account(lines: Iterable[Reservation], now: datetime) -> LedgerAccount:
     """Return the account of one node's lines. An expired commit counts as free even before the sweep deletes it."""
     valid = [line for line in lines if not has_expired(line, now)]
     keys = {line.pk: line.allocation_id for line in valid}
-    return Account(
-        Entry(
+    return LedgerAccount(
+        LedgerEntry(
             line.allocation_id,
-            Holder(line.owner_id, line.deployment_id),
-            amount_of(line),
+            LedgerHolder(line.owner_id, line.deployment_id),
+            read_row_resources(line),
             line.state == Reservation.State.ALLOCATED,
             tuple(line.predecessors),
             frozenset(keys[pk] for pk in line.lenders if pk in keys),
@@ -56,75 +71,93 @@ def account_of(lines: Iterable[Reservation], now: datetime) -> Account:
     )
 
 
-def account_on(node: Node, now: datetime) -> Account:
+def load_ledger_account(node: Node, now: datetime) -> LedgerAccount:
     """Return the account of the node."""
-    return account_of(Reservation.objects.filter(node=node), now)
+    return build_ledger_account(Reservation.objects.filter(node=node), now)
 
 
-def measured_on(node: Node, usage: UsageDocument | None) -> Usage | None:
+def resolve_machine_usage(node: Node, usage: UsageDocument | None) -> MachineUsage | None:
     """Return the given usage of the machine, or else its last known one."""
     if usage is None:
         usage = usage_of(node)
-    return Usage.parse(usage) if usage else None
+    return MachineUsage.parse(usage) if usage else None
 
 
-def balance(
-    node: Node, row: Onboarding, account: Account, usage: Usage | None, claimant: Claimant = ANYBODY
-) -> Balance:
-    """Return what is free for the claimant. The room of unused images counts as free, because the node deletes them
-    when it needs their room."""
-    outdated = account.outdated(claimant)
-    apart, lent = (
-        account.of(account.apart_from(claimant)),
-        account.of(account.lenders_for(claimant)) + outdated,
-    )
-    # The data that the lenders wrote to volumes is part of their lines now, and stays when these end.
-    charges = charges_on(node) if lent else {}
-    stays = sum(min(charges.get(entry.allocation_id, 0), entry.amount.disk_bytes) for entry in lent)
-    view = view_from(node, row, account.beside(claimant), making_room=True, more_volumes_bytes=stays)
-    # The view leaves out the claimant's predecessors. Their load must not be taken for that of the owner.
-    headroom = _headroom(view, usage, account.list_gpus(), row.gpu_faults)
-    headroom = after_end(headroom, lent, claimant.predecessors.in_use)
-    return Balance(view, headroom, frozenset(entry.allocation_id for entry in apart + outdated))
-
-
-def shares_of(
+def compute_free_capacity(
     node: Node,
     row: Onboarding,
-    account: Account,
-    usage: Usage | None,
+    account: LedgerAccount,
+    usage: MachineUsage | None,
+    claimant: Claimant = ANYBODY,
+) -> ClaimantCapacity:
+    """Return what is free for the claimant. The room of unused images counts as free, because the node deletes them
+    when it needs their room."""
+    outdated = account.list_outdated_entries(claimant)
+    apart, lent = (
+        account.list_entries(account.list_never_concurrent(claimant)),
+        account.list_entries(account.list_lenders(claimant)) + outdated,
+    )
+    # The data that the lenders wrote to volumes is part of their lines now, and stays when these end.
+    charges = sum_charges_by_allocation(node) if lent else {}
+    stays = sum(min(charges.get(entry.allocation_id, 0), entry.amount.disk_bytes) for entry in lent)
+    view = build_node_ledger_view(
+        node, row, account.filter_concurrent(claimant), evict_unused_images=True, more_volumes_bytes=stays
+    )
+    # The view leaves out the claimant's predecessors. Their load must not be taken for that of the owner.
+    headroom = _compute_headroom(view, usage, account.list_gpus(), row.gpu_faults)
+    headroom = compute_headroom_after_stop(headroom, lent, claimant.predecessors.in_use)
+    return ClaimantCapacity(view, headroom, frozenset(entry.allocation_id for entry in apart + outdated))
+
+
+def compute_capacity_shares(
+    node: Node,
+    row: Onboarding,
+    account: LedgerAccount,
+    usage: MachineUsage | None,
     claimant: Claimant,
     items: Sequence[LedgerItem],
-) -> tuple[dict[str, Share], LedgerView]:
-    """Return the share of each item, and the ledger without them. Raise Shortage if one does not fit."""
-    outdated, before = account.lendable(claimant), claimant.predecessors
+) -> tuple[dict[str, CapacityShare], LedgerView]:
+    """Return the share of each item, and the ledger without them. Raise ShortageError if one does not fit."""
+    outdated, before = account.list_lendable_keys(claimant), claimant.predecessors
 
     def free_without(keys: frozenset[str]) -> tuple[LedgerView, Headroom]:
-        free = balance(node, row, account, usage, Claimant(claimant.holder, replace(before, outdated=keys)))
+        free = compute_free_capacity(
+            node, row, account, usage, Claimant(claimant.holder, replace(before, outdated=keys))
+        )
         if not free.view.kept_containers.disk_bytes:
             return free.view, free.headroom
-        own_bytes = kept_bytes(node, allocation_id__in=[item.allocation_id for item in items])
-        return resuming(free.view, free.headroom, own_bytes)
+        own_bytes = sum_kept_container_bytes(node, allocation_id__in=[item.allocation_id for item in items])
+        return credit_kept_container_bytes(free.view, free.headroom, own_bytes)
 
     view, headroom = free_without(outdated)
-    shares = {key: Share(amount, outdated) for key, amount in decide(view, items, headroom).items()}
+    shares = {
+        key: CapacityShare(amount, outdated)
+        for key, amount in assign_resources(view, items, headroom).items()
+    }
     if outdated:
         view, headroom = free_without(frozenset())
-        lending = Lending(view, headroom, account.entries[claimant.holder], before.in_use, charges_on(node))
-        shares = lending.share_out(items, outdated) or shares
+        lending = CapacityLender(
+            view, headroom, account.entries[claimant.holder], before.in_use, sum_charges_by_allocation(node)
+        )
+        shares = lending.distribute_capacity(items, outdated) or shares
     return shares, view
 
 
-def view_from(
-    node: Node, row: Onboarding, account: Account, *, making_room: bool = False, more_volumes_bytes: int = 0
+def build_node_ledger_view(
+    node: Node,
+    row: Onboarding,
+    account: LedgerAccount,
+    *,
+    evict_unused_images: bool = False,
+    more_volumes_bytes: int = 0,
 ) -> LedgerView:
     """Return the node's ledger. Of a successor, only what exceeds the room of its lenders counts as committed."""
-    (busy, unused), in_volumes, in_containers = _stored_bytes(node)
-    spare = unused if making_room else 0
-    allocated = account.allocated()
-    view = view_of(
-        amount_of(row, node),
-        [excess(account.held(), allocated)],
+    (busy, unused), in_volumes, in_containers = _load_stored_bytes(node)
+    spare = unused if evict_unused_images else 0
+    allocated = account.sum_allocated()
+    view = build_ledger_view(
+        read_row_resources(row, node),
+        [compute_resource_excess(account.compute_peak_held(), allocated)],
         [allocated],
         volumes_bytes=in_volumes + more_volumes_bytes,
         images_bytes=busy + unused - spare,
@@ -136,11 +169,11 @@ def view_from(
 
 
 @read_once
-def _stored_bytes(node: Node) -> tuple[tuple[int, int], int, int]:
-    return images_held(node), volumes_bytes(node), kept_bytes(node)
+def _load_stored_bytes(node: Node) -> tuple[tuple[int, int], int, int]:
+    return sum_image_bytes(node), sum_settled_volume_bytes(node), sum_kept_container_bytes(node)
 
 
-def used_by_others(view: LedgerView, usage: Usage) -> Resources:
+def estimate_external_usage(view: LedgerView, usage: MachineUsage) -> Resources:
     """Return what other programs use at least: the usage of the machine, less everything that is allocated."""
     used = usage.used()
     stored = view.stored_bytes + view.spare_bytes
@@ -151,8 +184,11 @@ def used_by_others(view: LedgerView, usage: Usage) -> Resources:
     )
 
 
-def _headroom(
-    view: LedgerView, usage: Usage | None, held: Iterable[Gpu] = (), faults: Mapping[str, str] = NO_FAULTS
+def _compute_headroom(
+    view: LedgerView,
+    usage: MachineUsage | None,
+    held: Iterable[Gpu] = (),
+    faults: Mapping[str, str] = NO_FAULTS,
 ) -> Headroom:
     """Return what the machine has free, less the commits that are not in use yet and the disk space that the site
     needs itself."""

@@ -6,14 +6,14 @@ from datetime import datetime
 
 from django.db import transaction
 
-from node.machine.services.hardware import node_event
-from node.machine.services.ledger import lock
-from node.machine.signals import freed
+from node.machine.services.hardware import record_node_event
+from node.machine.services.ledger import lock_ledger
+from node.machine.signals import capacity_freed
 from node.models import Node, Onboarding, Reservation
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 
 
-def drain(
+def mark_node_draining(
     node: Node, *, reason: str, actor: str, now: datetime, move: bool = False, until: datetime | None = None
 ) -> bool:
     """Start to drain the node. Return False when it was draining before; then only its terms change.
@@ -23,18 +23,18 @@ def drain(
     """
     with transaction.atomic():
         if Onboarding.objects.filter(node=node).exists():
-            lock(node)
-        begun = Node.objects.filter(pk=node.pk, draining_at=None).update(draining_at=now, drained_at=None)
+            lock_ledger(node)
+        started = Node.objects.filter(pk=node.pk, draining_at=None).update(draining_at=now, drained_at=None)
         Node.objects.filter(pk=node.pk).update(drain_reason=reason, vacating=move, vacate_by=until)
-        if begun:
+        if started:
             text = "draining: accepts no new work" + (f" ({reason})" if reason else "")
-            node_event(node, "draining", text, actor=actor, reason=reason)
-        changed(f"node.{node.pk}")
-    drained(node, now)
-    return bool(begun)
+            record_node_event(node, "draining", text, actor=actor, reason=reason)
+        publish_live_update(f"node.{node.pk}")
+    mark_drained_if_empty(node, now)
+    return bool(started)
 
 
-def undrain(node: Node, *, actor: str) -> bool:
+def clear_node_draining(node: Node, *, actor: str) -> bool:
     """Let the node accept work again. Return False when it was not draining."""
     with transaction.atomic():
         ended = (
@@ -43,12 +43,12 @@ def undrain(node: Node, *, actor: str) -> bool:
             .update(draining_at=None, drained_at=None, drain_reason="", vacating=False, vacate_by=None)
         )
         if ended:
-            node_event(node, "draining", "accepts work again", actor=actor)
-            freed.send(sender=None, node_id=node.pk)
+            record_node_event(node, "draining", "accepts work again", actor=actor)
+            capacity_freed.send(sender=None, node_id=node.pk)
     return bool(ended)
 
 
-def drained(node: Node, now: datetime) -> bool:
+def mark_drained_if_empty(node: Node, now: datetime) -> bool:
     """Record, once, that nothing runs any more on a draining node. Return whether this call recorded it."""
     if Reservation.objects.filter(node=node).exists():
         return False
@@ -57,5 +57,5 @@ def drained(node: Node, now: datetime) -> bool:
             Node.objects.filter(pk=node.pk, drained_at=None).exclude(draining_at=None).update(drained_at=now)
         )
         if done:
-            node_event(node, "drained", "drained: nothing runs here any more")
+            record_node_event(node, "drained", "drained: nothing runs here any more")
     return bool(done)

@@ -12,14 +12,14 @@ from node.machine.rules.gpu_arithmetic import sort_gpus
 from node.machine.rules.gpu_state import GpuState, find_gpu_states, make_gpu_key
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse, HardwareFacts
-from node.machine.services.balance import account_on
-from node.machine.services.hardware import node_event
-from node.machine.services.ledger import lock, offer_of
-from node.machine.signals import freed
+from node.machine.services.balance import load_ledger_account
+from node.machine.services.hardware import record_node_event
+from node.machine.services.ledger import find_onboarding, lock_ledger
+from node.machine.signals import capacity_freed
 from node.models import Node, Onboarding
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended, notify_operators
-from node.selectors import amount_of
+from node.notice.services import mark_cause_resolved, notify_operators
+from node.selectors import read_row_resources
 
 REASON_MAX = 300
 
@@ -27,22 +27,22 @@ REASON_MAX = 300
 def read_gpu_states(node: Node, uses: Iterable[GpuUse]) -> list[GpuState]:
     """Return the state of each card that the machine has, and of each offered one that it has lost."""
     installed = HardwareFacts.parse(node.hardware).gpus
-    offer = offer_of(node)
+    offer = find_onboarding(node)
     if offer is None or not offer.gpus:
         return find_gpu_states(sort_gpus(installed), uses)
-    cards = {gpu.identity: gpu for gpu in (*installed, *amount_of(offer, node).gpus)}
-    held = account_on(node, timezone.now()).list_gpus()
+    cards = {gpu.identity: gpu for gpu in (*installed, *read_row_resources(offer, node).gpus)}
+    held = load_ledger_account(node, timezone.now()).list_gpus()
     return find_gpu_states(sort_gpus(cards.values()), uses, held, offer.gpu_faults)
 
 
 @transaction.atomic
 def record_gpu_fault(node: Node, gpu: Gpu, reason: str) -> None:
     """Take a card out of use, and notify the operators if that is news."""
-    offer, key, reason = lock(node), make_gpu_key(gpu), reason[:REASON_MAX]
+    offer, key, reason = lock_ledger(node), make_gpu_key(gpu), reason[:REASON_MAX]
     Onboarding.objects.filter(pk=offer.pk).update(gpu_faults=offer.gpu_faults | {key: reason})
     if key in offer.gpu_faults:
         return
-    node_event(node, "hardware", f"{gpu.label} is faulty: {reason}")
+    record_node_event(node, "hardware", f"{gpu.label} is faulty: {reason}")
     notify_operators(
         Kind.GPU_FAULTY,
         key=f"{node.pk}:{key}",
@@ -56,10 +56,10 @@ def record_gpu_fault(node: Node, gpu: Gpu, reason: str) -> None:
 @transaction.atomic
 def clear_gpu_fault(node: Node, key: str, event: str) -> None:
     """Forget the fault of a card, so that waiting work may have it. `event` is the line for the node's timeline."""
-    offer = lock(node)
+    offer = lock_ledger(node)
     if offer.gpu_faults.pop(key, None) is None:
         return
     Onboarding.objects.filter(pk=offer.pk).update(gpu_faults=offer.gpu_faults)
-    node_event(node, "hardware", event)
-    mended(Kind.GPU_FAULTY, key=f"{node.pk}:{key}")
-    freed.send(sender=None, node_id=node.pk)
+    record_node_event(node, "hardware", event)
+    mark_cause_resolved(Kind.GPU_FAULTY, key=f"{node.pk}:{key}")
+    capacity_freed.send(sender=None, node_id=node.pk)

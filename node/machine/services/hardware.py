@@ -11,19 +11,19 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_once
-from node.alarm.services import disk_tell
-from node.machine.rules.hardware import HardwareFacts, Usage, UsageDocument
+from node.alarm.services import notify_if_disk_full
+from node.machine.rules.hardware import HardwareFacts, MachineUsage, UsageDocument
 from node.models import ForeignContainer, Node, NodeEvent, UsageSample
-from node.outside import OUTSIDE, Probe
-from node.pages.live import changed
-from node.selectors import latest_sample
-from node.workers.rules import is_here
+from node.outside import OUTSIDE, HardwareProbe
+from node.pages.live import publish_live_update
+from node.selectors import find_latest_usage_sample
+from node.workers.rules import is_local_node
 
 # The kind of the event that a node's worker writes when it has started.
 WORKER_STARTED = "worker"
 
 
-def probe() -> Probe:
+def require_machine_probe() -> HardwareProbe:
     """Return the probe of this machine. Raise Refusal in a process that has none."""
     if OUTSIDE.probe is None:
         raise Refusal(
@@ -35,12 +35,12 @@ def probe() -> Probe:
     return OUTSIDE.probe
 
 
-def hardware_of(node: Node) -> HardwareFacts:
+def load_hardware_facts(node: Node) -> HardwareFacts:
     """Return the node's hardware as its worker has measured it; before the first measurement, as this process sees
     it."""
-    if node.hardware or not is_here(node.pk):
+    if node.hardware or not is_local_node(node.pk):
         return HardwareFacts.parse(node.hardware)
-    return HardwareFacts.parse(probe().hardware())
+    return HardwareFacts.parse(require_machine_probe().hardware())
 
 
 @read_once
@@ -49,13 +49,13 @@ def usage_of(node: Node) -> UsageDocument | None:
 
     Return None when this process has no probe, or when nothing was measured there yet.
     """
-    if is_here(node.pk):
+    if is_local_node(node.pk):
         return OUTSIDE.probe.usage() if OUTSIDE.probe is not None else None
-    sample = latest_sample(node)
+    sample = find_latest_usage_sample(node)
     if sample is None:
         return None
     facts = HardwareFacts.parse(node.hardware)
-    return Usage(
+    return MachineUsage(
         cpu_percent=sample.cpu_percent,
         cpu_centicores=facts.cpu_centicores,
         ram_bytes=facts.ram_bytes,
@@ -63,28 +63,28 @@ def usage_of(node: Node) -> UsageDocument | None:
         disk_bytes=facts.disk_bytes,
         disk_used_bytes=sample.disk_used_bytes,
         disk_free_bytes=max(0, facts.disk_bytes - sample.disk_used_bytes),
-        gpus=Usage.parse({"gpus": sample.gpus}).gpus,
+        gpus=MachineUsage.parse({"gpus": sample.gpus}).gpus,
     ).document()
 
 
-def usage_now(node: Node) -> Usage:
+def require_machine_usage(node: Node) -> MachineUsage:
     """Return the usage as `usage_of` does. Raise Refusal when it is unknown."""
-    if is_here(node.pk):
-        return Usage.parse(probe().usage())
-    found = usage_of(node)
-    if found is None:
+    if is_local_node(node.pk):
+        return MachineUsage.parse(require_machine_probe().usage())
+    document = usage_of(node)
+    if document is None:
         raise Refusal(
             "not_measured",
             f"the usage of {node.name} has not been measured yet",
             status=503,
             hint="try again when the worker of that node runs",
         )
-    return Usage.parse(found)
+    return MachineUsage.parse(document)
 
 
-def record_facts(node: Node) -> HardwareFacts:
+def record_hardware_facts(node: Node) -> HardwareFacts:
     """Measure the hardware and store it with the node. A change is a line of the node's timeline."""
-    document = probe().hardware()
+    document = require_machine_probe().hardware()
     facts = HardwareFacts.parse(document)
     before, hostname = Node.objects.values_list("hardware", "hostname").get(pk=node.pk)
     if (before, hostname) == (document, facts.hostname[:255]):
@@ -92,18 +92,18 @@ def record_facts(node: Node) -> HardwareFacts:
     with transaction.atomic():
         Node.objects.filter(pk=node.pk).update(hardware=document, hostname=facts.hostname[:255])
         node.hardware, node.hostname = document, facts.hostname[:255]
-        if before and HardwareFacts.parse(before).resources() != facts.resources():
-            node_event(node, "hardware", "the hardware has changed", before=before, after=document)
+        if before and HardwareFacts.parse(before).to_resources() != facts.to_resources():
+            record_node_event(node, "hardware", "the hardware has changed", before=before, after=document)
     return facts
 
 
-def record_sample(node: Node) -> UsageSample:
+def record_usage_sample(node: Node) -> UsageSample:
     """Measure the present usage and store it as a sample.
 
     A sample is not a heartbeat: a node that was lost sends one only after it has removed the work that it no longer
     has (`workers.runtime.heartbeat`).
     """
-    usage = Usage.parse(probe().usage())
+    usage = MachineUsage.parse(require_machine_probe().usage())
     with transaction.atomic():
         sample = UsageSample.objects.create(
             node=node,
@@ -113,15 +113,15 @@ def record_sample(node: Node) -> UsageSample:
             disk_used_bytes=usage.disk_used_bytes,
             gpus=[use.document() for use in usage.gpus],
         )
-        changed(f"node.{node.pk}")
-        disk_tell(node, usage)
+        publish_live_update(f"node.{node.pk}")
+        notify_if_disk_full(node, usage)
     return sample
 
 
-def node_event(node: Node, kind: str, text: str, actor: str = "", **data: Any) -> NodeEvent:
+def record_node_event(node: Node, kind: str, text: str, actor: str = "", **data: Any) -> NodeEvent:
     """Write a line of the node's timeline; `actor` is a DID, empty for the node itself."""
     event = NodeEvent.objects.create(node=node, kind=kind, text=text, actor=actor, data=data)
-    changed(f"node.{node.pk}")
+    publish_live_update(f"node.{node.pk}")
     return event
 
 
@@ -139,7 +139,7 @@ FIELDS = (
 )
 
 
-def external_containers_record(
+def record_external_containers(
     node: Node, executor: str, seen: Iterable[ForeignContainer], now: datetime
 ) -> int:
     """Store the external containers that are on the engine now, and delete the rows of others. Return how many there
@@ -155,7 +155,7 @@ def external_containers_record(
             unique_fields=["node", "executor", "container_id"],
             update_fields=FIELDS,
         )
-        known = ForeignContainer.objects.filter(node=node, executor=executor)
-        known.exclude(container_id__in=[row.container_id for row in rows]).delete()
-        changed(f"node.{node.pk}")
+        stored = ForeignContainer.objects.filter(node=node, executor=executor)
+        stored.exclude(container_id__in=[row.container_id for row in rows]).delete()
+        publish_live_update(f"node.{node.pk}")
     return len(rows)

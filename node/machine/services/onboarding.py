@@ -13,28 +13,35 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from node.actors.registry import Call
 from node.machine.rules.gpu_state import make_gpu_key
-from node.machine.rules.hardware import HardwareFacts, Usage
-from node.machine.rules.instances import public_id
-from node.machine.rules.ledger import Headroom, not_onboarded
-from node.machine.rules.onboarding import Limits, Offer, decide, make_default_offer, read_offer, refused
-from node.machine.rules.quantities import show_bytes, show_cores
-from node.machine.rules.resources import Resources, add
+from node.machine.rules.hardware import HardwareFacts, MachineUsage
+from node.machine.rules.instances import to_public_allocation_id
+from node.machine.rules.ledger import Headroom, build_not_onboarded_refusal
+from node.machine.rules.onboarding import (
+    OnboardingLimits,
+    OnboardingOffer,
+    build_onboarding_refusal,
+    make_default_offer,
+    parse_onboarding_offer,
+    validate_onboarding_offer,
+)
+from node.machine.rules.quantities import format_byte_size, format_cores
+from node.machine.rules.resources import Resources, add_resources
 from node.machine.services.gpus import clear_gpu_fault
-from node.machine.services.granting import IMAGES
-from node.machine.services.hardware import hardware_of, node_event, usage_now
-from node.machine.services.kept import kept_drop
-from node.machine.services.ledger import expire, ledger, lock
-from node.machine.signals import freed
+from node.machine.services.grants import IMAGES
+from node.machine.services.hardware import load_hardware_facts, record_node_event, require_machine_usage
+from node.machine.services.kept_containers import remove_kept_containers
+from node.machine.services.ledger import delete_expired_reservations, ledger, lock_ledger
+from node.machine.signals import capacity_freed
 from node.models import Node, Onboarding, Reservation
-from node.selectors import amount_of
-from node.wake import node_queue, wake
+from node.selectors import read_row_resources
+from node.wake import enqueue_on_commit, format_node_queue
 
 NO_LONGER_OFFERED = "a faulty GPU is no longer offered"
 
 
-def limits() -> Limits:
+def build_onboarding_limits() -> OnboardingLimits:
     """Return the site's limits."""
-    return Limits(
+    return OnboardingLimits(
         min_centicores=NUMBERS.onboard_min_cores * 100,
         min_percent=NUMBERS.onboard_min_percent,
         max_percent=NUMBERS.onboard_max_percent,
@@ -52,18 +59,20 @@ def onboard(
 ) -> Resources:
     """Onboard a part of the machine, or change that part. Raise Refusal with every broken limit.
 
-    `resources`, `gpus`: see `node.machine.rules.onboarding.read_offer`. The offer must cover what is promised
+    `resources`, `gpus`: see `node.machine.rules.onboarding.parse_onboarding_offer`. The offer must cover what is promised
     already.
     """
-    facts, usage = hardware_of(call.node), usage_now(call.node)
+    facts, usage = load_hardware_facts(call.node), require_machine_usage(call.node)
 
     @transaction.atomic
     def write() -> Resources:
-        before = lock(call.node) if status(call.node) else None
-        offer, unreadable = read_offer(resources, gpus, no_gpu, facts, find_base_offer(before, facts, usage))
+        before = lock_ledger(call.node) if is_onboarded(call.node) else None
+        offer, unreadable = parse_onboarding_offer(
+            resources, gpus, no_gpu, facts, find_base_offer(before, facts, usage)
+        )
         if unreadable:
-            raise refused("bad_request", unreadable)
-        return _write(call, offer, facts, usage, before, provisional=provisional)
+            raise build_onboarding_refusal("bad_request", unreadable)
+        return _save_offer(call, offer, facts, usage, before, provisional=provisional)
 
     try:
         return write()
@@ -72,16 +81,19 @@ def onboard(
         return write()
 
 
-def find_base_offer(current: Onboarding | None, facts: HardwareFacts, usage: Usage) -> Offer:
+def find_base_offer(current: Onboarding | None, facts: HardwareFacts, usage: MachineUsage) -> OnboardingOffer:
     """Return what an onboarding without choices would offer: the owner's earlier choices, or else the defaults."""
     if current is None or current.provisional:
         return make_default_offer(
-            facts, limits(), ram_free_bytes=usage.ram_free_bytes, disk_free_bytes=usage.disk_free_bytes
+            facts,
+            build_onboarding_limits(),
+            ram_free_bytes=usage.ram_free_bytes,
+            disk_free_bytes=usage.disk_free_bytes,
         )
-    amount = amount_of(current)
+    amount = read_row_resources(current)
     # An owner whose machine had no GPU has made no choice about them.
     gpus = facts.refresh_gpus(amount.gpus) if amount.gpus or current.no_gpu else None
-    return Offer(amount.cpu_centicores, amount.ram_bytes, amount.disk_bytes, gpus, current.no_gpu)
+    return OnboardingOffer(amount.cpu_centicores, amount.ram_bytes, amount.disk_bytes, gpus, current.no_gpu)
 
 
 def list_gpu_notes(facts: HardwareFacts, offered: Resources) -> list[str]:
@@ -95,11 +107,11 @@ def list_gpu_notes(facts: HardwareFacts, offered: Resources) -> list[str]:
     return notes
 
 
-def _write(
+def _save_offer(
     call: Call,
-    offer: Offer,
+    offer: OnboardingOffer,
     facts: HardwareFacts,
-    usage: Usage,
+    usage: MachineUsage,
     before: Onboarding | None,
     *,
     provisional: bool,
@@ -107,13 +119,13 @@ def _write(
     node = call.node
     view = ledger(node)
     held = view.allocated
-    amount = decide(
+    amount = validate_onboarding_offer(
         offer,
         facts,
-        limits=limits(),
+        limits=build_onboarding_limits(),
         disk_free_bytes=usage.disk_free_bytes + held.disk_bytes + view.stored_bytes,
-        headroom=_headroom(usage, held),
-        reserved=add(view.committed, held),
+        headroom=_compute_headroom(usage, held),
+        reserved=add_resources(view.committed, held),
         before=view.onboarded,
     )
     values: dict[str, object] = {
@@ -126,40 +138,40 @@ def _write(
     }
     if before is None:
         Onboarding.objects.create(node=node, **values)
-        wake(IMAGES, queue=node_queue(node.pk))  # it builds the helper images
+        enqueue_on_commit(IMAGES, queue=format_node_queue(node.pk))  # it builds the helper images
     else:
         Onboarding.objects.filter(pk=before.pk).update(**values, updated_at=timezone.now())
         for key in before.gpu_faults.keys() - map(make_gpu_key, amount.gpus):
             clear_gpu_fault(node, key, NO_LONGER_OFFERED)
     text = (
         f"{'onboarded' if before is None else 'changed the onboarded resources to'} "
-        f"{show_cores(amount.cpu_centicores)}, {show_bytes(amount.ram_bytes)} of memory, "
-        f"{show_bytes(amount.disk_bytes)} of disk, {len(amount.gpus)} GPUs"
+        f"{format_cores(amount.cpu_centicores)}, {format_byte_size(amount.ram_bytes)} of memory, "
+        f"{format_byte_size(amount.disk_bytes)} of disk, {len(amount.gpus)} GPUs"
     )
-    node_event(node, "onboarding", text, actor=call.invoker.did, onboarded=amount.document())
-    freed.send(sender=None, node_id=node.pk)
+    record_node_event(node, "onboarding", text, actor=call.invoker.did, onboarded=amount.document())
+    capacity_freed.send(sender=None, node_id=node.pk)
     return amount
 
 
-def offboard(call: Call) -> None:
+def offboard_machine(call: Call) -> None:
     """Offboard the machine, and remove its kept containers. Raise Refusal while an allocation is committed or runs."""
     node = call.node
-    expire(call.now)
+    delete_expired_reservations(call.now)
     with transaction.atomic():
-        row = lock(node)
+        row = lock_ledger(node)
         lines = list(Reservation.objects.filter(node=node).order_by("allocation_id"))
         if lines:
             raise Refusal(
                 "work_is_running",
                 f"{len(lines)} allocations hold resources of this machine: "
-                + ", ".join(public_id(line.allocation_id) for line in lines[:20]),
+                + ", ".join(to_public_allocation_id(line.allocation_id) for line in lines[:20]),
                 status=409,
                 hint="shut their deployments down first",
                 reasons=tuple(
                     Reason(
                         "running",
-                        f"{public_id(line.allocation_id)} is {line.state}",
-                        public_id(line.allocation_id),
+                        f"{to_public_allocation_id(line.allocation_id)} is {line.state}",
+                        to_public_allocation_id(line.allocation_id),
                         hint=f"{DMS} stop {line.deployment_id}",
                     )
                     for line in lines
@@ -168,22 +180,22 @@ def offboard(call: Call) -> None:
         for key in row.gpu_faults:
             clear_gpu_fault(node, key, NO_LONGER_OFFERED)
         row.delete()
-        kept_drop(node=node)
-        node_event(node, "onboarding", "offboarded", actor=call.invoker.did)
+        remove_kept_containers(node=node)
+        record_node_event(node, "onboarding", "offboarded", actor=call.invoker.did)
 
 
-def status(node: Node) -> bool:
+def is_onboarded(node: Node) -> bool:
     """Say whether the node is onboarded."""
     return Onboarding.objects.filter(node=node).exists()
 
 
 def require_onboarded(node: Node) -> None:
     """Raise Refusal when the node is not onboarded."""
-    if not status(node):
-        raise not_onboarded()
+    if not is_onboarded(node):
+        raise build_not_onboarded_refusal()
 
 
-def _headroom(usage: Usage, held: Resources) -> Headroom:
+def _compute_headroom(usage: MachineUsage, held: Resources) -> Headroom:
     """Return what is free on the machine now. What the node's own allocations use counts as free."""
     vram = {gpu.identity: gpu.vram_bytes for gpu in held.gpus}
     return Headroom(

@@ -15,47 +15,58 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import can_see_all_deployments
-from node.machine.rules.instances import public_id
-from node.machine.rules.ports import LOOPBACK, PortRange, PortRanges, draw, port_at, static_reasons
+from node.machine.rules.instances import to_public_allocation_id
+from node.machine.rules.ports import (
+    LOOPBACK,
+    PortRange,
+    PortRanges,
+    choose_dynamic_ports,
+    extract_local_port,
+    list_static_port_conflicts,
+)
 from node.models import Node, Peer, PortReservation, Reservation
 from node.outside import OUTSIDE
 from node.selectors import ports_visible_to
-from node.workers.rules import is_here
+from node.workers.rules import is_local_node
 
 DEPLOYMENT_SHOWN = 8  # the letters of a deployment's id that people see
 
 
-def port_range() -> PortRange:
+def get_default_port_range() -> PortRange:
     """Return the range from which this site gives ports to other sites, unless a node's owner has set one."""
     return PortRange(NUMBERS.port_range_from, NUMBERS.port_range_to)
 
 
-def port_ranges(node: Node, *, own: bool) -> PortRanges:
+def resolve_port_ranges(node: Node, *, own: bool) -> PortRanges:
     """Return the ports that the node offers to people of its own site, or to other sites."""
-    return PortRanges.of(node.preferences, own, port_range(), NUMBERS.port_own_from)
+    return PortRanges.from_preferences(node.preferences, own, get_default_port_range(), NUMBERS.port_own_from)
 
 
-def lowest_port() -> int:
+def compute_lowest_public_port() -> int:
     """Return the lowest public port that a node of this site offers to its own people."""
     nodes = Node.objects.all()
-    return min((port_ranges(node, own=True).named.low for node in nodes), default=NUMBERS.port_own_from)
+    return min(
+        (resolve_port_ranges(node, own=True).named.low for node in nodes), default=NUMBERS.port_own_from
+    )
 
 
-def ports_pass_on(node_ids: Collection[UUID]) -> None:
+def transfer_ports_to_heirs(node_ids: Collection[UUID]) -> None:
     """Give each port that has heirs to the allocation that may start first: the one with the fewest predecessors."""
-    for node_id, ports in _with_heirs(node_ids).items():
+    for node_id, ports in _list_ports_with_heirs(node_ids).items():
         rows = list(PortReservation.objects.filter(node_id=node_id, port__in=ports).order_by("pk"))
         lines = Reservation.objects.filter(allocation_id__in={row.allocation_id for row in rows})
-        place = {name: len(ids) for name, ids in lines.values_list("allocation_id", "predecessors")}
+        predecessor_counts = {
+            name: len(ids) for name, ids in lines.values_list("allocation_id", "predecessors")
+        }
         first: dict[int, PortReservation] = {}
-        for row in sorted(rows, key=lambda row: place.get(row.allocation_id, 0)):
+        for row in sorted(rows, key=lambda row: predecessor_counts.get(row.allocation_id, 0)):
             first.setdefault(row.port, row)
         if due := {row.port: row.pk for row in first.values() if row.heir}:
             PortReservation.objects.filter(node_id=node_id, port__in=due, heir=False).update(heir=True)
             PortReservation.objects.filter(pk__in=due.values()).update(heir=False)
 
 
-def _with_heirs(node_ids: Collection[UUID]) -> dict[UUID, set[int]]:
+def _list_ports_with_heirs(node_ids: Collection[UUID]) -> dict[UUID, set[int]]:
     by_node: dict[UUID, set[int]] = {}
     for node_id, port in PortReservation.objects.filter(node__in=node_ids, heir=True).values_list(
         "node", "port"
@@ -70,7 +81,7 @@ class PortAllocator:
     The database's unique constraint decides: when two transactions draw the same port, one is refused and reserves
     none. `asker` is who reads the refusals: they name what holds a port only as far as this person may see it.
     `apart`: allocations that never run beside those of this allocator, or share ports with them. Their ports count
-    as free, and are reserved as an heir; `ports_pass_on` then settles who holds them.
+    as free, and are reserved as an heir; `transfer_ports_to_heirs` then settles who holds them.
     """
 
     def __init__(
@@ -84,7 +95,7 @@ class PortAllocator:
         apart: frozenset[str] = frozenset(),
     ) -> None:
         self.node = node
-        self.ranges = PortRanges(allowed, allowed) if allowed else port_ranges(node, own=own)
+        self.ranges = PortRanges(allowed, allowed) if allowed else resolve_port_ranges(node, own=own)
         self.random = random or SystemRandom()
         self._own, self._asker, self._apart = own, asker, apart
 
@@ -92,14 +103,14 @@ class PortAllocator:
         """Reserve all of `ports` for the allocation, or reserve none and raise Refusal with every reason."""
         if not ports:
             return
-        held = self._held()
-        reasons = static_reasons(
+        held = self._load_held_ports()
+        reasons = list_static_port_conflicts(
             ports,
             allocation_id=allocation_id,
             held=held,
-            busy=self.busy,
+            busy=self.is_port_busy,
             allowed=self.ranges.named,
-            holder=self.holder,
+            holder=self.describe_holder,
         )
         if reasons:
             raise Refusal(
@@ -108,24 +119,24 @@ class PortAllocator:
                 status=409,
                 reasons=reasons,
             )
-        self._hold(allocation_id, [port for port in ports if port not in held])
+        self._insert_reservations(allocation_id, [port for port in ports if port not in held])
 
     def allocate_random(
         self, allocation_id: str, num_ports: int, names: Sequence[str] = (), former: Sequence[int] = ()
     ) -> list[int]:
         """Reserve `num_ports` more ports for the allocation, and return them. Each of `names` leads to the same port
         each time, if it is free and there is no `former` number for it."""
-        ports = draw(
+        ports = choose_dynamic_ports(
             num_ports,
-            held=self._held(),
-            busy=self.busy,
+            held=self._load_held_ports(),
+            busy=self.is_port_busy,
             allowed=self.ranges.drawn,
             random=self.random,
             names=names,
-            inherited=self._inherited,
+            inherited=self._inherited_ports,
             former=former,
         )
-        self._hold(allocation_id, ports)
+        self._insert_reservations(allocation_id, ports)
         return ports
 
     def allocated(self, ports: Iterable[int]) -> bool:
@@ -142,49 +153,49 @@ class PortAllocator:
 
     def ports_available(self, num_ports: int) -> bool:
         """Say whether at least `num_ports` ports of the range are free."""
-        return self.ranges.drawn.free_count(self._held()) >= num_ports
+        return self.ranges.drawn.count_free(self._load_held_ports()) >= num_ports
 
     def release(self, allocation_id: str) -> None:
         """Release the ports of the allocation, if it has any."""
         PortReservation.objects.filter(node=self.node, allocation_id=allocation_id).delete()
 
-    def held(self) -> dict[int, str]:
+    def list_held_ports(self) -> dict[int, str]:
         """Return which allocation holds which port."""
-        return self._held()
+        return self._load_held_ports()
 
-    def _held(self) -> dict[int, str]:
+    def _load_held_ports(self) -> dict[int, str]:
         rows = PortReservation.objects.filter(node=self.node).order_by("-heir")
         return {
             port: name for port, name in rows.values_list("port", "allocation_id") if name not in self._apart
         }
 
     @cached_property
-    def _inherited(self) -> frozenset[int]:
+    def _inherited_ports(self) -> frozenset[int]:
         rows = PortReservation.objects.filter(node=self.node, allocation_id__in=self._apart)
         return frozenset(rows.values_list("port", flat=True))
 
-    def busy(self, port: int) -> bool:
+    def is_port_busy(self, port: int) -> bool:
         """Say whether a site on this machine needs the port, or another program listens on it. For another machine this
         process cannot know it; there the start of the allocation shows it."""
         return (
-            is_here(self.node.pk)
-            and port not in self._inherited
-            and (port in self._sites or (OUTSIDE.probe is not None and OUTSIDE.probe.port_busy(port)))
+            is_local_node(self.node.pk)
+            and port not in self._inherited_ports
+            and (port in self._site_ports or (OUTSIDE.probe is not None and OUTSIDE.probe.is_port_busy(port)))
         )
 
     @cached_property
-    def _sites(self) -> Mapping[int, str]:
+    def _site_ports(self) -> Mapping[int, str]:
         """The ports that this site and its neighbours on the machine need, also while these do not run."""
-        here = [*LOOPBACK, *filter(None, [str(self.node.hardware.get("address") or "")])]
-        near = Peer.objects.filter(reduce(or_, (Q(used_address__contains=host) for host in here)))
-        found = {
+        local_hosts = [*LOOPBACK, *filter(None, [str(self.node.hardware.get("address") or "")])]
+        near = Peer.objects.filter(reduce(or_, (Q(used_address__contains=host) for host in local_hosts)))
+        neighbour_ports = {
             port: f"the site {name}"
             for name, address in near.values_list("name", "used_address")
-            if (port := port_at(address, here))
+            if (port := extract_local_port(address, local_hosts))
         }
-        return found | (OUTSIDE.site_ports() if OUTSIDE.site_ports is not None else {})
+        return neighbour_ports | (OUTSIDE.site_ports() if OUTSIDE.site_ports is not None else {})
 
-    def holder(self, port: int) -> str:
+    def describe_holder(self, port: int) -> str:
         """Return what holds the port, as far as the asker may know it; empty otherwise."""
         asker = self._asker
         if asker is None:
@@ -193,22 +204,22 @@ class PortAllocator:
         if row is not None:
             if not ports_visible_to(asker).filter(pk=row.pk).exists():
                 return ""
-            deployment, _, name = public_id(row.allocation_id).partition("_")
+            deployment, _, name = to_public_allocation_id(row.allocation_id).partition("_")
             return f"allocation {name} of deployment {deployment[:DEPLOYMENT_SHOWN]}" if name else "a bid"
-        if not self._own or not is_here(self.node.pk):
+        if not self._own or not is_local_node(self.node.pk):
             return ""
-        if port in self._sites:
-            return self._sites[port]
+        if port in self._site_ports:
+            return self._site_ports[port]
         return (
             OUTSIDE.port_holder(port, can_see_all_deployments(asker))
             if OUTSIDE.port_holder is not None
             else ""
         )
 
-    def _hold(self, allocation_id: str, ports: Sequence[int]) -> None:
+    def _insert_reservations(self, allocation_id: str, ports: Sequence[int]) -> None:
         rows = [
             PortReservation(
-                node=self.node, port=port, allocation_id=allocation_id, heir=port in self._inherited
+                node=self.node, port=port, allocation_id=allocation_id, heir=port in self._inherited_ports
             )
             for port in ports
         ]
@@ -216,10 +227,10 @@ class PortAllocator:
             with transaction.atomic():
                 PortReservation.objects.bulk_create(rows)
         except IntegrityError:
-            named = ", ".join(map(str, ports))
+            port_list = ", ".join(map(str, ports))
             raise Refusal(
                 "ports_not_available",
-                f"cannot allocate port {named}: another allocation has just reserved one of them",
+                f"cannot allocate port {port_list}: another allocation has just reserved one of them",
                 status=409,
                 hint="try again",
             ) from None

@@ -8,9 +8,9 @@ from enum import StrEnum
 from typing import Final
 
 # Every person has this capability. One who has lost it gets no notices.
-LISTENS: Final = "/dms/notice/list"
+RECIPIENT_CAPABILITY: Final = "/dms/notice/list"
 # Operators and admins have this one.
-OPERATES: Final = "/dms/node/drain"
+OPERATOR_CAPABILITY: Final = "/dms/node/drain"
 
 
 class Kind(StrEnum):
@@ -49,7 +49,7 @@ class Way(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class About:
+class NoticeKindInfo:
     """How pages show a kind. `operators`: it concerns the site, and not a person's work."""
 
     label: str
@@ -63,33 +63,39 @@ class About:
         return self.colour in ("orange", "red")
 
 
-ABOUT: Final[Mapping[Kind, About]] = {
-    Kind.ENDED: About("Work has ended", "circle-check", "green"),
-    Kind.FAILED: About("Work has failed", "circle-x", "red"),
-    Kind.RESTARTING: About("A service keeps restarting", "refresh", "orange"),
-    Kind.WENT_BACK: About("A change went back to an earlier version", "history", "orange"),
-    Kind.LEFT_QUEUE: About("Work has left the queue", "player-play", "blue"),
-    Kind.NEARLY_USED: About("Time or quota is nearly used", "clock", "orange"),
-    Kind.MUST_MOVE: About("Work has to move", "arrows-exchange", "orange"),
-    Kind.SHARED: About("Something is shared with you", "user-plus", "blue"),
-    Kind.BUDGET: About("A budget is nearly or wholly spent", "coins", "orange"),
-    Kind.NODE_LOST: About("A machine is offline", "server-2", "orange"),
-    Kind.NEW_LEADER: About("Another host leads the site", "arrows-exchange", "orange", operators=True),
-    Kind.SITE_LOST: About("A site is offline", "world", "orange"),
-    Kind.BACK_ONLINE: About("A machine or site is back", "circle-check", "green"),
-    Kind.SITE_LATE: About("This site is late", "clock", "orange", operators=True),
-    Kind.DISK_FULL: About("A disk is nearly full", "database", "orange", operators=True),
-    Kind.GPU_FAULTY: About("A GPU is faulty", "cpu", "red", operators=True),
-    Kind.FIREWALL_DOWN: About("A firewall is down", "shield-lock", "red", operators=True),
-    Kind.BACKUP_FAILED: About("A backup or its proof has failed", "archive", "red", operators=True),
-    Kind.EXPIRING: About("A certificate or grant is about to end", "certificate", "orange", operators=True),
-    Kind.CONTRACT: About(
+NOTICE_KIND_INFO: Final[Mapping[Kind, NoticeKindInfo]] = {
+    Kind.ENDED: NoticeKindInfo("Work has ended", "circle-check", "green"),
+    Kind.FAILED: NoticeKindInfo("Work has failed", "circle-x", "red"),
+    Kind.RESTARTING: NoticeKindInfo("A service keeps restarting", "refresh", "orange"),
+    Kind.WENT_BACK: NoticeKindInfo("A change went back to an earlier version", "history", "orange"),
+    Kind.LEFT_QUEUE: NoticeKindInfo("Work has left the queue", "player-play", "blue"),
+    Kind.NEARLY_USED: NoticeKindInfo("Time or quota is nearly used", "clock", "orange"),
+    Kind.MUST_MOVE: NoticeKindInfo("Work has to move", "arrows-exchange", "orange"),
+    Kind.SHARED: NoticeKindInfo("Something is shared with you", "user-plus", "blue"),
+    Kind.BUDGET: NoticeKindInfo("A budget is nearly or wholly spent", "coins", "orange"),
+    Kind.NODE_LOST: NoticeKindInfo("A machine is offline", "server-2", "orange"),
+    Kind.NEW_LEADER: NoticeKindInfo(
+        "Another host leads the site", "arrows-exchange", "orange", operators=True
+    ),
+    Kind.SITE_LOST: NoticeKindInfo("A site is offline", "world", "orange"),
+    Kind.BACK_ONLINE: NoticeKindInfo("A machine or site is back", "circle-check", "green"),
+    Kind.SITE_LATE: NoticeKindInfo("This site is late", "clock", "orange", operators=True),
+    Kind.DISK_FULL: NoticeKindInfo("A disk is nearly full", "database", "orange", operators=True),
+    Kind.GPU_FAULTY: NoticeKindInfo("A GPU is faulty", "cpu", "red", operators=True),
+    Kind.FIREWALL_DOWN: NoticeKindInfo("A firewall is down", "shield-lock", "red", operators=True),
+    Kind.BACKUP_FAILED: NoticeKindInfo("A backup or its proof has failed", "archive", "red", operators=True),
+    Kind.EXPIRING: NoticeKindInfo(
+        "A certificate or grant is about to end", "certificate", "orange", operators=True
+    ),
+    Kind.CONTRACT: NoticeKindInfo(
         "A site proposes, accepts or ends a contract", "certificate", "orange", operators=True
     ),
-    Kind.STATEMENT: About("A statement is signed, or marked as paid", "coins", "orange", operators=True),
+    Kind.STATEMENT: NoticeKindInfo(
+        "A statement is signed, or marked as paid", "coins", "orange", operators=True
+    ),
 }
 
 
-def wanted(way: Way, choices: Mapping[str, bool], kind: Kind) -> bool:
+def is_kind_enabled(transport: Way, choices: Mapping[str, bool], kind: Kind) -> bool:
     """Say whether a channel takes a kind. Nobody has asked for mail, so it begins with trouble and ends of work."""
-    return choices.get(kind, way != Way.MAIL or ABOUT[kind].trouble or kind == Kind.ENDED)
+    return choices.get(kind, transport != Way.MAIL or NOTICE_KIND_INFO[kind].trouble or kind == Kind.ENDED)

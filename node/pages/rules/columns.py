@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from datetime import date
 from typing import Final
 
-from node.pages.rules.formats import in_unit
+from node.pages.rules.formats import format_rounded_number
 
 LABELS_SHOWN: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Block:
+class ColumnSegment:
     """The part of one series in a column, in percent of the chart from its upper left corner."""
 
     x: float
@@ -26,34 +26,34 @@ class Block:
 
 
 @dataclass(frozen=True, slots=True)
-class Course:
+class ColumnChart:
     """A chart with a column for each hour or day. Marks of the axes are a position in percent and a text."""
 
     title: str
     summary: str
-    blocks: list[Block]
+    blocks: list[ColumnSegment]
     legend: list[tuple[str, str]]
     amounts: list[tuple[float, str]]
     times: list[tuple[float, str]]
 
 
-def day_label(day: date) -> str:
+def format_day_label(day: date) -> str:
     """Return the mark of a day on the axis."""
     return f"{day.day} {day:%b}"
 
 
-def drawn(
+def build_column_chart(
     title: str,
     series: Sequence[tuple[str, Sequence[float]]],
     labels: Sequence[str],
-    words: Callable[[float], str],
+    format_value: Callable[[float], str],
     *,
-    each: str,
+    period: str,
     factor: float = 1,
-) -> Course:
+) -> ColumnChart:
     """Return a column for each label. A series is a name with a value for each label; one value must be above 0.
 
-    `words` writes a value with its unit. The axis shows the values times `factor`.
+    `format_value` writes a value with its unit. The axis shows the values times `factor`.
     """
     sums = [sum(column) for column in zip(*(values for _, values in series), strict=True)]
     top = _round_up(max(sums) * factor) / factor
@@ -61,22 +61,22 @@ def drawn(
     blocks = []
     for index, label in enumerate(labels):
         y = 100.0
-        for colour, (who, values) in enumerate(series):
+        for colour, (name, values) in enumerate(series):
             if height := 100 * values[index] / top:
                 y -= height
-                text = f"{label}, {who}: {words(values[index])}"
+                text = f"{label}, {name}: {format_value(values[index])}"
                 place = ((index + 0.15) * slot, y, 0.7 * slot, height)
                 x, at, width, high = (round(value, 2) for value in place)
-                blocks.append(Block(x, at, width, high, colour, text))
+                blocks.append(ColumnSegment(x, at, width, high, colour, text))
     peak = sums.index(max(sums))
     every = math.ceil(len(labels) / LABELS_SHOWN)
-    return Course(
+    return ColumnChart(
         title=title,
-        summary=f"{words(sum(sums))} in all. The busiest {each} was {labels[peak]}, "
-        f"with {words(sums[peak])}.",
+        summary=f"{format_value(sum(sums))} in all. The busiest {period} was {labels[peak]}, "
+        f"with {format_value(sums[peak])}.",
         blocks=blocks,
-        legend=[(who, words(sum(values))) for who, values in series],
-        amounts=[(100 - part, in_unit(top * factor * part / 100)) for part in (0, 50, 100)],
+        legend=[(name, format_value(sum(values))) for name, values in series],
+        amounts=[(100 - part, format_rounded_number(top * factor * part / 100)) for part in (0, 50, 100)],
         times=[(round((index + 0.5) * slot, 2), labels[index]) for index in range(len(labels))[::-every]],
     )
 

@@ -9,7 +9,7 @@ from node.machine.rules.quantities import GIB
 _STEPS = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))
 
 
-def gib(value: int) -> str:
+def format_gib(value: int) -> str:
     """Return bytes as GiB with at most two decimals (one from 10 on, none from 1000 on)."""
     amount = value / GIB
     if amount and amount < 0.01:
@@ -19,13 +19,13 @@ def gib(value: int) -> str:
     return text.rstrip("0").rstrip(".") if "." in text else text
 
 
-def cores(centicores: int) -> str:
+def format_core_number(centicores: int) -> str:
     """Return hundredths of a core as cores."""
     text = f"{centicores / 100:.2f}"
     return text.rstrip("0").rstrip(".")
 
 
-def span(seconds: float) -> str:
+def format_time_span(seconds: float) -> str:
     """Return a duration in its two largest units (one from two days on); tenths of seconds below ten."""
     if seconds < 0:
         seconds = 0.0
@@ -44,7 +44,7 @@ def span(seconds: float) -> str:
     return "0 s"
 
 
-def since(moment: datetime, now: datetime) -> str:
+def format_relative_time(moment: datetime, now: datetime) -> str:
     """Return how long ago (or ahead) `moment` is, in one unit."""
     seconds = (now - moment).total_seconds()
     ahead = seconds < 0
@@ -58,19 +58,19 @@ def since(moment: datetime, now: datetime) -> str:
     return "just now"
 
 
-def short(text: str) -> str:
+def shorten_id(text: str) -> str:
     """Shorten an id in its middle; the method of a DID stays."""
     head = "did:key:" if text.startswith("did:key:") else ""
     rest = text[len(head) :]
     return text if len(rest) <= 12 else f"{head}{rest[:4]}…{rest[-4:]}"
 
 
-def count(number: int, noun: str) -> str:
+def format_count(number: int, noun: str) -> str:
     """Return a number with its noun: `1 node`, `3 nodes`."""
     return f"{number} {noun}{'' if number == 1 else 's'}"
 
 
-def in_unit(value: float) -> str:
+def format_rounded_number(value: float) -> str:
     """Write a number with as many digits as people say: `1,200`, `35`, `1.5`, `0.25`, `< 0.01`."""
     if 0 < value < 0.005:
         return "< 0.01"

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from node.pages.rules.formats import cores, gib
+from node.pages.rules.formats import format_core_number, format_gib
 
 
 @dataclass(frozen=True, slots=True)
-class Segment:
+class MeterSegment:
     """One coloured part of a meter, in percent of its width."""
 
     kind: str
@@ -38,32 +38,32 @@ class Meter:
         stored = self.volumes + self.images + self.kept_containers
         return max(0, self.total - self.allocated - self.committed - stored - others)
 
-    def _show(self, value: int) -> str:
-        return cores(value) if self.unit == "cores" else gib(value)
+    def _format_amount(self, value: int) -> str:
+        return format_core_number(value) if self.unit == "cores" else format_gib(value)
 
     @property
     def text(self) -> str:
         """The sentence beside the meter, and what a screen reader says."""
-        total = self._show(self.total)
+        total = self._format_amount(self.total)
         unit = "core" if (total, self.unit) == ("1", "cores") else self.unit
-        parts = [f"{self._show(self.allocated)} of {total} {unit} in use"]
+        parts = [f"{self._format_amount(self.allocated)} of {total} {unit} in use"]
         if self.committed:
-            parts.append(f"{self._show(self.committed)} reserved")
+            parts.append(f"{self._format_amount(self.committed)} reserved")
         if self.volumes:
-            parts.append(f"{self._show(self.volumes)} in volumes")
+            parts.append(f"{self._format_amount(self.volumes)} in volumes")
         if self.images:
-            parts.append(f"{self._show(self.images)} in images")
+            parts.append(f"{self._format_amount(self.images)} in images")
         if self.kept_containers:
-            parts.append(f"{self._show(self.kept_containers)} in stopped deployments")
+            parts.append(f"{self._format_amount(self.kept_containers)} in stopped deployments")
         if self.others:
             shared = " and shared" if self.unit == "cores" else ""
-            parts.append(f"{self._show(self.others)} used by others{shared}")
+            parts.append(f"{self._format_amount(self.others)} used by others{shared}")
         return " · ".join(parts)
 
     @property
-    def segments(self) -> list[Segment]:
+    def segments(self) -> list[MeterSegment]:
         """The parts from left to right, cut off at the end of the bar."""
-        parts: list[Segment] = []
+        parts: list[MeterSegment] = []
         start = 0.0
         for kind, value in (
             ("allocated", self.allocated),
@@ -75,6 +75,6 @@ class Meter:
         ):
             width = min(100.0 - start, 100.0 * value / self.total) if self.total else 0.0
             if width > 0:
-                parts.append(Segment(kind, round(start, 2), round(width, 2)))
+                parts.append(MeterSegment(kind, round(start, 2), round(width, 2)))
                 start += width
         return parts

@@ -12,14 +12,14 @@ from typing import IO, Any
 FORMULA = ("=", "+", "-", "@", "\t", "\r")
 
 
-def comma_separated(rows: Iterable[Mapping[str, Any]]) -> str:
-    """Return the text that `write_table` writes."""
+def format_csv(rows: Iterable[Mapping[str, Any]]) -> str:
+    """Return the text that `write_csv` writes."""
     out = io.StringIO()
-    write_table(out, rows)
+    write_csv(out, rows)
     return out.getvalue()
 
 
-def write_table(out: IO[str], rows: Iterable[Mapping[str, Any]]) -> None:
+def write_csv(out: IO[str], rows: Iterable[Mapping[str, Any]]) -> None:
     """Write a table with a header. Nested values are JSON, and no cell is a formula for a spreadsheet."""
     writer = csv.writer(out)
     head: list[str] = []
@@ -27,9 +27,9 @@ def write_table(out: IO[str], rows: Iterable[Mapping[str, Any]]) -> None:
         if not head:
             head = list(row)
             writer.writerow(head)
-        writer.writerow(_cell(row[name]) for name in head)
+        writer.writerow(_format_cell(row[name]) for name in head)
 
 
-def _cell(value: Any) -> str:
+def _format_cell(value: Any) -> str:
     text = json.dumps(value, ensure_ascii=False) if isinstance(value, dict | list) else str(value or "")
     return f"'{text}" if text.startswith(FORMULA) else text

@@ -14,7 +14,7 @@ Colour = Literal["grey", "blue", "green", "orange", "red", "teal"]
 
 
 @dataclass(frozen=True, slots=True)
-class State:
+class StateDisplay:
     """A state as people see it. `icon` names a Tabler icon."""
 
     word: str
@@ -28,7 +28,7 @@ class State:
 
 
 @dataclass(frozen=True, slots=True)
-class Action:
+class ActionDisplay:
     """An action as people see it: `word` is on its button, and `done` follows the name of what it acted on."""
 
     word: str
@@ -143,40 +143,44 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Void", "circle-x", "red", ()),
 )
 
-STATES: Final[Mapping[str, State]] = {
-    name: State(word, icon, colour) for word, icon, colour, names in _ROWS for name in (word.lower(), *names)
+STATES: Final[Mapping[str, StateDisplay]] = {
+    name: StateDisplay(word, icon, colour)
+    for word, icon, colour, names in _ROWS
+    for name in (word.lower(), *names)
 }
 
-ACTIONS: Final[Mapping[str, Action]] = {
-    "deploy": Action("Deploy", "rocket", "is deployed"),
-    "open": Action("Open", "external-link", "is open"),
-    "results": Action("Get results", "download", "has given its results"),
-    "start": Action("Start", "player-play", "is starting"),
-    "stop": Action("Stop", "player-stop", "is stopping"),
-    "restart": Action("Restart", "refresh", "is restarting"),
-    "change": Action("Change", "edit", "is updating"),
-    "rollback": Action("Roll back", "refresh", "is going back"),
-    "move": Action("Move", "arrow-right", "is moving"),
-    "share": Action("Share", "user-plus", "is shared"),
-    "delete": Action("Delete", "trash", "is deleted"),
-    "onboard": Action("Offer this machine", "plug", "is offered"),
-    "offboard": Action("Stop offering", "plug-connected-x", "is no longer offered"),
-    "drain": Action("Drain", "player-pause", "is draining"),
-    "resume": Action("Take work again", "player-play", "takes work again"),
+ACTIONS: Final[Mapping[str, ActionDisplay]] = {
+    "deploy": ActionDisplay("Deploy", "rocket", "is deployed"),
+    "open": ActionDisplay("Open", "external-link", "is open"),
+    "results": ActionDisplay("Get results", "download", "has given its results"),
+    "start": ActionDisplay("Start", "player-play", "is starting"),
+    "stop": ActionDisplay("Stop", "player-stop", "is stopping"),
+    "restart": ActionDisplay("Restart", "refresh", "is restarting"),
+    "change": ActionDisplay("Change", "edit", "is updating"),
+    "rollback": ActionDisplay("Roll back", "refresh", "is going back"),
+    "move": ActionDisplay("Move", "arrow-right", "is moving"),
+    "share": ActionDisplay("Share", "user-plus", "is shared"),
+    "delete": ActionDisplay("Delete", "trash", "is deleted"),
+    "onboard": ActionDisplay("Offer this machine", "plug", "is offered"),
+    "offboard": ActionDisplay("Stop offering", "plug-connected-x", "is no longer offered"),
+    "drain": ActionDisplay("Drain", "player-pause", "is draining"),
+    "resume": ActionDisplay("Take work again", "player-play", "takes work again"),
 }
 
 
-def state_of(name: str) -> State:
+def get_state_display(name: str) -> StateDisplay:
     """Return how people see the stored state `name`. A name that the table lacks is grey, and is its own word."""
-    return STATES.get(name.lower()) or State(name[:1].upper() + name[1:], "circle-dashed", "grey")
+    return STATES.get(name.lower()) or StateDisplay(name[:1].upper() + name[1:], "circle-dashed", "grey")
 
 
-def word_of(name: str) -> str:
+def get_state_label(name: str) -> str:
     """Return the word for the stored state `name`."""
-    return state_of(name).word
+    return get_state_display(name).word
 
 
-def shown_state(status: str, outcome: str = "", *, queued: bool = False, asleep: bool = False) -> str:
+def derive_display_state(
+    status: str, outcome: str = "", *, queued: bool = False, asleep: bool = False
+) -> str:
     """Return the stored name that says most about a deployment: its status may hide a wait or a stop."""
     if queued and status in ("Preparing", "Running", "Updating"):
         return "queued"
@@ -185,6 +189,8 @@ def shown_state(status: str, outcome: str = "", *, queued: bool = False, asleep:
     return outcome if status == "Completed" and outcome not in ("", "completed") else status
 
 
-def deployment_word(status: str, outcome: str = "", *, queued: bool = False, asleep: bool = False) -> str:
+def get_deployment_state_label(
+    status: str, outcome: str = "", *, queued: bool = False, asleep: bool = False
+) -> str:
     """Return the word for a deployment with this status and outcome."""
-    return word_of(shown_state(status, outcome, queued=queued, asleep=asleep))
+    return get_state_label(derive_display_state(status, outcome, queued=queued, asleep=asleep))

@@ -18,12 +18,12 @@ from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
 from node.models import Invitation, Peer
 from node.peers.rules import invitations
-from node.peers.rules.addresses import RecordDocument, clock_words
-from node.peers.rules.invitations import Link
+from node.peers.rules.addresses import RecordDocument, describe_clock_offset
+from node.peers.rules.invitations import InvitationLink
 from node.peers.services import invitations as joining
-from node.peers.services.peers import own_addresses, own_record
+from node.peers.services.peers import issue_own_address_record, list_own_addresses
 from node.selectors import invitations_visible_to, peers_visible_to
-from node.site.rules import invitation_warnings
+from node.site.rules import list_invitation_warnings
 
 
 class Given(BaseModel):
@@ -146,9 +146,9 @@ class PeerEndResponse(Message):
     revoked: int = Field(alias="Revoked")
 
 
-def given(paths: Iterable[str]) -> list[Given]:
+def describe_granted_paths(paths: Iterable[str]) -> list[Given]:
     """Return the paths with their meaning in words."""
-    return [Given(path=path, words=invitations.words_of(path)) for path in paths]
+    return [Given(path=path, words=invitations.describe_site_capability(path)) for path in paths]
 
 
 @behavior(
@@ -160,12 +160,12 @@ def given(paths: Iterable[str]) -> list[Given]:
 )
 def peers_invite(call: Call, request: InviteRequest) -> InviteResponse:
     """Create a link with which one other site joins this one; it says what each site may do on the other."""
-    row, link = joining.invite(
+    row, link = joining.invite_site(
         call,
         can=request.can,
         want=request.want,
         lifetime=timedelta(days=request.days),
-        member=timedelta(days=request.member_days),
+        agreement_lifetime=timedelta(days=request.member_days),
         note=request.note,
     )
     return InviteResponse(
@@ -173,9 +173,9 @@ def peers_invite(call: Call, request: InviteRequest) -> InviteResponse:
         link=link.text(),
         expires_at=row.expires_at.isoformat(),
         until=row.member_until.isoformat(),
-        warnings=invitation_warnings(own_addresses()) or None,
-        they=given(link.offers),
-        we=given(link.asks),
+        warnings=list_invitation_warnings(list_own_addresses()) or None,
+        they=describe_granted_paths(link.offers),
+        we=describe_granted_paths(link.asks),
     )
 
 
@@ -191,27 +191,27 @@ def peers_invite_end(call: Call, request: InviteEndRequest) -> InviteEndResponse
     row: Invitation | None = invitations_visible_to(call.invoker).filter(pk=request.id).first()
     if row is None:
         raise not_found("invitation", request.id)
-    joining.invitation_end(call, row)
+    joining.withdraw_site_invitation(call, row)
     row.refresh_from_db()
     return InviteEndResponse(id=row.pk, state=row.state)
 
 
-def _preview(link: Link) -> dict[str, Any]:
+def _build_preview(link: InvitationLink) -> dict[str, Any]:
     return {
         "did": link.did,
         "name": link.name,
         "addresses": list(link.addresses),
-        "expires_at": invitations.day(link.expires_ns),
-        "until": invitations.day(link.until_ns),
-        "we": given(link.offers),
-        "they": given(link.asks),
+        "expires_at": invitations.format_ns_as_utc(link.expires_ns),
+        "until": invitations.format_ns_as_utc(link.until_ns),
+        "we": describe_granted_paths(link.offers),
+        "they": describe_granted_paths(link.asks),
     }
 
 
 @behavior("/dms/node/peers/join/preview", request=LinkRequest, response=PreviewResponse)
 def peers_join_preview(call: Call, request: LinkRequest) -> PreviewResponse:
     """Show who invites with a link and what each site would get; this changes nothing and contacts nobody."""
-    return PreviewResponse(**_preview(joining.read(request.link)))
+    return PreviewResponse(**_build_preview(joining.parse_site_invitation(request.link)))
 
 
 @behavior(
@@ -223,13 +223,13 @@ def peers_join_preview(call: Call, request: LinkRequest) -> PreviewResponse:
 )
 def peers_join(call: Call, request: LinkRequest) -> JoinResponse:
     """Join the site that made a link; each site may then do on the other what the link says."""
-    joined = joining.join(call, request.link)
-    shown = _preview(Link.parse(request.link)) | {"name": joined.peer.name}
-    return JoinResponse(**shown, clock=_clock(joined.peer))
+    joined = joining.join_peer_site(call, request.link)
+    preview = _build_preview(InvitationLink.parse(request.link)) | {"name": joined.peer.name}
+    return JoinResponse(**preview, clock=_describe_clock(joined.peer))
 
 
-def _clock(peer: Peer) -> str | None:
-    return clock_words(peer.clock_offset_ms) or None
+def _describe_clock(peer: Peer) -> str | None:
+    return describe_clock_offset(peer.clock_offset_ms) or None
 
 
 @behavior(
@@ -241,8 +241,8 @@ def _clock(peer: Peer) -> str | None:
 )
 def peers_accept(call: Call, request: AcceptRequest) -> AcceptResponse:
     """Accept the site that uses an invitation of this one; only the key in the link may call this."""
-    token: Token = joining.accept(call, request.record, request.token, request.proof)
-    return AcceptResponse(record=own_record().document(), token=TokenList((token,)).document())
+    token: Token = joining.accept_joining_site(call, request.record, request.token, request.proof)
+    return AcceptResponse(record=issue_own_address_record().document(), token=TokenList((token,)).document())
 
 
 @behavior(
@@ -257,4 +257,4 @@ def peers_end(call: Call, request: PeerEndRequest) -> PeerEndResponse:
     peer = peers_visible_to(call.invoker).filter(did=request.did).first()
     if peer is None:
         raise not_found("site", request.did)
-    return PeerEndResponse(did=request.did, revoked=joining.end(call, peer))
+    return PeerEndResponse(did=request.did, revoked=joining.terminate_agreement(call, peer))

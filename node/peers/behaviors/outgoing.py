@@ -11,7 +11,7 @@ from capabilities.rules.refusal import Refusal
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
-from node.cap.ways import WaysLeft, ways_past_block
+from node.cap.ways import WaysLeft, list_access_despite_block
 from node.models import Outgoing, Peer
 from node.peers.selectors.names import find_site
 from node.peers.services import outgoing, peers
@@ -78,7 +78,7 @@ class Done(Message):
     ok: bool = Field(True, alias="OK")
 
 
-def known(name: str) -> Peer:
+def require_known_peer(name: str) -> Peer:
     """Return the known site with this DID or name; Refusal when there is none, or several."""
     if site := find_site(name):
         return site
@@ -95,9 +95,9 @@ def known(name: str) -> Peer:
 )
 def peers_block(call: Call, request: BlockRequest) -> BlockResponse:
     """Block a site: its messages are refused with the given reason, and this site sends it none."""
-    peer = known(request.did)
-    peers.block(call, peer, request.reason)
-    return BlockResponse(did=peer.did, blocked=True, ways=ways_past_block(peer.did))
+    peer = require_known_peer(request.did)
+    peers.block_peer(call, peer, request.reason)
+    return BlockResponse(did=peer.did, blocked=True, ways=list_access_despite_block(peer.did))
 
 
 @behavior(
@@ -109,8 +109,8 @@ def peers_block(call: Call, request: BlockRequest) -> BlockResponse:
 )
 def peers_unblock(call: Call, request: UnblockRequest) -> BlockResponse:
     """Unblock a site: it may do again what it was granted."""
-    peer = known(request.did)
-    peers.unblock(call, peer)
+    peer = require_known_peer(request.did)
+    peers.unblock_peer(call, peer)
     return BlockResponse(did=peer.did, blocked=False)
 
 
@@ -120,10 +120,10 @@ def peers_outgoing(call: Call, request: OutgoingRequest) -> OutgoingResponse:
     rows = Outgoing.objects.select_related("peer").order_by("pk")
     if request.state:
         rows = rows.filter(state=request.state)
-    return OutgoingResponse(messages=[_entry(row) for row in rows[:1000]])
+    return OutgoingResponse(messages=[_serialize_outgoing(row) for row in rows[:1000]])
 
 
-def _entry(row: Outgoing) -> OutgoingEntry:
+def _serialize_outgoing(row: Outgoing) -> OutgoingEntry:
     return {
         "id": row.pk,
         "did": row.peer.did,
@@ -138,7 +138,7 @@ def _entry(row: Outgoing) -> OutgoingEntry:
     }
 
 
-def _one(pk: int) -> Outgoing:
+def _get_outgoing(pk: int) -> Outgoing:
     row = Outgoing.objects.select_related("peer").filter(pk=pk).first()
     if row is None:
         raise Refusal(
@@ -159,7 +159,7 @@ def _one(pk: int) -> Outgoing:
 )
 def peers_outgoing_again(call: Call, request: OneOutgoing) -> Done:
     """Send a message again now, whether it was given up or waits for its next try."""
-    outgoing.resend(_one(request.id))
+    outgoing.resend_outgoing(_get_outgoing(request.id))
     return Done()
 
 
@@ -172,5 +172,5 @@ def peers_outgoing_again(call: Call, request: OneOutgoing) -> Done:
 )
 def peers_outgoing_discard(call: Call, request: OneOutgoing) -> Done:
     """Delete a message that has not arrived, so that it is not sent again."""
-    outgoing.discard(_one(request.id))
+    outgoing.discard_outgoing(_get_outgoing(request.id))
     return Done()

@@ -24,12 +24,12 @@ from node.models import Peer
 from node.peers.rules.addresses import RecordDocument
 from node.peers.rules.delivery import Unreachable
 from node.peers.rules.host_view import ConnectedPeer, DhtRow, HostState, MemberRow, ScoreRow
-from node.peers.rules.multiaddr import way_of
-from node.peers.selectors.sightings import rtt_ms
+from node.peers.rules.multiaddr import get_transport_name
+from node.peers.selectors.live_status import find_peer_rtt_ms
 from node.peers.services import broadcasts, connections, hello, sending
 from node.peers.services import host as network_view
 from node.peers.services.broadcasts import BroadcastReply
-from node.peers.services.peers import own_record
+from node.peers.services.peers import issue_own_address_record
 from node.status.behaviors import DidDocument
 
 EXPIRY = Field(
@@ -203,7 +203,7 @@ class PeerScoreResponse(Message):
     )
 
 
-def entry_of(
+def build_peer_entry(
     peer: Peer,
     live: ConnectedPeer | None = None,
     member: MemberRow | None = None,
@@ -223,9 +223,9 @@ def entry_of(
         "evidence": member["evidence"] if member else "",
         "state_for_s": member["since_s"] if member else None,
         "reach": peer.state,
-        "via": way_of(address),
+        "via": get_transport_name(address),
         "relay": names.get(relay, relay),
-        "rtt_ms": rtt_ms(peer, live),
+        "rtt_ms": find_peer_rtt_ms(peer, live),
         "score": live["score"] if live else None,
         "last_seen": peer.last_seen_at.isoformat() if peer.last_seen_at else None,
         "name": peer.name,
@@ -240,25 +240,30 @@ def entry_of(
     }
 
 
-def _names(peer_ids: Iterable[str]) -> dict[str, str]:
+def _load_peer_names(peer_ids: Iterable[str]) -> dict[str, str]:
     """Return the names of the known sites among these peers, by peer id."""
     dids = {}
     for peer_id in peer_ids:
         with suppress(InvalidKeyError):  # the id of a long key holds only its hash
             dids[encode_did_key(PublicKey.from_peer_id(peer_id))] = peer_id
-    known = Peer.objects.filter(did__in=dids).exclude(name="").values_list("did", "name")
-    return {dids[did]: name for did, name in known}
+    rows = Peer.objects.filter(did__in=dids).exclude(name="").values_list("did", "name")
+    return {dids[did]: name for did, name in rows}
 
 
 @behavior("/dms/node/peers/list", request=PeersListRequest, response=PeersListResponse)
 def peers_list(call: Call, request: PeersListRequest) -> PeersListResponse:
     """List the sites that are known here, whether they answer, and how they are reached."""
-    live, members = network_view.connected(), network_view.members()
+    live, members = network_view.fetch_connected_peers(), network_view.fetch_network_members()
     page = Peer.objects.all()[request.offset : request.offset + request.limit]
     ids = {peer: decode_did_key(peer.did).peer_id() for peer in page}
-    names = _names({live[one]["relay"] for one in ids.values() if one in live and live[one]["relay"]})
+    names = _load_peer_names(
+        {live[peer_id]["relay"] for peer_id in ids.values() if peer_id in live and live[peer_id]["relay"]}
+    )
     return PeersListResponse(
-        peers=[entry_of(peer, live.get(one), members.get(one), names) for peer, one in ids.items()],
+        peers=[
+            build_peer_entry(peer, live.get(peer_id), members.get(peer_id), names)
+            for peer, peer_id in ids.items()
+        ],
         total=Peer.objects.count(),
     )
 
@@ -266,26 +271,26 @@ def peers_list(call: Call, request: PeersListRequest) -> PeersListResponse:
 @behavior("/dms/node/peers/self", request=Empty, response=PeerAddrInfoResponse)
 def peers_self(call: Call, request: Empty) -> PeerAddrInfoResponse:
     """Show the identity and the addresses of this site, as other sites see them, with those of its libp2p host."""
-    record = own_record()
+    record = issue_own_address_record()
     return PeerAddrInfoResponse(
         id=call.node.peer_id,
         listen_addr=",".join(record.addresses),
         did=DidDocument(uri=record.did),
         record=record.document(),
-        network=network_view.state(),
+        network=network_view.read_p2p_host_state(),
     )
 
 
 @behavior("/dms/node/peers/dht", request=Empty, response=PeersDhtResponse)
 def peers_dht(call: Call, request: Empty) -> PeersDhtResponse:
     """List the peers in the routing table of the DHT."""
-    return PeersDhtResponse(peers=network_view.table("dht", []))
+    return PeersDhtResponse(peers=network_view.fetch_p2p_host_table("dht", []))
 
 
 @behavior("/dms/node/peers/score", request=Empty, response=PeerScoreResponse)
 def peers_score(call: Call, request: Empty) -> PeerScoreResponse:
     """Show how peers have behaved in gossip, as a score, and what follows from it."""
-    return PeerScoreResponse(score=network_view.table("score", {}))
+    return PeerScoreResponse(score=network_view.fetch_p2p_host_table("score", {}))
 
 
 @behavior(
@@ -298,15 +303,15 @@ def peers_score(call: Call, request: Empty) -> PeerScoreResponse:
 def peers_connect(call: Call, request: ConnectRequest) -> ConnectResponse:
     """Connect to a site by its address, DID or peer id, and make it known here if it allows that."""
     try:
-        found = connections.connect(request.address)
+        connection = connections.connect_to_site(request.address)
     except Refusal as refusal:
         return ConnectResponse(
             status="FAILED",
             error=refusal.detail,
-            step=connections.step_of(refusal),
+            step=connections.get_failed_step(refusal),
             hint=refusal.hint or None,
         )
-    return ConnectResponse(status="CONNECTED", did=found.did, rtt=round(found.rtt_ms, 1))
+    return ConnectResponse(status="CONNECTED", did=connection.did, rtt=round(connection.rtt_ms, 1))
 
 
 @behavior("/dms/node/peers/ping", request=PingRequest, response=PingResponse)
@@ -315,13 +320,13 @@ def peers_ping(call: Call, request: PingRequest) -> PingResponse:
     if not request.host:
         return PingResponse(error="host is empty")
     try:
-        to = sending.destination(request.host)
-        if to.own:
+        to = sending.resolve_peer_destination(request.host)
+        if to.is_own_site:
             return PingResponse(error="cannot ping self")
         if to.peer is None:
-            answer = sending.ask(to, hello.HELLO, None, timeout_s=NUMBERS.peer_hello_timeout_s)
-            return PingResponse(rtt=math.ceil(answer.rtt_ms), rtt_ms=round(answer.rtt_ms, 1))
-        greeting = hello.greet(to.peer, to)
+            response = sending.invoke_peer(to, hello.HELLO, None, timeout_s=NUMBERS.peer_hello_timeout_s)
+            return PingResponse(rtt=math.ceil(response.rtt_ms), rtt_ms=round(response.rtt_ms, 1))
+        greeting = hello.greet_peer(to.peer, to)
     except Refusal as refusal:
         return PingResponse(error=refusal.detail)
     return PingResponse(
@@ -341,10 +346,10 @@ def peers_ping(call: Call, request: PingRequest) -> PingResponse:
 )
 def peers_invoke(call: Call, request: InvokeRequest) -> InvokeResponse:
     """Invoke a behavior of another site as this site's node, and return the answer."""
-    to = sending.destination(request.dest)
-    answer = sending.ask(to, request.behavior, request.payload, timeout_s=request.timeout_s)
+    to = sending.resolve_peer_destination(request.dest)
+    response = sending.invoke_peer(to, request.behavior, request.payload, timeout_s=request.timeout_s)
     return InvokeResponse(
-        did=answer.did, address=answer.address, rtt=round(answer.rtt_ms, 1), payload=answer.payload
+        did=response.did, address=response.address, rtt=round(response.rtt_ms, 1), payload=response.payload
     )
 
 
@@ -361,11 +366,11 @@ def peers_deliver(call: Call, request: DeliverRequest) -> DeliverResponse:
     envelope = Envelope.parse(data)
     if not request.dest and envelope.to == EMPTY:
         raise Refusal("bad_destination", "the envelope names no receiver", hint="give Dest")
-    to = sending.destination(request.dest or envelope.to.did or envelope.to.id_did)
+    to = sending.resolve_peer_destination(request.dest or envelope.to.did or envelope.to.id_did)
     with sending.recording_failure(to):
-        answer, address, _ = sending.carry(to, data, request.verb, request.timeout_s)
+        response, address, _ = sending.send_with_retries(to, data, request.verb, request.timeout_s)
     try:
-        return DeliverResponse(address=address, reply=json.loads(answer))
+        return DeliverResponse(address=address, reply=json.loads(response))
     except ValueError:
         raise Unreachable("http", f"{address} does not answer like a DMS site", address=address) from None
 
@@ -379,7 +384,7 @@ def peers_deliver(call: Call, request: DeliverRequest) -> DeliverResponse:
 )
 def peers_broadcast(call: Call, request: BroadcastRequest) -> BroadcastResponse:
     """Send a broadcast as this site's node to every known site, and return their answers."""
-    replies = broadcasts.broadcast(
+    replies = broadcasts.broadcast_to_peers(
         request.behavior, request.topic, request.payload, timeout_s=request.timeout_s
     )
     return BroadcastResponse(replies=replies)

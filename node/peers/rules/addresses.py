@@ -24,26 +24,26 @@ from capabilities.rules.gojson import (
 from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules.token_format import DidObject
-from node.peers.rules.multiaddr import is_multiaddr, multiaddr_check, peer_of
+from node.peers.rules.multiaddr import extract_peer_id, is_multiaddr, multiaddr_check
 
 _PREFIX = b"dms:address:"
-_MEMBERS = frozenset({"did", "name", "peers", "addresses", "issued", "exp", "sig", "tls"})
+_FIELDS = frozenset({"did", "name", "peers", "addresses", "issued", "exp", "sig", "tls"})
 _PIN = re.compile("[0-9a-f]{64}")
 _ADDRESS_MAX, _NAME_MAX, _AHEAD_NS = 500, 64, 600 * 1_000_000_000
 PIN_MARK = "#sha256="
 HINT = "write for example https://dms.example.org or, on this machine, http://127.0.0.1:8765"
 
 
-def address_check(text: str, *, plain: bool = False) -> str:
+def validate_site_url(text: str, *, allow_http: bool = False) -> str:
     """Return the address of a site in its shortest form: scheme, host, port and path.
 
-    Refusal when it is not valid. `plain`: allow unencrypted HTTP to other machines, too.
+    Refusal when it is not valid. `allow_http`: allow unencrypted HTTP to other machines, too.
     """
     try:
         parts = urlsplit(text.strip())
         port = parts.port
-    except ValueError as fault:
-        raise Refusal("bad_address", f"{text[:200]!r} is not an address: {fault}", hint=HINT) from None
+    except ValueError as error:
+        raise Refusal("bad_address", f"{text[:200]!r} is not an address: {error}", hint=HINT) from None
     host = parts.hostname or ""
     if parts.scheme not in ("http", "https") or not host or len(text) > _ADDRESS_MAX:
         raise Refusal("bad_address", f"{text[:200]!r} is not the address of a site", hint=HINT)
@@ -53,7 +53,7 @@ def address_check(text: str, *, plain: bool = False) -> str:
         raise Refusal(
             "bad_address", f"{text[:200]!r} contains characters that an address cannot have", hint=HINT
         )
-    if parts.scheme == "http" and not (plain or is_loopback_host(host)):
+    if parts.scheme == "http" and not (allow_http or is_loopback_host(host)):
         raise Refusal(
             "plain_http",
             f"http://{host} is another machine, and plain HTTP is allowed only within this one",
@@ -63,17 +63,17 @@ def address_check(text: str, *, plain: bool = False) -> str:
     return f"{parts.scheme}://{shown}{f':{port}' if port else ''}{parts.path.rstrip('/')}"
 
 
-def place_check(text: str, *, of: str = "") -> str:
+def validate_peer_address(text: str, *, site_did: str = "") -> str:
     """Return the address of a site, http(s) or a multiaddr, in its usual form; Refusal when it is neither.
 
-    `of`: the DID of the site. A multiaddr must name its peer id: a site must not publish the address of another one.
+    `site_did`: the DID of the site. A multiaddr must name its peer id: a site must not publish the address of another one.
     """
     if not is_multiaddr(text):
-        return address_check(text, plain=True)
-    found = multiaddr_check(text, peer=True)
-    if of and peer_of(found) != decode_did_key(of).peer_id():
-        raise Refusal("bad_address", f"{found[:200]} is not an address of {of}")
-    return found
+        return validate_site_url(text, allow_http=True)
+    multiaddr = multiaddr_check(text, peer=True)
+    if site_did and extract_peer_id(multiaddr) != decode_did_key(site_did).peer_id():
+        raise Refusal("bad_address", f"{multiaddr[:200]} is not an address of {site_did}")
+    return multiaddr
 
 
 class RecordDocument(TypedDict, total=False):
@@ -105,7 +105,7 @@ class AddressRecord:
     signature: bytes = b""
     tls: str = ""
 
-    def _unsigned(self) -> RecordDocument:
+    def _build_unsigned_document(self) -> RecordDocument:
         return {
             "did": {"uri": self.did},
             "name": self.name,
@@ -118,11 +118,11 @@ class AddressRecord:
 
     def document(self) -> RecordDocument:
         """Return the record as a JSON object."""
-        return self._unsigned() | {"sig": quote_bytes(self.signature)[1:-1]}
+        return self._build_unsigned_document() | {"sig": quote_bytes(self.signature)[1:-1]}
 
     def signed_bytes(self) -> bytes:
         """Return the bytes that the site signs."""
-        return _PREFIX + dumpb(self._unsigned())
+        return _PREFIX + dumpb(self._build_unsigned_document())
 
     @classmethod
     def issue(
@@ -148,7 +148,7 @@ class AddressRecord:
         `clock_off_ns`: how far the signer's clock is ahead of ours.
         """
         try:
-            get = read_json_fields(document, _MEMBERS, "record").get
+            get = read_json_fields(document, _FIELDS, "record").get
             did = read_json_string(
                 read_json_fields(get("did"), frozenset({"uri"}), "did").get("uri"), "did.uri"
             )
@@ -163,27 +163,29 @@ class AddressRecord:
                 read_json_uint64(get("issued"), "issued"),
                 read_json_uint64(get("exp"), "exp"),
                 read_json_bytes(get("sig"), "sig") or b"",
-                pin_check(get("tls")),
+                validate_certificate_pin(get("tls")),
             )
             key = decode_did_key(did)
-        except (InvalidJsonError, InvalidDidError) as fault:
-            raise _wrong(fault.detail, fault.hint) from None
+        except (InvalidJsonError, InvalidDidError) as error:
+            raise _build_record_refusal(error.detail, error.hint) from None
         if len(record.addresses) > NUMBERS.peer_addresses_max:
-            raise _wrong(f"{len(record.addresses)} addresses", f"at most {NUMBERS.peer_addresses_max}")
+            raise _build_record_refusal(
+                f"{len(record.addresses)} addresses", f"at most {NUMBERS.peer_addresses_max}"
+            )
         for address in record.addresses:
-            place_check(address, of=record.did)
+            validate_peer_address(address, site_did=record.did)
         if not key.verify(record.signed_bytes(), record.signature):
-            raise _wrong(
+            raise _build_record_refusal(
                 f"its signature is not that of {did}", "it was altered on its way, or belongs to another site"
             )
         if record.expires_ns < now_ns + clock_off_ns:
-            raise _wrong("it has expired", "the site signs a new one with each hello")
+            raise _build_record_refusal("it has expired", "the site signs a new one with each hello")
         if record.issued_ns > now_ns + clock_off_ns + _AHEAD_NS:
-            raise _wrong("it was signed in the future", "compare the clocks")
+            raise _build_record_refusal("it was signed in the future", "compare the clocks")
         return record
 
 
-def pin_check(value: Any) -> str:
+def validate_certificate_pin(value: Any) -> str:
     """Return the fingerprint of a certificate, empty when there is none; InvalidJsonError when it is not valid."""
     if value is None or value == "":
         return ""
@@ -192,21 +194,21 @@ def pin_check(value: Any) -> str:
     return value
 
 
-def pinned(address: str, pin: str) -> str:
+def append_certificate_pin(address: str, pin: str) -> str:
     """Return the address with the fingerprint of the certificate to expect there, as transports read it."""
     return f"{address}{PIN_MARK}{pin}" if pin and address.startswith("https://") else address
 
 
-def _wrong(detail: str, hint: str = "") -> Refusal:
+def _build_record_refusal(detail: str, hint: str = "") -> Refusal:
     return Refusal("bad_address_record", f"the address record cannot be used: {detail}", hint=hint)
 
 
-def clock_offset_ns(sent_ns: int, there_ns: int, received_ns: int) -> int:
+def estimate_clock_offset_ns(sent_ns: int, remote_ns: int, received_ns: int) -> int:
     """Return how far the other clock is ahead of ours, if both directions of the round trip take equally long."""
-    return there_ns - (sent_ns + received_ns) // 2
+    return remote_ns - (sent_ns + received_ns) // 2
 
 
-def clock_words(offset_ms: int | None, off_s: float = NUMBERS.clock_off_s) -> str:
+def describe_clock_offset(offset_ms: int | None, off_s: float = NUMBERS.clock_off_s) -> str:
     """Return a sentence on how far a clock differs; empty when the difference is small or unknown."""
     if offset_ms is None or abs(offset_ms) <= off_s * 1000:
         return ""

@@ -10,7 +10,7 @@ from typing import Any, Literal
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 
-Step = Literal["address", "resolve", "connect", "tls", "protocol", "http", "answer", "clock"]
+DeliveryStep = Literal["address", "resolve", "connect", "tls", "protocol", "http", "answer", "clock"]
 HINTS: dict[str, str] = {
     "address": f"`{DMS} peers list` shows the sites that are known here; `{DMS} join LINK` makes one known",
     "resolve": "check the name in the address",
@@ -24,18 +24,18 @@ HINTS: dict[str, str] = {
 }
 
 
-class Carried(bytes):
+class ResponseBytes(bytes):
     """An answer whose transport knows its origin: the `host` that it dialled, and the IP address `source`."""
 
     host: str
     source: str
 
     @classmethod
-    def of(cls, data: bytes, host: str, source: str) -> Carried:
+    def from_origin(cls, data: bytes, host: str, source: str) -> ResponseBytes:
         """Return an answer with its origin."""
-        made = cls(data)
-        made.host, made.source = host.lower()[:255], source[:45]
-        return made
+        response = cls(data)
+        response.host, response.source = host.lower()[:255], source[:45]
+        return response
 
 
 class Unreachable(Refusal):
@@ -43,7 +43,7 @@ class Unreachable(Refusal):
 
     def __init__(
         self,
-        step: Step,
+        step: DeliveryStep,
         detail: str,
         *,
         address: str = "",
@@ -66,30 +66,32 @@ class RefusedThere(Refusal):
     """The other site refuses, for the reason in `document`; `signed`: the site has signed the refusal."""
 
     def __init__(self, document: Any, who: str, *, signed: bool, status: int = 403) -> None:
-        found = document if isinstance(document, dict) else {}
-        code = str(found.get("type", "")).rpartition(":")[2] or "refused"
-        detail = str(found.get("detail") or found.get("error") or found.get("title") or "no reason given")
+        problem = document if isinstance(document, dict) else {}
+        code = str(problem.get("type", "")).rpartition(":")[2] or "refused"
+        detail = str(
+            problem.get("detail") or problem.get("error") or problem.get("title") or "no reason given"
+        )
         reasons = tuple(
             Reason(str(item.get("check", "")), str(item.get("message", "")), str(item.get("path", "")))
-            for item in (found.get("errors") or ())
+            for item in (problem.get("errors") or ())
             if isinstance(item, dict)
         )
-        told = found.get("status")
+        remote_status = problem.get("status")
         super().__init__(
             code[:64],
             f"{who} refuses: {detail}"[:2000],
-            status=told if isinstance(told, int) and 400 <= told < 600 else status,
-            hint=str(found.get("hint", ""))[:1000],
+            status=remote_status if isinstance(remote_status, int) and 400 <= remote_status < 600 else status,
+            hint=str(problem.get("hint", ""))[:1000],
             reasons=reasons,
             by=who,
             signed=signed,
-            **{name: found[name] for name in ("capability", "now_ns", "expires_ns") if name in found},
+            **{name: problem[name] for name in ("capability", "now_ns", "expires_ns") if name in problem},
         )
 
 
-def step_of(fault: BaseException) -> Step:
+def classify_connection_error(error: BaseException) -> DeliveryStep:
     """Return the step at which a connection failed, according to the causes of the exception."""
-    for cause in causes(fault):
+    for cause in iter_exception_causes(error):
         if isinstance(cause, socket.gaierror):
             return "resolve"
         if isinstance(cause, ssl.SSLError):
@@ -97,16 +99,17 @@ def step_of(fault: BaseException) -> Step:
     return "connect"
 
 
-def unknown_name(fault: BaseException) -> bool:
+def is_unknown_host_error(error: BaseException) -> bool:
     """Say whether the name certainly does not exist. An outage of the name service does not prove that."""
     return any(
-        isinstance(cause, socket.gaierror) and cause.errno == socket.EAI_NONAME for cause in causes(fault)
+        isinstance(cause, socket.gaierror) and cause.errno == socket.EAI_NONAME
+        for cause in iter_exception_causes(error)
     )
 
 
-def causes(fault: BaseException) -> Iterator[BaseException]:
+def iter_exception_causes(error: BaseException) -> Iterator[BaseException]:
     """Yield the exception and its causes."""
-    seen: BaseException | None = fault
+    seen: BaseException | None = error
     while seen is not None:
         yield seen
         seen = seen.__cause__ or seen.__context__

@@ -6,16 +6,16 @@ import os
 
 from capabilities.rules.hosts import is_loopback_host
 
-WITHOUT = "this site uses only HTTPS"
-ASKING = ("DMS_P2P", "DMS_P2P_LISTEN", "DMS_P2P_ANNOUNCE", "DMS_P2P_BOOTSTRAP", "BOOTSTRAP_PEERS")
+HTTPS_ONLY_TEXT = "this site uses only HTTPS"
+P2P_VARIABLES = ("DMS_P2P", "DMS_P2P_LISTEN", "DMS_P2P_ANNOUNCE", "DMS_P2P_BOOTSTRAP", "BOOTSTRAP_PEERS")
 
 
-def wanted() -> bool:
+def is_p2p_enabled() -> bool:
     """Say whether the libp2p network is enabled; DMS_P2P=off disables it."""
     return os.environ.get("DMS_P2P", "on").strip().lower() not in ("off", "0", "no", "false")
 
 
-def at_once(bind: str) -> bool:
+def needs_p2p_host_at_start(bind: str) -> bool:
     """Say whether a site needs the host before it knows another one: a setting asks, or other machines can reach it."""
-    asked = any(os.environ.get(name, "").strip() for name in ASKING)
-    return asked or os.environ.get("DMS_ADVERTISE") == "none" or not is_loopback_host(bind)
+    is_configured = any(os.environ.get(name, "").strip() for name in P2P_VARIABLES)
+    return is_configured or os.environ.get("DMS_ADVERTISE") == "none" or not is_loopback_host(bind)

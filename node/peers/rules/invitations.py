@@ -31,25 +31,25 @@ from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.times import ns_to_datetime
 from capabilities.token.rules.chains import implies
 from capabilities.token.rules.token_format import TokenError, validate_token_path
-from node.peers.rules.addresses import pin_check, place_check
+from node.peers.rules.addresses import validate_certificate_pin, validate_peer_address
 
 PAGE = "/join/"
 _PREFIX = b"dms:invitation:"
 _PROOF = b"dms:join:"
-_MEMBERS = frozenset({"v", "did", "name", "at", "key", "exp", "until", "can", "want", "sig", "tls"})
+_FIELDS = frozenset({"v", "did", "name", "at", "key", "exp", "until", "can", "want", "sig", "tls"})
 _LINK_MAX, _PATHS_MAX = 16_384, 32
 HINT = f"copy it whole, from http to the end; {DMS} invite at the other site makes a new one"
 
 # Capabilities that every invitation gives to both sites: say hello, pass on revocations.
-BASE = ("/public", "/broadcast", "/dms/cap/revoke/broadcast")
+BASE_CAPABILITIES = ("/public", "/broadcast", "/dms/cap/revoke/broadcast")
 TOPICS = ("/nunet",)
 # The only capability that the invitation of a worker node gives: see `node.workers.services`.
-MACHINE = "/dms/node/workers/redeem"
+WORKER_REDEEM_CAPABILITY = "/dms/node/workers/redeem"
 # With one of these, the other site could grant itself or others every capability.
-NEVER = ("/dms/cap", "/dms/user", "/dms/role")
+FORBIDDEN_CAPABILITIES = ("/dms/cap", "/dms/user", "/dms/role")
 # With this capability in both directions, two sites run deployments on each other's machines.
 POOL = "/dms/deployment"
-WORDS = {
+CAPABILITY_DESCRIPTIONS = {
     "/public": "ask for the site's identity and free resources",
     "/broadcast": "send broadcasts",
     "/dms/cap/revoke/broadcast": "report revoked tokens",
@@ -63,37 +63,41 @@ WORDS = {
 }
 
 
-def words_of(path: str) -> str:
+def describe_site_capability(path: str) -> str:
     """Return in plain words what the capability `path` allows one site to do on another."""
-    return WORDS.get(path, f"call {path} and everything below it")
+    return CAPABILITY_DESCRIPTIONS.get(path, f"call {path} and everything below it")
 
 
-def offered(paths: Iterable[str], member: str = "") -> tuple[str, ...]:
+def validate_invitation_paths(paths: Iterable[str], field: str = "") -> tuple[str, ...]:
     """Return `paths` and the capabilities that every invitation gives, each once; Refusal for what none may give.
 
-    `member`: the member of the request that holds them.
+    `field`: the member of the request that holds them.
     """
-    found = dict.fromkeys([*BASE, *paths])
-    for path in found:
+    all_paths = dict.fromkeys([*BASE_CAPABILITIES, *paths])
+    for path in all_paths:
         try:
             validate_token_path(path, "capability")
-        except TokenError as fault:
-            said = (Reason("path", fault.detail, member),)
-            raise Refusal("invalid_request", fault.detail, hint=fault.hint, reasons=said) from None
-        if path not in BASE and any(implies(path, never) or implies(never, path) for never in NEVER):
+        except TokenError as error:
+            reasons = (Reason("path", error.detail, field),)
+            raise Refusal("invalid_request", error.detail, hint=error.hint, reasons=reasons) from None
+        if path not in BASE_CAPABILITIES and any(
+            implies(path, never) or implies(never, path) for never in FORBIDDEN_CAPABILITIES
+        ):
             raise Refusal(
                 "too_much",
                 f"{path} would let the other site change who may do what here: an invitation never gives that",
                 hint="name what the site needs, for example /dms/node/deployment",
             )
-    if len(found) > _PATHS_MAX:
-        raise Refusal("too_much", f"{len(found)} paths", hint=f"at most {_PATHS_MAX}")
-    kept = [path for path in found if not any(implies(other, path) for other in found if other != path)]
+    if len(all_paths) > _PATHS_MAX:
+        raise Refusal("too_much", f"{len(all_paths)} paths", hint=f"at most {_PATHS_MAX}")
+    kept = [
+        path for path in all_paths if not any(implies(other, path) for other in all_paths if other != path)
+    ]
     return tuple(kept)
 
 
 @dataclass(frozen=True, slots=True)
-class Link:
+class InvitationLink:
     """An invitation. `offers`: what the joining site may call there; `asks`: what it gives in return. Times in ns."""
 
     did: str
@@ -112,7 +116,7 @@ class Link:
         """The DID of the key in the link, by which the inviting site recognises it."""
         return encode_did_key(self.key.public)
 
-    def _unsigned(self) -> dict[str, Any]:
+    def _build_unsigned_document(self) -> dict[str, Any]:
         return {
             "v": 1,
             "did": self.did,
@@ -128,11 +132,11 @@ class Link:
 
     def sign(self, key: PrivateKey) -> Self:
         """Return the link, signed with the key of the inviting site."""
-        return replace(self, signature=key.sign(_PREFIX + dumpb(self._unsigned())))
+        return replace(self, signature=key.sign(_PREFIX + dumpb(self._build_unsigned_document())))
 
     def text(self) -> str:
         """Return the link as text for people."""
-        document = self._unsigned() | {"sig": quote_bytes(self.signature)[1:-1]}
+        document = self._build_unsigned_document() | {"sig": quote_bytes(self.signature)[1:-1]}
         packed = urlsafe_b64encode(json.dumps(document, separators=(",", ":")).encode()).rstrip(b"=")
         return f"{self.addresses[0]}{PAGE}#{packed.decode()}"
 
@@ -141,55 +145,55 @@ class Link:
         """Return the link in `text`, its signature verified; Refusal says what is wrong with it."""
         packed = "".join(text.split()).rpartition("#")[2]
         if not packed or len(packed) > _LINK_MAX:
-            raise _wrong("this is not an invitation link")
+            raise _build_link_refusal("this is not an invitation link")
         try:
             data = urlsafe_b64decode(packed + "=" * (-len(packed) % 4))
-            get = read_json_fields(loads(data, max_bytes=_LINK_MAX), _MEMBERS, "link").get
+            get = read_json_fields(loads(data, max_bytes=_LINK_MAX), _FIELDS, "link").get
             if get("v") != 1:
-                raise _wrong(f"its version is {get('v')!r}, this site reads version 1")
+                raise _build_link_refusal(f"its version is {get('v')!r}, this site reads version 1")
             link = cls(
                 read_json_string(get("did"), "did"),
                 read_json_string(get("name"), "name")[:64],
-                tuple(place_check(address) for address in read_json_strings(get("at"), "at")),
+                tuple(validate_peer_address(address) for address in read_json_strings(get("at"), "at")),
                 PrivateKey.unmarshal(read_json_bytes(get("key"), "key") or b""),
                 read_json_uint64(get("exp"), "exp"),
                 read_json_uint64(get("until"), "until"),
                 read_json_strings(get("can"), "can"),
                 read_json_strings(get("want"), "want"),
                 read_json_bytes(get("sig"), "sig") or b"",
-                pin_check(get("tls")),
+                validate_certificate_pin(get("tls")),
             )
             signer = decode_did_key(link.did)
-        except (InvalidJsonError, InvalidKeyError, InvalidDidError) as fault:
-            raise _wrong(f"it is damaged ({fault.detail})") from None
+        except (InvalidJsonError, InvalidKeyError, InvalidDidError) as error:
+            raise _build_link_refusal(f"it is damaged ({error.detail})") from None
         except ValueError:
-            raise _wrong("it is damaged, or not an invitation link") from None
-        if not signer.verify(_PREFIX + dumpb(link._unsigned()), link.signature):
-            raise _wrong(f"it was altered: its signature is not that of {link.did}")
+            raise _build_link_refusal("it is damaged, or not an invitation link") from None
+        if not signer.verify(_PREFIX + dumpb(link._build_unsigned_document()), link.signature):
+            raise _build_link_refusal(f"it was altered: its signature is not that of {link.did}")
         if not link.addresses:
-            raise _wrong("it names no address")
+            raise _build_link_refusal("it names no address")
         return link
 
-    def check_time(self, now_ns: int) -> None:
+    def require_unexpired(self, now_ns: int) -> None:
         """Refuse a link that has expired."""
         if now_ns > self.expires_ns:
             raise Refusal(
                 "invitation_expired",
-                f"the invitation of {self.name or self.did} expired on {day(self.expires_ns)}",
+                f"the invitation of {self.name or self.did} expired on {format_ns_as_utc(self.expires_ns)}",
                 status=410,
                 hint=f"ask for a new one: {DMS} invite at that site",
             )
 
 
-def proof_bytes(holder: str, record_signature: bytes) -> bytes:
+def build_join_signing_bytes(holder: str, record_signature: bytes) -> bytes:
     """Return the bytes that a site signs to prove that it uses the link itself."""
     return _PROOF + holder.encode() + record_signature
 
 
-def day(ns: int) -> str:
+def format_ns_as_utc(ns: int) -> str:
     """Return a moment as text for people."""
     return f"{ns_to_datetime(ns):%Y-%m-%d %H:%M} UTC"
 
 
-def _wrong(detail: str) -> Refusal:
+def _build_link_refusal(detail: str) -> Refusal:
     return Refusal("bad_invitation", f"the invitation cannot be used: {detail}", hint=HINT)

@@ -11,19 +11,19 @@ from capabilities.selectors import get_site_context
 from capabilities.token.rules.access_check import check_local_access
 from capabilities.token.rules.chains import allows_delegation, implies
 from capabilities.token.rules.tokens import Token
-from node.cap.shown import shown_by
+from node.cap.presented_tokens import list_presented_tokens
 from node.models import Peer
-from node.peers.rules.invitations import words_of
+from node.peers.rules.invitations import describe_site_capability
 
 
-def agreements() -> dict[str, dict[str, Any]]:
+def load_peer_agreements() -> dict[str, dict[str, Any]]:
     """Return for each other DID what `they` may do here, what `we` may do there, and `until` when."""
     context = get_site_context()
-    found: dict[str, dict[str, Any]] = {}
+    by_did: dict[str, dict[str, Any]] = {}
 
     def add(did: str, side: str, token: Token) -> None:
-        entry = found.setdefault(did, {"they": [], "we": [], "until": None})
-        entry[side] += [(path, words_of(path)) for path in token.capabilities]
+        entry = by_did.setdefault(did, {"they": [], "we": [], "until": None})
+        entry[side] += [(path, describe_site_capability(path)) for path in token.capabilities]
         ends = ns_to_datetime(token.expires_ns)
         entry["until"] = ends if entry["until"] is None else min(entry["until"], ends)
 
@@ -33,24 +33,24 @@ def agreements() -> dict[str, dict[str, Any]]:
     for token in context.anchors.provide:
         if token.subject == context.did:
             add(token.issuer, "we", token)
-    return found
+    return by_did
 
 
-def let_in_by_others(peers: Iterable[Peer]) -> dict[str, list[tuple[str, str]]]:
+def list_third_party_access(peers: Iterable[Peer]) -> dict[str, list[tuple[str, str]]]:
     """Return what sites may do here with tokens of other sites, by DID, as a check of their messages decides it."""
     context, now_ns = get_site_context(), time.time_ns()
     return {
         did: [
-            (path, words_of(path))
-            for path in dict.fromkeys(path for token in shown for path in token.capabilities)
-            if check_local_access(context, did, path, (), now_ns, sent=shown).allowed
+            (path, describe_site_capability(path))
+            for path in dict.fromkeys(path for token in presented for path in token.capabilities)
+            if check_local_access(context, did, path, (), now_ns, sent=presented).allowed
         ]
-        for did, shown in shown_by(peer.did for peer in peers).items()
-        if shown
+        for did, presented in list_presented_tokens(peer.did for peer in peers).items()
+        if presented
     }
 
 
-def may_ask(path: str, now_ns: int) -> bool:
+def has_portable_delegation(path: str, now_ns: int) -> bool:
     """Say whether this site has a delegation for `path` that it may also use at sites other than the issuer.
 
     A site that has joined the issuer, too, accepts such a delegation. Nobody else knows which sites have.
@@ -70,7 +70,7 @@ def may_ask(path: str, now_ns: int) -> bool:
     )
 
 
-def allowed_at(path: str, now_ns: int) -> set[str]:
+def list_sites_allowing(path: str, now_ns: int) -> set[str]:
     """Return the DIDs of the sites that let this one call `path`."""
     context = get_site_context()
     return {

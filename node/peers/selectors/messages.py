@@ -16,11 +16,11 @@ from node.peers.services.outgoing import REVOKE
 from node.selectors import outgoing_visible_to, peers_visible_to
 
 ROWS = 50
-WORDS = {REVOKE: "revocation of a token"}
+DESCRIPTIONS = {REVOKE: "revocation of a token"}
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class OutgoingListRow:
     """A message and the name of its receiver."""
 
     row: Outgoing
@@ -29,7 +29,7 @@ class Line:
     @property
     def words(self) -> str:
         """The content of the message in words; its behavior where there are none."""
-        return WORDS.get(self.row.behavior, self.row.behavior)
+        return DESCRIPTIONS.get(self.row.behavior, self.row.behavior)
 
     @property
     def subject(self) -> str:
@@ -39,11 +39,11 @@ class Line:
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class OutgoingListing:
     """One page of the table with its filter; `peer` None: messages to all sites."""
 
     page: Page[Outgoing]
-    lines: list[Line]
+    lines: list[OutgoingListRow]
     search: str
     state: str
     peer: Peer | None
@@ -56,35 +56,35 @@ class Listing:
         return bool(self.search or self.state or self.peer)
 
 
-def messages_listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
+def build_outgoing_listing(identity: Identity, params: Mapping[str, str]) -> OutgoingListing:
     """Return the messages that the person may see, undelivered ones first.
 
     `q`: a part of the site, DID, behavior or reason; `state`: waiting or undelivered; `site`: the number of one site.
     """
     search, state, site = (
-        asked.get("q", "").strip()[:SEARCH_MAX],
-        asked.get("state", ""),
-        asked.get("site", ""),
+        params.get("q", "").strip()[:SEARCH_MAX],
+        params.get("state", ""),
+        params.get("site", ""),
     )
     peer = (
         peers_visible_to(identity).filter(pk=int(site)).first()
         if site.isdecimal() and len(site) < 10
         else None
     )
-    found = outgoing_visible_to(identity).defer("payload")
+    messages = outgoing_visible_to(identity).defer("payload")
     if peer:
-        found = found.filter(peer=peer)
+        messages = messages.filter(peer=peer)
     if search:
         named = Q(peer__name__icontains=search) | Q(peer__did__icontains=search) | Q(key__icontains=search)
-        found = found.filter(named | Q(behavior__icontains=search) | Q(last_error__icontains=search))
-    counts = {name: found.filter(state=name).count() for name in Outgoing.State.values}
+        messages = messages.filter(named | Q(behavior__icontains=search) | Q(last_error__icontains=search))
+    counts = {name: messages.filter(state=name).count() for name in Outgoing.State.values}
     if state in counts:
-        found = found.filter(state=state)
+        messages = messages.filter(state=state)
     # "undelivered" comes before "waiting" in the alphabet, too.
-    page = Paginator(found.order_by("state", "created_at", "pk"), ROWS).get_page(asked.get("page"))
+    page = Paginator(messages.order_by("state", "created_at", "pk"), ROWS).get_page(params.get("page"))
     names = SiteNames()
-    lines = [Line(row, names.name(row.peer.did)) for row in page.object_list]
-    return Listing(
+    lines = [OutgoingListRow(row, names.name(row.peer.did)) for row in page.object_list]
+    return OutgoingListing(
         page=page,
         lines=lines,
         search=search,

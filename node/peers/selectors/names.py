@@ -12,7 +12,7 @@ from capabilities.models import Identity
 from capabilities.people.naming import require_unique
 from capabilities.services import get_did_suffix
 from node.models import Peer
-from node.selectors import own_site_name
+from node.selectors import get_own_site_name
 
 ENDING = 6
 NAME_MAX = 150
@@ -26,18 +26,22 @@ class SiteNames:
         return {peer.did: peer for peer in Peer.objects.only("did", "name")}
 
     @cached_property
-    def _said(self) -> Counter[str]:
-        names = [own_site_name(), *(peer.name for peer in self._peers.values())]
+    def _name_counts(self) -> Counter[str]:
+        names = [get_own_site_name(), *(peer.name for peer in self._peers.values())]
         return Counter(name.casefold() for name in names)
 
     def name(self, did: str) -> str:
         """Return the name of a site: its DID where it has no name here, and empty for this site."""
-        peer = self.peer(did)
+        peer = self.find_peer(did)
         if peer is None or not peer.name:
             return did
-        return peer.name if self._said[peer.name.casefold()] == 1 else told_apart(peer.name, did)
+        return (
+            peer.name
+            if self._name_counts[peer.name.casefold()] == 1
+            else disambiguate_site_name(peer.name, did)
+        )
 
-    def peer(self, did: str) -> Peer | None:
+    def find_peer(self, did: str) -> Peer | None:
         """Return the peer with this DID; None for this site and for one that is no longer known."""
         return self._peers.get(did) if did else None
 
@@ -51,23 +55,23 @@ def find_site(text: str) -> Peer | None:
     return require_unique(sites, text, what="known sites", spell=lambda site: site.did, code="ambiguous_name")
 
 
-def site_name(did: str) -> str:
+def get_site_name(did: str) -> str:
     """Return the name of a site for people; its DID where it has no name here."""
     return SiteNames().name(did)
 
 
-def told_apart(name: str, did: str) -> str:
+def disambiguate_site_name(name: str, did: str) -> str:
     """Return a name that several sites have, with the end of the DID."""
     return f"{name} (…{did[-ENDING:]})"
 
 
-def identity_name(did: str) -> str:
+def derive_peer_identity_name(did: str) -> str:
     """Return the name for the identity of another site's DID: the name of the site, else the end of the DID."""
-    name = site_name(did)
+    name = get_site_name(did)
     return get_did_suffix(did) if name == did else name[:NAME_MAX]
 
 
-def identity_rename(peer: Peer) -> None:
+def rename_peer_identity(peer: Peer) -> None:
     """Give the site's identity, which owns things and acts here, the name of the site."""
-    name = identity_name(peer.did)
+    name = derive_peer_identity_name(peer.did)
     Identity.objects.filter(did=peer.did, kind=Identity.Kind.PEER).exclude(name=name).update(name=name)

@@ -11,14 +11,14 @@ from django.db.models import Count, F, Q, QuerySet
 
 from capabilities.models import Identity
 from node.models import Outgoing, Peer
-from node.peers.rules.addresses import clock_words
-from node.peers.selectors.agreements import agreements, let_in_by_others
-from node.peers.selectors.sightings import MEMBER_STATES, Seen, look
+from node.peers.rules.addresses import describe_clock_offset
+from node.peers.selectors.agreements import list_third_party_access, load_peer_agreements
+from node.peers.selectors.live_status import MEMBER_STATES, PeerNetworkSnapshot, take_network_snapshot
 from node.selectors import outgoing_visible_to, peers_visible_to
 
 ROWS = 50
 SEARCH_MAX = 200
-NOTHING: dict[str, Any] = {"they": [], "we": [], "until": None}
+NO_AGREEMENT: dict[str, Any] = {"they": [], "we": [], "until": None}
 _FAILED = Q(last_error_at__isnull=False) & (
     Q(last_seen_at__isnull=True) | Q(last_error_at__gte=F("last_seen_at"))
 )
@@ -33,7 +33,7 @@ ALL_STATES = (*MEMBER_STATES, *STATES)
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class PeerListing:
     """One page of the table with its filter."""
 
     page: Page[Peer]
@@ -43,7 +43,7 @@ class Listing:
     # Messages to all sites, whatever the filter.
     waiting: int
     undelivered: int
-    seen: Seen
+    seen: PeerNetworkSnapshot
 
     @property
     def filtered(self) -> bool:
@@ -51,57 +51,59 @@ class Listing:
         return bool(self.search or self.state)
 
 
-def listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
+def build_peer_listing(identity: Identity, params: Mapping[str, str]) -> PeerListing:
     """Return the known sites that the person may see; `q`: a part of the name, DID or address; `state`: a state."""
-    seen = look()
-    search, state = asked.get("q", "").strip()[:SEARCH_MAX], asked.get("state", "")
-    found: QuerySet[Peer] = peers_visible_to(identity).order_by("name", "did")
+    snapshot = take_network_snapshot()
+    search, state = params.get("q", "").strip()[:SEARCH_MAX], params.get("state", "")
+    peers: QuerySet[Peer] = peers_visible_to(identity).order_by("name", "did")
     if search:
         named = Q(name__icontains=search) | Q(did__icontains=search)
-        found = found.filter(named | Q(addresses__icontains=search) | Q(version=search))
+        peers = peers.filter(named | Q(addresses__icontains=search) | Q(version=search))
     if state in ALL_STATES:
-        found = in_state(found, state, seen)
-    page = Paginator(found, ROWS).get_page(asked.get("page"))
+        peers = filter_peers_by_state(peers, state, snapshot)
+    page = Paginator(peers, ROWS).get_page(params.get("page"))
     counts = outgoing_visible_to(identity).order_by().values_list("state").annotate(count=Count("pk"))
-    kept = dict(counts)
-    return Listing(
+    outgoing_counts = dict(counts)
+    return PeerListing(
         page=page,
-        rows=rows_of(identity, list(page.object_list), seen),
+        rows=build_peer_rows(identity, list(page.object_list), snapshot),
         search=search,
         state=state if state in ALL_STATES else "",
-        seen=seen,
-        waiting=kept.get(Outgoing.State.WAITING, 0),
-        undelivered=kept.get(Outgoing.State.UNDELIVERED, 0),
+        seen=snapshot,
+        waiting=outgoing_counts.get(Outgoing.State.WAITING, 0),
+        undelivered=outgoing_counts.get(Outgoing.State.UNDELIVERED, 0),
     )
 
 
-def in_state(found: QuerySet[Peer], state: str, seen: Seen) -> QuerySet[Peer]:
+def filter_peers_by_state(peers: QuerySet[Peer], state: str, snapshot: PeerNetworkSnapshot) -> QuerySet[Peer]:
     """Return the sites in `state`. The state of a network member takes precedence over the one in its row."""
     if state in MEMBER_STATES:
-        return found.filter(blocked_at=None, did__in=seen.dids_in(state))
-    found = found.filter(STATES[state])
-    return found if state == "blocked" else found.exclude(did__in=seen.dids_in(*MEMBER_STATES))
+        return peers.filter(blocked_at=None, did__in=snapshot.list_dids_by_state(state))
+    peers = peers.filter(STATES[state])
+    return peers if state == "blocked" else peers.exclude(did__in=snapshot.list_dids_by_state(*MEMBER_STATES))
 
 
-def rows_of(identity: Identity, peers: list[Peer], seen: Seen) -> list[dict[str, Any]]:
+def build_peer_rows(
+    identity: Identity, peers: list[Peer], snapshot: PeerNetworkSnapshot
+) -> list[dict[str, Any]]:
     """Return the table row of each site."""
-    agreed = agreements()
-    kept: dict[int, dict[str, int]] = {}
+    agreed = load_peer_agreements()
+    outgoing_counts: dict[int, dict[str, int]] = {}
     counts = outgoing_visible_to(identity).filter(peer__in=peers).order_by().values_list("peer", "state")
     for peer_id, state, count in counts.annotate(count=Count("pk")):
-        kept.setdefault(peer_id, {})[state] = count
-    found = [
+        outgoing_counts.setdefault(peer_id, {})[state] = count
+    rows = [
         {
             "peer": peer,
-            "sight": seen.of(peer),
-            "clock": clock_words(peer.clock_offset_ms),
-            "waiting": kept.get(peer.pk, {}).get(Outgoing.State.WAITING, 0),
-            "undelivered": kept.get(peer.pk, {}).get(Outgoing.State.UNDELIVERED, 0),
-            **agreed.get(peer.did, NOTHING),
+            "sight": snapshot.build_peer_status(peer),
+            "clock": describe_clock_offset(peer.clock_offset_ms),
+            "waiting": outgoing_counts.get(peer.pk, {}).get(Outgoing.State.WAITING, 0),
+            "undelivered": outgoing_counts.get(peer.pk, {}).get(Outgoing.State.UNDELIVERED, 0),
+            **agreed.get(peer.did, NO_AGREEMENT),
         }
         for peer in peers
     ]
-    more = let_in_by_others(peers)
-    for row in found:
-        row["they"] = list(dict.fromkeys([*row["they"], *more.get(row["peer"].did, ())]))
-    return found
+    third_party = list_third_party_access(peers)
+    for row in rows:
+        row["they"] = list(dict.fromkeys([*row["they"], *third_party.get(row["peer"].did, ())]))
+    return rows

@@ -9,8 +9,12 @@ from datetime import datetime, timedelta
 from capabilities.models import Identity
 from node.actors import invocation
 from node.models import Peer
-from node.peers.rules.multiaddr import way_of
-from node.peers.selectors.sightings import Seen, look, peer_id_of
+from node.peers.rules.multiaddr import get_transport_name
+from node.peers.selectors.live_status import (
+    PeerNetworkSnapshot,
+    convert_did_to_peer_id,
+    take_network_snapshot,
+)
 from node.peers.services import host
 from node.selectors import SEES_PEERS, peers_visible_to
 
@@ -44,10 +48,10 @@ class Ban:
 
 
 @dataclass(frozen=True, slots=True)
-class Summary:
+class NetworkSummary:
     """The content of the card; each pair is a name and a count."""
 
-    seen: Seen
+    seen: PeerNetworkSnapshot
     known: int
     states: list[tuple[str, int]]
     unknown: int  # members of the network without an agreement with this site
@@ -59,53 +63,58 @@ class Summary:
     taken: int
 
 
-def summary(identity: Identity) -> Summary | None:
+def summarize_network(identity: Identity) -> NetworkSummary | None:
     """Return the state of the network; None for people who may not see which sites are known."""
-    if not invocation.may(identity, SEES_PEERS):
+    if not invocation.can_invoke(identity, SEES_PEERS):
         return None
     peers = list(
         peers_visible_to(identity).only(
             "did", "name", "addresses", "used_address", "blocked_at", "last_seen_at", "last_error_at"
         )
     )
-    seen = look()
-    by_id = {peer_id_of(peer.did): peer for peer in peers}
+    snapshot = take_network_snapshot()
+    by_id = {convert_did_to_peer_id(peer.did): peer for peer in peers}
     states: Counter[str] = Counter()
-    ways: Counter[str] = Counter()
-    for one, peer in by_id.items():
-        member = None if peer.blocked_at else seen.members.get(one)
+    transports: Counter[str] = Counter()
+    for peer_id, peer in by_id.items():
+        member = None if peer.blocked_at else snapshot.members.get(peer_id)
         states[member["state"] if member else peer.state] += 1
-        ways[way_of(peer.used_address or next(iter(peer.addresses), "")) or "no address"] += 1
-    counts = host.counts()
+        transports[
+            get_transport_name(peer.used_address or next(iter(peer.addresses), "")) or "no address"
+        ] += 1
+    counts = host.fetch_gossip_counts()
     refused: Counter[str] = Counter()
     for _, what, count in counts:
         if what in REFUSED:
             refused[REFUSED[what]] += count
-    return Summary(
-        seen=seen,
+    return NetworkSummary(
+        seen=snapshot,
         known=len(peers),
-        states=sorted(states.items(), key=lambda one: ORDER.index(one[0]) if one[0] in ORDER else len(ORDER)),
-        unknown=sum(one not in by_id for one in seen.members),
-        connected=len(seen.live),
-        relayed=sum(bool(live.get("relay")) for live in seen.live.values()),
-        ways=sorted(ways.items()),
-        bans=bans_of(seen, by_id),
+        states=sorted(
+            states.items(),
+            key=lambda state_count: ORDER.index(state_count[0]) if state_count[0] in ORDER else len(ORDER),
+        ),
+        unknown=sum(member_id not in by_id for member_id in snapshot.members),
+        connected=len(snapshot.live),
+        relayed=sum(bool(live.get("relay")) for live in snapshot.live.values()),
+        ways=sorted(transports.items()),
+        bans=list_peer_bans(snapshot, by_id),
         refused=refused.most_common(),
         taken=sum(count for _, what, count in counts if what == "accept"),
     )
 
 
-def bans_of(seen: Seen, by_id: dict[str, Peer]) -> list[Ban]:
+def list_peer_bans(snapshot: PeerNetworkSnapshot, by_id: dict[str, Peer]) -> list[Ban]:
     """Return the banned peers, the longest ban first."""
-    found = [
+    bans = [
         Ban(
-            by_id.get(one),
-            one,
-            seen.at + timedelta(seconds=left_s),
+            by_id.get(peer_id),
+            peer_id,
+            snapshot.at + timedelta(seconds=left_s),
             str(score.get("BanReason", "")),
             float(score.get("Score", 0.0)),
         )
-        for one, score in seen.scores.items()
+        for peer_id, score in snapshot.scores.items()
         if (left_s := float(score.get("BannedFor", 0)))
     ]
-    return sorted(found, key=lambda ban: ban.until, reverse=True)
+    return sorted(bans, key=lambda ban: ban.until, reverse=True)

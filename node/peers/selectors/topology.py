@@ -9,40 +9,43 @@ from django.urls import reverse
 
 from capabilities.models import Identity
 from node.graph.rules import HERE, Graph
-from node.graph.selectors import sites_graph
+from node.graph.selectors import build_sites_graph
 from node.models import Peer
-from node.pages.rules.states import state_of
-from node.peers.selectors.sightings import Sight, look
-from node.selectors import peers_visible_to, site_node
+from node.pages.rules.states import get_state_display
+from node.peers.selectors.live_status import PeerStatus, take_network_snapshot
+from node.selectors import get_site_node, peers_visible_to
 
 
-def document(identity: Identity) -> dict[str, Any]:
+def build_topology(identity: Identity) -> dict[str, Any]:
     """Return the content of the drawing. A site without a measured `rtt_ms` gets no link to this one."""
-    seen = look()
+    snapshot = take_network_snapshot()
     peers = list(peers_visible_to(identity).defer("record").order_by("pk"))
-    sights = {peer.did: seen.of(peer) for peer in peers}
-    graph = sites_graph({did: sight.rtt_ms for did, sight in sights.items()})
-    return {"here": str(site_node()), "sites": [site(peer, sights[peer.did], graph) for peer in peers]}
+    statuses = {peer.did: snapshot.build_peer_status(peer) for peer in peers}
+    graph = build_sites_graph({did: status.rtt_ms for did, status in statuses.items()})
+    return {
+        "here": str(get_site_node()),
+        "sites": [build_topology_site(peer, statuses[peer.did], graph) for peer in peers],
+    }
 
 
-def site(peer: Peer, sight: Sight, graph: Graph) -> dict[str, Any]:
+def build_topology_site(peer: Peer, status: PeerStatus, graph: Graph) -> dict[str, Any]:
     """Return one site of the drawing."""
-    rtt_ms = graph.between(HERE, peer.did).rtt_ms
+    rtt_ms = graph.resolve_edge(HERE, peer.did).rtt_ms
     return {
         "id": str(peer.pk),
         "name": str(peer),
         "did": peer.did,
-        "state": sight.state,
-        "colour": "red" if sight.banned_until else state_of(sight.state).colour,
-        "banned": sight.banned_until is not None,
+        "state": status.state,
+        "colour": "red" if status.banned_until else get_state_display(status.state).colour,
+        "banned": status.banned_until is not None,
         "rtt_ms": None if rtt_ms is None else round(rtt_ms, 1),
-        "way": sight.way,
-        "relay": sight.relay,
-        "connected": sight.connected_since is not None,
+        "way": status.way,
+        "relay": status.relay,
+        "connected": status.connected_since is not None,
         "url": reverse("peer", args=[peer.pk]),
     }
 
 
-def states(drawn: dict[str, Any]) -> list[tuple[str, int]]:
+def count_topology_states(topology: dict[str, Any]) -> list[tuple[str, int]]:
     """Return how many sites of a drawing are in each state, the most frequent first."""
-    return Counter(str(one["state"]) for one in drawn["sites"]).most_common()
+    return Counter(str(entry["state"]) for entry in topology["sites"]).most_common()

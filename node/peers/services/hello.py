@@ -28,28 +28,34 @@ from capabilities.token.revocations import accept_revocations, list_revocations_
 from capabilities.token.rules.token_format import TokenListDocument
 from capabilities.token.rules.tokens import Token, TokenError, TokenList, subsumes, verify_token
 from node.models import Peer, PeerEvent
-from node.peers.rules.addresses import AddressRecord, RecordDocument, clock_offset_ns
+from node.peers.rules.addresses import AddressRecord, RecordDocument, estimate_clock_offset_ns
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import outgoing
-from node.peers.services.peers import clock_note, own_record, peer_event, peer_learn, peer_seen
-from node.peers.services.sending import Answer, Destination, ask, of_peer
-from node.volume.people import COMPARE
-from node.wake import NETWORK, wake
+from node.peers.services.peers import (
+    issue_own_address_record,
+    record_clock_offset,
+    record_peer_event,
+    record_peer_seen,
+    upsert_peer,
+)
+from node.peers.services.sending import Destination, PeerResponse, build_peer_destination, invoke_peer
+from node.volume.person_keys import COMPARE
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 logger = logging.getLogger(__name__)
 TOKENS_MAX = 8
 
 
-def given(did: str) -> TokenListDocument | None:
+def serialize_granted_tokens(did: str) -> TokenListDocument | None:
     """Return the delegations that another site holds from this one, as a token list; None when it holds none."""
     context = get_site_context()
-    found = [
+    tokens = [
         token for token in context.anchors.require if (token.issuer, token.subject) == (context.did, did)
     ]
-    return TokenList(tuple(found[-TOKENS_MAX:])).document() if found else None
+    return TokenList(tuple(tokens[-TOKENS_MAX:])).document() if tokens else None
 
 
-def renewed(peer: Peer, document: Any) -> int:
+def store_renewed_tokens(peer: Peer, document: Any) -> int:
     """Store the tokens with which a site replaces earlier ones of its own; return how many.
 
     Other tokens are ignored, so that no site decides how much is stored here.
@@ -57,20 +63,22 @@ def renewed(peer: Peer, document: Any) -> int:
     context = get_site_context()
     held = [token for token in context.anchors.provide if token.issuer == peer.did]
     try:
-        listed = TokenList.from_document(document).tokens[:TOKENS_MAX]
-        fresh = tuple(token for token in listed if _replaces(token, held))
+        received = TokenList.from_document(document).tokens[:TOKENS_MAX]
+        fresh = tuple(token for token in received if _is_renewal(token, held))
         for token in fresh:
             verify_token(token, now_ns=time.time_ns(), revoked=context.anchors.revoked)
-    except (TokenError, InvalidJsonError) as fault:
-        logger.warning("the renewed tokens of %s are not used: %s", peer, fault.detail)
+    except (TokenError, InvalidJsonError) as error:
+        logger.warning("the renewed tokens of %s are not used: %s", peer, error.detail)
         return 0
     if fresh:
         add_anchors(CONTEXT, provide=fresh)
     return len(fresh)
 
 
-def _replaces(token: Token, held: list[Token]) -> bool:
-    return all(token.key != one.key for one in held) and any(subsumes(token, one) for one in held)
+def _is_renewal(token: Token, held: list[Token]) -> bool:
+    return all(token.key != held_token.key for held_token in held) and any(
+        subsumes(token, held_token) for held_token in held
+    )
 
 
 HELLO = "/public/hello"
@@ -84,7 +92,7 @@ MS = 1_000_000
 PAGES_MAX = 50
 # The pauses before a failed hello is repeated. After the last one, the periodic hello takes over.
 RETRY_PAUSES_S = (2.0, 4.0, 8.0, 16.0)
-_asked: set[str] = set()
+_synced_dids: set[str] = set()
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,19 +105,19 @@ class Greeting:
     revocations: int
 
 
-def greet(peer: Peer, to: Destination | None = None) -> Greeting:
+def greet_peer(peer: Peer, to: Destination | None = None) -> Greeting:
     """Say hello to a known site. Raise RefusedThere or Unreachable, which the site's row records, too.
 
     A hello that does not arrive is repeated soon: until one does, the site counts as unreachable and as an old release.
     """
     key = f"hello-failures:{peer.did}"
     try:
-        greeting = _exchange_hellos(peer, to or of_peer(peer))
-    except Unreachable as fault:
+        greeting = _exchange_hellos(peer, to or build_peer_destination(peer))
+    except Unreachable as error:
         failures = cache.get(key, 0)
         cache.set(key, failures + 1, 10 * NUMBERS.peer_hello_s)
-        if failures < len(RETRY_PAUSES_S) and not fault.lasting:
-            wake(GREET_BACK, peer.pk, queue=NETWORK, after_s=RETRY_PAUSES_S[failures])
+        if failures < len(RETRY_PAUSES_S) and not error.lasting:
+            enqueue_on_commit(GREET_BACK, peer.pk, queue=NETWORK_QUEUE, after_s=RETRY_PAUSES_S[failures])
         raise
     cache.delete(key)
     return greeting
@@ -117,99 +125,104 @@ def greet(peer: Peer, to: Destination | None = None) -> Greeting:
 
 def _exchange_hellos(peer: Peer, to: Destination) -> Greeting:
     added, ahead_ns = 0, 0
-    said: dict[str, object] = {}
+    payload: dict[str, object] = {}
     Peer.objects.filter(pk=peer.pk).update(greeted_at=timezone.now())
-    if peer.did not in _asked:
+    if peer.did not in _synced_dids:
         # Fetch all revocations once per process: a site that was restored from a backup uses old numbers again.
         peer.revocations_seen = 0
     for _ in range(PAGES_MAX):
         sent_ns = time.time_ns()
         try:
-            answer = _hello(to, peer, ahead_ns)
-        except Unreachable as fault:
-            if fault.step != "clock" or ahead_ns:
+            response = _send_hello(to, peer, ahead_ns)
+        except Unreachable as error:
+            if error.step != "clock" or ahead_ns:
                 raise
             # Say hello once more in the other site's time, so that both sides learn how far the clocks differ.
-            clock_note(peer, int(fault.members["offset_ms"]))
-            ahead_ns = int(fault.members["offset_ms"]) * MS
+            record_clock_offset(peer, int(error.members["offset_ms"]))
+            ahead_ns = int(error.members["offset_ms"]) * MS
             continue
-        said = answer.payload if isinstance(answer.payload, dict) else {}
-        there_ns = read_storable_int(said.get("Time"))
+        payload = response.payload if isinstance(response.payload, dict) else {}
+        remote_ns = read_storable_int(payload.get("Time"))
         clock = ""
-        if there_ns is not None:
-            offset_ns = clock_offset_ns(sent_ns, there_ns, time.time_ns())
-            clock = clock_note(peer, offset_ns // MS)
-            if said.get("Record") is not None:
-                _learn(said["Record"], peer, offset_ns)
-        _version(peer, said.get("Version"))
-        added += pull(peer, said)
-        _asked.add(peer.did)
-        if said.get("More") is not True:
+        if remote_ns is not None:
+            offset_ns = estimate_clock_offset_ns(sent_ns, remote_ns, time.time_ns())
+            clock = record_clock_offset(peer, offset_ns // MS)
+            if payload.get("Record") is not None:
+                _store_address_record(payload["Record"], peer, offset_ns)
+        _store_version(peer, payload.get("Version"))
+        added += store_hello_revocations(peer, payload)
+        _synced_dids.add(peer.did)
+        if payload.get("More") is not True:
             break
-    renewed(peer, said.get("Given"))
-    peer_event(peer, PeerEvent.Kind.HELLO, clock, answer.rtt_ms)
-    return Greeting(to.handle.did, answer.rtt_ms, clock, added)
+    store_renewed_tokens(peer, payload.get("Given"))
+    record_peer_event(peer, PeerEvent.Kind.HELLO, clock, response.rtt_ms)
+    return Greeting(to.handle.did, response.rtt_ms, clock, added)
 
 
-def tokens_show(but: Peer) -> None:
-    """Say hello soon to the sites other than `but`, which has just given this site a token.
+def schedule_hellos_to_others(exclude: Peer) -> None:
+    """Say hello soon to the sites other than `exclude`, which has just given this site a token.
 
     A hello carries all tokens. Those who accept the new one should know of it before they revoke another.
     """
-    wake(GREET_OTHERS, but.pk, time.time(), queue=NETWORK)
+    enqueue_on_commit(GREET_OTHERS, exclude.pk, time.time(), queue=NETWORK_QUEUE)
 
 
-def _hello(to: Destination, peer: Peer, ahead_ns: int) -> Answer:
+def _send_hello(to: Destination, peer: Peer, ahead_ns: int) -> PeerResponse:
     payload = {
         "Time": time.time_ns(),
         "Since": peer.revocations_seen,
         "Version": get_release_version(),
-        **_told("Record"),
+        **_build_record_field("Record"),
     }
-    return ask(to, HELLO, payload, timeout_s=NUMBERS.peer_hello_timeout_s, ahead_ns=ahead_ns)
+    return invoke_peer(to, HELLO, payload, timeout_s=NUMBERS.peer_hello_timeout_s, ahead_ns=ahead_ns)
 
 
-def _told(name: str) -> dict[str, RecordDocument]:
+def _build_record_field(name: str) -> dict[str, RecordDocument]:
     """Return this site's record under `name`; nothing while the site has just started and knows no address."""
-    record = own_record()
+    record = issue_own_address_record()
     return {name: record.document()} if record.addresses else {}
 
 
-def _version(peer: Peer, told: Any) -> None:
+def _store_version(peer: Peer, reported: Any) -> None:
     """Store the version that the other site runs."""
-    if isinstance(told, str) and told != peer.version and len(told) <= VERSION_MAX and told.isprintable():
-        Peer.objects.filter(pk=peer.pk).update(version=told)
+    if (
+        isinstance(reported, str)
+        and reported != peer.version
+        and len(reported) <= VERSION_MAX
+        and reported.isprintable()
+    ):
+        Peer.objects.filter(pk=peer.pk).update(version=reported)
         if peer.version:
-            wake(COMPARE, peer.did, queue=NETWORK)
-        peer.version = told
+            enqueue_on_commit(COMPARE, peer.did, queue=NETWORK_QUEUE)
+        peer.version = reported
 
 
-def _learn(document: Any, peer: Peer, offset_ns: int) -> None:
+def _store_address_record(document: Any, peer: Peer, offset_ns: int) -> None:
     try:
         record = AddressRecord.parse(document, now_ns=time.time_ns(), clock_off_ns=offset_ns)
-    except Refusal as fault:
-        logger.warning("the address record of %s is not used: %s", peer, fault.detail)
+    except Refusal as error:
+        logger.warning("the address record of %s is not used: %s", peer, error.detail)
         return
     if record.did == peer.did:
-        peer_learn(record, Peer.Via.HELLO)
+        upsert_peer(record, Peer.Via.HELLO)
 
 
-def pull(peer: Peer, said: dict[str, object]) -> int:
+def store_hello_revocations(peer: Peer, payload: dict[str, object]) -> int:
     """Store the revocations in the answer to a hello; return how many were new."""
-    cursor = read_storable_int(said.get("Cursor"))
+    cursor = read_storable_int(payload.get("Cursor"))
     try:
-        tokens = TokenList.from_document(said.get("Revocations")).tokens
-    except (TokenError, InvalidJsonError) as fault:
-        logger.warning("the revocations of %s are not used: %s", peer, fault.detail)
+        tokens = TokenList.from_document(payload.get("Revocations")).tokens
+    except (TokenError, InvalidJsonError) as error:
+        logger.warning("the revocations of %s are not used: %s", peer, error.detail)
         return 0
-    added = accept(tokens, peer)
+    added = accept_valid_revocations(tokens, peer)
     if cursor is not None:
         peer.revocations_seen = cursor
         Peer.objects.filter(pk=peer.pk).update(revocations_seen=cursor)
     return added
 
 
-def accept(tokens: tuple[Token, ...], peer: Peer) -> int:
+def accept_valid_revocations(tokens: tuple[Token, ...], peer: Peer) -> int:
     """Store the revocations that verify; return how many were new."""
     try:
         return accept_revocations(tokens, by=peer.did)
@@ -218,44 +231,46 @@ def accept(tokens: tuple[Token, ...], peer: Peer) -> int:
         for token in tokens:
             try:
                 added += accept_revocations([token], by=peer.did)
-            except TokenError as fault:
-                logger.warning("a revocation from %s is not used: %s", peer, fault.detail)
+            except TokenError as error:
+                logger.warning("a revocation from %s is not used: %s", peer, error.detail)
         return added
 
 
-def greeted(invoker: Identity, told_ns: int, record: Any, since: int, runs: str = "") -> dict[str, Any]:
+def handle_incoming_hello(
+    invoker: Identity, remote_ns: int, record: Any, since: int, remote_version: str = ""
+) -> dict[str, Any]:
     """Record a hello from another site and return the answer."""
     now_ns = time.time_ns()
     if record is not None:
-        found = AddressRecord.parse(record, now_ns=now_ns, clock_off_ns=told_ns - now_ns)
-        if found.did != invoker.did:
+        address_record = AddressRecord.parse(record, now_ns=now_ns, clock_off_ns=remote_ns - now_ns)
+        if address_record.did != invoker.did:
             raise Refusal(
                 "bad_address_record",
-                f"the address record belongs to {found.did}, but {invoker.did} says hello",
+                f"the address record belongs to {address_record.did}, but {invoker.did} says hello",
                 hint="a site sends its own record",
             )
-        peer_learn(found, Peer.Via.HELLO)
+        upsert_peer(address_record, Peer.Via.HELLO)
     peer = Peer.objects.filter(did=invoker.did).first()
     clock = ""
     if peer is not None:
-        news = peer.state != "reachable"
-        peer_seen(peer)
-        peer_event(peer, PeerEvent.Kind.GREETED)
-        clock = clock_note(peer, (told_ns - now_ns) // MS)
-        _version(peer, runs)
-        outgoing.send_now(peer)
-        if news or peer.greeted_at is None or timezone.now() - peer.greeted_at > BACK_AFTER:
+        was_unreachable = peer.state != "reachable"
+        record_peer_seen(peer)
+        record_peer_event(peer, PeerEvent.Kind.GREETED)
+        clock = record_clock_offset(peer, (remote_ns - now_ns) // MS)
+        _store_version(peer, remote_version)
+        outgoing.flush_outgoing(peer)
+        if was_unreachable or peer.greeted_at is None or timezone.now() - peer.greeted_at > BACK_AFTER:
             # The site has just come up: greet it now, so that both sides know each other before our next round.
             Peer.objects.filter(pk=peer.pk).update(greeted_at=timezone.now())
-            wake(GREET_BACK, peer.pk, queue=NETWORK)
+            enqueue_on_commit(GREET_BACK, peer.pk, queue=NETWORK_QUEUE)
     tokens, cursor, more = list_revocations_since(max(0, since))
     return {
         "time": time.time_ns(),
         "version": get_release_version(),
-        **_told("record"),
+        **_build_record_field("record"),
         "revocations": TokenList(tuple(tokens)).document(),
         "cursor": cursor,
         "more": more,
-        "given": given(invoker.did),
+        "given": serialize_granted_tokens(invoker.did),
         "clock": clock.replace("its clock", "your clock") or None,
     }

@@ -19,24 +19,24 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.models import NetworkHost, Node, Peer
 from node.outside import OUTSIDE
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 from node.peers.rules.delivery import Unreachable
 from node.peers.rules.host_view import ConnectedPeer, HostState, MemberRow, ScoreRow
-from node.peers.rules.hosting import WITHOUT, wanted
-from node.workers.stopping import pause
+from node.peers.rules.hosting import HTTPS_ONLY_TEXT, is_p2p_enabled
+from node.workers.stopping import sleep_unless_stopping
 
 LEASE = timedelta(seconds=NUMBERS.p2p_lease_s)
 
 
-def host_row() -> NetworkHost:
+def get_p2p_host_row() -> NetworkHost:
     """Return the row of the site's host."""
     row, _ = NetworkHost.objects.get_or_create(pk=NetworkHost.ONE)
     return row
 
 
-def host_take(holder: str, now: datetime) -> bool:
+def acquire_p2p_host_lease(holder: str, now: datetime) -> bool:
     """Take or renew the lock on the site's host with one conditional UPDATE; False while another process has it."""
-    host_row()
+    get_p2p_host_row()
     free = Q(holder__in=("", holder)) | Q(beat_at=None) | Q(beat_at__lt=now - LEASE)
     taken = NetworkHost.objects.filter(free, pk=NetworkHost.ONE).update(
         holder=holder, pid=os.getpid(), beat_at=now
@@ -44,29 +44,31 @@ def host_take(holder: str, now: datetime) -> bool:
     return bool(taken)
 
 
-def host_say(holder: str, state: NetworkHost.State, detail: str = "", addresses: Sequence[str] = ()) -> None:
+def record_p2p_host_state(
+    holder: str, state: NetworkHost.State, detail: str = "", addresses: Sequence[str] = ()
+) -> None:
     """Store the host's state, if `holder` has the lock. The host's addresses stay known while it is down."""
     values: dict[str, object] = {"state": state, "detail": detail[:500]}
     if state == NetworkHost.State.UP:
         values |= {"addresses": list(addresses), "since": timezone.now()}
     if NetworkHost.objects.filter(pk=NetworkHost.ONE, holder=holder).update(**values):
-        changed(*(f"node.{pk}" for pk in Node.objects.values_list("pk", flat=True)[:10]))
+        publish_live_update(*(f"node.{pk}" for pk in Node.objects.values_list("pk", flat=True)[:10]))
 
 
-def host_leave(holder: str) -> None:
+def release_p2p_host_lease(holder: str) -> None:
     """Release the lock on the host, so that another process can take it at once."""
     NetworkHost.objects.filter(pk=NetworkHost.ONE, holder=holder).update(
         holder="", beat_at=None, state=NetworkHost.State.DOWN, detail="it was stopped"
     )
 
 
-def own_multiaddrs() -> list[str]:
+def list_own_multiaddrs() -> list[str]:
     """Return the addresses at which the site's host listens; none where no host runs."""
     row = NetworkHost.objects.filter(pk=NetworkHost.ONE).exclude(state=NetworkHost.State.FAILED).first()
-    return [str(one) for one in row.addresses] if row else []
+    return [str(address) for address in row.addresses] if row else []
 
 
-def host_up() -> bool:
+def is_p2p_host_up() -> bool:
     """Say whether the site's libp2p host runs."""
     alive = timezone.now() - LEASE
     return NetworkHost.objects.filter(
@@ -74,33 +76,33 @@ def host_up() -> bool:
     ).exists()
 
 
-LOOK_S = 0.1
+POLL_S = 0.1
 T = TypeVar("T")
 
 
-def _put_off() -> bool:
+def _is_start_deferred() -> bool:
     """Say whether the start of the host still waits for the first other site."""
     home = settings.DMS_HOME
     return bool(home.network_later.exists() and not home.network_needed.exists())
 
 
-def host_need(**_: Any) -> None:
+def request_p2p_host(**_: Any) -> None:
     """Ask for the host, which starts as soon as its packages are installed."""
     # The file keeps the time of the first request. A home in which no site has run lacks its folder.
     with suppress(FileExistsError, FileNotFoundError):
         settings.DMS_HOME.network_needed.touch(exist_ok=False)
 
 
-def host_await() -> None:
+def wait_for_p2p_host() -> None:
     """Start the host if it waits for the first other site, and wait until it runs."""
     if not settings.DMS_HOME.network_later.exists():
         return
-    host_need()
-    while _needed_lately() and not host_up():
-        pause(LOOK_S)
+    request_p2p_host()
+    while _was_requested_recently() and not is_p2p_host_up():
+        sleep_unless_stopping(POLL_S)
 
 
-def _needed_lately() -> bool:
+def _was_requested_recently() -> bool:
     """Say whether the host may still be starting. Counted from the demand, so that one which has failed is not."""
     try:
         return bool(time.time() < settings.DMS_HOME.network_needed.stat().st_mtime + NUMBERS.p2p_start_s)
@@ -108,87 +110,85 @@ def _needed_lately() -> bool:
         return False
 
 
-def state() -> HostState:
+def read_p2p_host_state() -> HostState:
     """Return the host's `state` (up, down, failed or off), `detail` in words, and `addresses`."""
-    if not wanted():
-        return {"state": "off", "detail": f"turned off (DMS_P2P): {WITHOUT}", "addresses": []}
-    if _put_off():
+    if not is_p2p_enabled():
+        return {"state": "off", "detail": f"turned off (DMS_P2P): {HTTPS_ONLY_TEXT}", "addresses": []}
+    if _is_start_deferred():
         detail = "the libp2p host starts when this site knows another one"
         return {"state": NetworkHost.State.DOWN, "detail": detail, "addresses": []}
     row = NetworkHost.objects.filter(pk=NetworkHost.ONE).first()
-    if row is None and _needed_lately() and find_spec("libp2p"):
+    if row is None and _was_requested_recently() and find_spec("libp2p"):
         return {"state": NetworkHost.State.DOWN, "detail": "the libp2p host is starting", "addresses": []}
     if row is None:
-        detail = (
-            f"no libp2p host has run here: {WITHOUT}; {DMS} doctor says whether its packages are installed"
-        )
+        detail = f"no libp2p host has run here: {HTTPS_ONLY_TEXT}; {DMS} doctor says whether its packages are installed"
         return {"state": NetworkHost.State.DOWN, "detail": detail, "addresses": []}
-    if row.state == NetworkHost.State.UP and not host_up():
+    if row.state == NetworkHost.State.UP and not is_p2p_host_up():
         return {
             "state": NetworkHost.State.DOWN,
-            "detail": f"the libp2p host gives no sign of life: {WITHOUT}",
+            "detail": f"the libp2p host gives no sign of life: {HTTPS_ONLY_TEXT}",
             "addresses": [],
         }
     up = row.state == NetworkHost.State.UP
     return {
         "state": row.state,
-        "detail": "" if up else f"{row.detail}: {WITHOUT}",
+        "detail": "" if up else f"{row.detail}: {HTTPS_ONLY_TEXT}",
         "addresses": row.addresses if up else [],
     }
 
 
-def connected() -> dict[str, ConnectedPeer]:
+def fetch_connected_peers() -> dict[str, ConnectedPeer]:
     """Return what the host knows of the peers to which it is connected, by peer id; nothing where no host runs."""
-    return _seen_or("peers", dict[str, ConnectedPeer]())
+    return _query_or_default("peers", dict[str, ConnectedPeer]())
 
 
-def members() -> dict[str, MemberRow]:
+def fetch_network_members() -> dict[str, MemberRow]:
     """Return what the host knows of the members of the network, by peer id; nothing where no host runs."""
-    return _seen_or("members", dict[str, MemberRow]())
+    return _query_or_default("members", dict[str, MemberRow]())
 
 
-def scores() -> dict[str, ScoreRow]:
+def fetch_peer_scores() -> dict[str, ScoreRow]:
     """Return the peers' scores, by peer id; nothing where no host runs."""
-    return _seen_or("score", dict[str, ScoreRow]())
+    return _query_or_default("score", dict[str, ScoreRow]())
 
 
-def counts() -> list[tuple[str, str, int]]:
+def fetch_gossip_counts() -> list[tuple[str, str, int]]:
     """Return the outcomes of gossip messages since the host began: topic, outcome, count; none where no host runs."""
-    found = _seen_or("counts", list[tuple[str, str, int]]())
-    return [(topic, what, count) for topic, what, count in found]
+    rows = _query_or_default("counts", list[tuple[str, str, int]]())
+    return [(topic, outcome, count) for topic, outcome, count in rows]
 
 
-def _seen_or(what: str, nothing: T) -> T:
-    if OUTSIDE.network is None or not host_up():
-        return nothing
+def _query_or_default(what: str, default: T) -> T:
+    if OUTSIDE.network is None or not is_p2p_host_up():
+        return default
     try:
-        found: T = OUTSIDE.network.seen(what, NUMBERS.peer_connect_timeout_s)
+        response: T = OUTSIDE.network.query_host(what, NUMBERS.peer_connect_timeout_s)
     except Unreachable:
-        return nothing
-    return found
+        return default
+    return response
 
 
-def seen(what: str) -> Any:
+def query_p2p_host(what: str) -> Any:
     """Return what the host knows (`dht`, `score`, `counts`, `observed`); Refusal `no_libp2p_host` where none runs."""
-    found = state()
-    if OUTSIDE.network is None or found["state"] != NetworkHost.State.UP:
-        raise _no_host(found["detail"] or "this process knows no libp2p host")
+    host_state = read_p2p_host_state()
+    if OUTSIDE.network is None or host_state["state"] != NetworkHost.State.UP:
+        raise _build_no_host_refusal(host_state["detail"] or "this process knows no libp2p host")
     try:
-        return OUTSIDE.network.seen(what, NUMBERS.peer_connect_timeout_s)
-    except Unreachable as fault:
-        raise _no_host(fault.detail) from None
+        return OUTSIDE.network.query_host(what, NUMBERS.peer_connect_timeout_s)
+    except Unreachable as error:
+        raise _build_no_host_refusal(error.detail) from None
 
 
-def table(what: str, nothing: T) -> T:
-    """Return the host's table of peers (`dht`, `score`); `nothing` on a site that has neither a host nor a peer."""
-    if not host_up():
+def fetch_p2p_host_table(what: str, default: T) -> T:
+    """Return the host's table of peers (`dht`, `score`); `default` on a site that has neither a host nor a peer."""
+    if not is_p2p_host_up():
         if not Peer.objects.exists():
-            return nothing
-        host_await()
-    found: T = seen(what)
-    return found
+            return default
+        wait_for_p2p_host()
+    response: T = query_p2p_host(what)
+    return response
 
 
-def _no_host(why: str) -> Refusal:
+def _build_no_host_refusal(reason: str) -> Refusal:
     hint = f"{DMS} doctor says what is missing, {DMS} status shows its state"
-    return Refusal("no_libp2p_host", f"no libp2p host runs here: {why}", status=409, hint=hint)
+    return Refusal("no_libp2p_host", f"no libp2p host runs here: {reason}", status=409, hint=hint)

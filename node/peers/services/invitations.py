@@ -30,21 +30,26 @@ from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.times import NS, ns_to_datetime
 from capabilities.selectors import CONTEXT, get_site_identity, select_token_by_key
 from capabilities.token.rules.tokens import Token, TokenList, covered, verify_token
-from node.actors.actor import local_actor
+from node.actors.actor import get_local_actor
 from node.actors.registry import Call
-from node.actors.rules.envelope import compose
+from node.actors.rules.envelope import compose_envelope
 from node.actors.rules.handle import Handle
 from node.actors.rules.inboxes import REPLY_TO
-from node.machine.services.hardware import node_event
+from node.machine.services.hardware import record_node_event
 from node.models import Invitation, Peer
-from node.peers.exclusions import ended_at, ended_forget, ended_note
+from node.peers.exclusions import clear_agreement_end, find_agreement_end, record_agreement_end
 from node.peers.rules import invitations
 from node.peers.rules.addresses import AddressRecord
 from node.peers.rules.delivery import RefusedThere, Unreachable
-from node.peers.rules.invitations import BASE, TOPICS, Link
+from node.peers.rules.invitations import BASE_CAPABILITIES, TOPICS, InvitationLink
 from node.peers.services import hello
-from node.peers.services.peers import invited_to, own_fingerprint, own_record, peer_learn
-from node.peers.services.sending import Destination, answered, carry
+from node.peers.services.peers import (
+    issue_own_address_record,
+    read_own_tls_fingerprint,
+    require_own_addresses,
+    upsert_peer,
+)
+from node.peers.services.sending import Destination, extract_verified_reply, send_with_retries
 
 logger = logging.getLogger(__name__)
 ACCEPT = "/dms/node/peers/accept"
@@ -52,34 +57,47 @@ ACCEPT_TIMEOUT_S = 20.0
 KEPT = timedelta(seconds=NUMBERS.expired_kept_s)
 
 
-def _lacking(giver: Identity, paths: Iterable[str]) -> list[str]:
-    return [path for path in paths if path not in BASE and not services.authorize(giver, path).allowed]
+def _list_missing_capabilities(giver: Identity, paths: Iterable[str]) -> list[str]:
+    return [
+        path
+        for path in paths
+        if path not in BASE_CAPABILITIES and not services.authorize(giver, path).allowed
+    ]
 
 
-def _may_give(invoker: Identity, paths: Iterable[str]) -> None:
+def _require_can_grant(invoker: Identity, paths: Iterable[str]) -> None:
     """Refuse an invitation that gives capabilities which the invoker does not have."""
-    lacking = _lacking(invoker, paths)
-    if lacking:
+    missing_paths = _list_missing_capabilities(invoker, paths)
+    if missing_paths:
         raise Refusal(
             "not_authorized",
-            f"you cannot grant capabilities that you do not have yourself: {', '.join(lacking)}",
+            f"you cannot grant capabilities that you do not have yourself: {', '.join(missing_paths)}",
             status=403,
             hint="leave them out, or ask an administrator to invite the site",
-            capability=lacking[0],
+            capability=missing_paths[0],
         )
 
 
-def invite(
-    call: Call, *, can: Iterable[str], want: Iterable[str], lifetime: timedelta, member: timedelta, note: str
-) -> tuple[Invitation, Link]:
+def invite_site(
+    call: Call,
+    *,
+    can: Iterable[str],
+    want: Iterable[str],
+    lifetime: timedelta,
+    agreement_lifetime: timedelta,
+    note: str,
+) -> tuple[Invitation, InvitationLink]:
     """Create an invitation. The link is only returned; it is not stored."""
-    offers, asks = invitations.offered(can, "Can"), invitations.offered(want, "Want")
-    _may_give(call.invoker, offers)
-    addresses = invited_to()
+    offers, asks = (
+        invitations.validate_invitation_paths(can, "Can"),
+        invitations.validate_invitation_paths(want, "Want"),
+    )
+    _require_can_grant(call.invoker, offers)
+    addresses = require_own_addresses()
     secret = PrivateKey.generate()
-    expires, until = call.now + lifetime, call.now + member
+    expires, until = call.now + lifetime, call.now + agreement_lifetime
     node = get_site_identity()
-    link = Link(
+    link = InvitationLink(
         node.did,
         call.node.name,
         tuple(addresses),
@@ -88,7 +106,7 @@ def invite(
         int(until.timestamp() * NS),
         offers,
         asks,
-        tls=own_fingerprint(),
+        tls=read_own_tls_fingerprint(),
     )
     link = link.sign(custody.node_key())
     with transaction.atomic():
@@ -107,11 +125,11 @@ def invite(
         )
         # The token outlives the link, so that `accept` can tell a late site that its invitation has expired.
         services.grant_capabilities(node, link.holder, [ACCEPT], lifetime + KEPT, action="invoke")
-        node_event(call.node, "invitation", f"invited {note or 'a site'}", actor=call.invoker.did)
+        record_node_event(call.node, "invitation", f"invited {note or 'a site'}", actor=call.invoker.did)
     return row, link
 
 
-def invitation_end(call: Call, row: Invitation) -> None:
+def withdraw_site_invitation(call: Call, row: Invitation) -> None:
     """Withdraw an invitation; Refusal when it has been used."""
     with transaction.atomic():
         Invitation.objects.filter(pk=row.pk, used_at=None, ended_at=None).update(ended_at=call.now)
@@ -123,11 +141,11 @@ def invitation_end(call: Call, row: Invitation) -> None:
                 status=409,
                 hint=f"end the agreement with the site: {DMS} peers end {row.used_by}",
             )
-        node_event(call.node, "invitation", f"withdrew an invitation: {row}", actor=call.invoker.did)
+        record_node_event(call.node, "invitation", f"withdrew an invitation: {row}", actor=call.invoker.did)
 
 
 @dataclass(frozen=True, slots=True)
-class Joined:
+class JoinResult:
     """A new agreement: the other site, and the token that each site gave."""
 
     peer: Peer
@@ -135,47 +153,49 @@ class Joined:
     got: Token
 
 
-def join(call: Call, text: str) -> Joined:
+def join_peer_site(call: Call, text: str) -> JoinResult:
     """Join the site that made the link. Refusal says why one of the two sites does not agree."""
-    link = read(text)
-    _may_give(call.invoker, link.asks)
-    gave, fresh = _give(link.did, link.asks, ns_to_datetime(link.until_ns))
-    record = own_record()
-    proof = custody.node_key().sign(invitations.proof_bytes(link.holder, record.signature))
+    link = parse_site_invitation(text)
+    _require_can_grant(call.invoker, link.asks)
+    issued_token, fresh = _ensure_delegation(link.did, link.asks, ns_to_datetime(link.until_ns))
+    record = issue_own_address_record()
+    proof = custody.node_key().sign(invitations.build_join_signing_bytes(link.holder, record.signature))
     payload = {
         "Record": record.document(),
-        "Token": TokenList((gave,)).document(),
+        "Token": TokenList((issued_token,)).document(),
         "Proof": proof.hex(),
     }
     try:
-        said = _ask(link, payload)
+        response = _send_accept_request(link, payload)
     except (RefusedThere, Unreachable) as refusal:
         if fresh and not (isinstance(refusal, Unreachable) and refusal.step == "answer"):
-            _take_back(gave, sent=not (isinstance(refusal, Unreachable) and refusal.again))
+            _withdraw_token(issued_token, sent=not (isinstance(refusal, Unreachable) and refusal.again))
         raise
     own = get_site_identity().did
-    got = _received(said.get("Token"), issuer=link.did, subject=own, paths=link.offers)
-    theirs = AddressRecord.parse(said.get("Record"), now_ns=time.time_ns())
-    if theirs.did != link.did:
-        raise Refusal("bad_address_record", f"{link.did} answers with the record of {theirs.did}")
+    received_token = _validate_received_token(
+        response.get("Token"), issuer=link.did, subject=own, paths=link.offers
+    )
+    remote_record = AddressRecord.parse(response.get("Record"), now_ns=time.time_ns())
+    if remote_record.did != link.did:
+        raise Refusal("bad_address_record", f"{link.did} answers with the record of {remote_record.did}")
     with transaction.atomic():
-        ended_forget(link.did)
-        _anchor(Anchor.Kind.REQUIRE, gave)
-        _anchor(Anchor.Kind.PROVIDE, got)
-        peer = peer_learn(theirs, Peer.Via.JOINED)
-        node_event(call.node, "peer", f"joined {peer}", actor=call.invoker.did, peer=peer.did)
-        hello.tokens_show(peer)
+        clear_agreement_end(link.did)
+        _store_anchor(Anchor.Kind.REQUIRE, issued_token)
+        _store_anchor(Anchor.Kind.PROVIDE, received_token)
+        peer = upsert_peer(remote_record, Peer.Via.JOINED)
+        record_node_event(call.node, "peer", f"joined {peer}", actor=call.invoker.did, peer=peer.did)
+        hello.schedule_hellos_to_others(peer)
     try:
-        hello.greet(peer)
+        hello.greet_peer(peer)
     except Refusal as refusal:
         logger.warning("joined %s, but it does not answer hello: %s", peer, refusal.detail)
     peer.refresh_from_db()
-    return Joined(peer, gave, got)
+    return JoinResult(peer, issued_token, received_token)
 
 
-def read(text: str) -> Link:
+def parse_site_invitation(text: str) -> InvitationLink:
     """Return the invitation in `text`; Refusal when it is damaged, expired, or this site's own."""
-    link = Link.parse(text)
+    link = InvitationLink.parse(text)
     if link.did == get_site_identity().did:
         raise Refusal(
             "own_invitation",
@@ -183,18 +203,18 @@ def read(text: str) -> Link:
             status=409,
             hint=f"open it at the site that is to join: {DMS} join LINK there",
         )
-    link.check_time(time.time_ns())
-    if link.offers == (invitations.MACHINE,):
+    link.require_unexpired(time.time_ns())
+    if link.offers == (invitations.WORKER_REDEEM_CAPABILITY,):
         raise Refusal(
             "bad_invitation",
             "this link invites a machine to become a node of that site, and not a site",
             hint=f"on that machine: {DMS} worker --join LINK",
         )
-    invitations.offered(link.asks, "Link")
+    invitations.validate_invitation_paths(link.asks, "Link")
     return link
 
 
-def accept(call: Call, record_document: Any, token_document: Any, proof: str) -> Token:
+def accept_joining_site(call: Call, record_document: Any, token_document: Any, proof: str) -> Token:
     """Accept the site that holds the link; return its token. The same site may ask again."""
     row = Invitation.objects.filter(did=call.invoker.did).first()
     if row is None:
@@ -204,14 +224,14 @@ def accept(call: Call, record_document: Any, token_document: Any, proof: str) ->
             status=404,
             hint=f"the link may be that of another site; {DMS} invite here creates a new one",
         )
-    still_good(row)
+    require_valid_invitation(row)
     record = AddressRecord.parse(record_document, now_ns=time.time_ns())
     own = get_site_identity()
     if record.did == own.did:
         raise Refusal("own_invitation", "a site cannot join itself", status=409)
     if Peer.objects.filter(did=record.did).exclude(blocked_at=None).exists():
         raise Refusal("peer_blocked", f"this site has blocked {record.did}", status=403)
-    ended = ended_at(record.did)
+    ended = find_agreement_end(record.did)
     if ended is not None and row.created_at <= ended:
         # The invitation was made before the agreement ended, so it was not meant to renew it.
         raise Refusal(
@@ -222,16 +242,18 @@ def accept(call: Call, record_document: Any, token_document: Any, proof: str) ->
             hint=f"ask for a new one: {DMS} invite at that site",
         )
     try:
-        shown = decode_did_key(record.did).verify(
-            invitations.proof_bytes(row.did, record.signature), bytes.fromhex(proof)
+        is_verified = decode_did_key(record.did).verify(
+            invitations.build_join_signing_bytes(row.did, record.signature), bytes.fromhex(proof)
         )
     except ValueError:
-        shown = False
-    if not shown:
+        is_verified = False
+    if not is_verified:
         raise Refusal(
             "bad_proof", f"nothing proves that {record.did} itself uses this invitation", status=403
         )
-    got = _received(token_document, issuer=record.did, subject=own.did, paths=row.asks)
+    received_token = _validate_received_token(
+        token_document, issuer=record.did, subject=own.did, paths=row.asks
+    )
     with transaction.atomic():
         # One conditional UPDATE decides: only one of two sites can join, and none after the invitation is withdrawn.
         taken = Invitation.objects.filter(
@@ -239,23 +261,23 @@ def accept(call: Call, record_document: Any, token_document: Any, proof: str) ->
         ).update(used_at=Coalesce("used_at", timezone.now()), used_by=record.did)
         row.refresh_from_db()
         if not taken:
-            still_good(row)
-            raise _used(row)
+            require_valid_invitation(row)
+            raise _build_used_refusal(row)
         if row.granted:
-            gave = Token.parse(row.granted)
+            issued_token = Token.parse(row.granted)
         else:
-            gave, _ = _give(record.did, row.offers, row.member_until)
-            Invitation.objects.filter(pk=row.pk).update(granted=gave.document())
-        ended_forget(record.did)
-        _anchor(Anchor.Kind.REQUIRE, gave)
-        _anchor(Anchor.Kind.PROVIDE, got)
-        peer = peer_learn(record, Peer.Via.INVITED)
-        node_event(call.node, "peer", f"{peer} has joined", actor=row.created_by.did, peer=peer.did)
-        hello.tokens_show(peer)
-    return gave
+            issued_token, _ = _ensure_delegation(record.did, row.offers, row.member_until)
+            Invitation.objects.filter(pk=row.pk).update(granted=issued_token.document())
+        clear_agreement_end(record.did)
+        _store_anchor(Anchor.Kind.REQUIRE, issued_token)
+        _store_anchor(Anchor.Kind.PROVIDE, received_token)
+        peer = upsert_peer(record, Peer.Via.INVITED)
+        record_node_event(call.node, "peer", f"{peer} has joined", actor=row.created_by.did, peer=peer.did)
+        hello.schedule_hellos_to_others(peer)
+    return issued_token
 
 
-def end(call: Call, peer: Peer) -> int:
+def terminate_agreement(call: Call, peer: Peer) -> int:
     """End the agreement with a site at once: revoke its tokens and delete its anchors; return how many tokens.
 
     The site is refused until it is invited again, even with tokens of third sites that would count here.
@@ -272,15 +294,15 @@ def end(call: Call, peer: Peer) -> int:
             about = token.subject if anchor.kind == Anchor.Kind.REQUIRE else token.issuer
             if about == peer.did:
                 anchor.delete()
-        ended_note(peer.did)
-        node_event(
+        record_agreement_end(peer.did)
+        record_node_event(
             call.node, "peer", f"ended the agreement with {peer}", actor=call.invoker.did, peer=peer.did
         )
         peer.delete()
     return len(rows)
 
 
-def still_good(row: Invitation) -> None:
+def require_valid_invitation(row: Invitation) -> None:
     """Refuse an invitation that has ended or expired, or whose creator may no longer grant what it offers."""
     if row.ended_at:
         raise Refusal("invitation_ended", "the invitation has been withdrawn", status=410)
@@ -291,7 +313,9 @@ def still_good(row: Invitation) -> None:
     giver = row.created_by
     # A node of the site can do everything that the site can, so only a root may invite one.
     gives = (
-        services.is_root(giver) if row.offers == [invitations.MACHINE] else not _lacking(giver, row.offers)
+        services.is_root(giver)
+        if row.offers == [invitations.WORKER_REDEEM_CAPABILITY]
+        else not _list_missing_capabilities(giver, row.offers)
     )
     if giver.is_disabled or not gives:
         text = "the person who made the invitation may no longer grant what it offers"
@@ -300,7 +324,7 @@ def still_good(row: Invitation) -> None:
         )
 
 
-def _used(row: Invitation) -> Refusal:
+def _build_used_refusal(row: Invitation) -> Refusal:
     at = f"{row.used_at:%Y-%m-%d %H:%M} UTC" if row.used_at else "before"
     return Refusal(
         "invitation_used",
@@ -310,28 +334,28 @@ def _used(row: Invitation) -> Refusal:
     )
 
 
-def _ask(link: Link, payload: Mapping[str, object]) -> dict[str, Any]:
+def _send_accept_request(link: InvitationLink, payload: Mapping[str, object]) -> dict[str, Any]:
     """Ask the inviting site, with the key of the link: no other right is needed."""
     nonce = time.time_ns()
-    question = compose(
-        to=Handle.of_did(link.did),
+    request = compose_envelope(
+        to=Handle.from_did(link.did),
         behavior=ACCEPT,
         # Over libp2p the answer goes to the host that the message names as its sender.
-        sender=replace(Handle.of_key(link.key.public), host=local_actor().handle.host),
+        sender=replace(Handle.from_key(link.key.public), host=get_local_actor().handle.host),
         payload=payload,
         nonce=nonce,
         now_ns=nonce,
         reply_to=f"{REPLY_TO}{nonce}",
     ).sign(link.key)
-    to = Destination(question.to, link.addresses, pin=link.tls)
-    data, _, _ = carry(to, question.to_json(), "invoke", ACCEPT_TIMEOUT_S)
-    said = answered(data, question)
-    if not isinstance(said, dict) or str(said.get("type", "")).startswith("urn:dms:problem:"):
-        raise RefusedThere(said, link.name or link.did, signed=True)
-    return said
+    to = Destination(request.to, link.addresses, pin=link.tls)
+    data, _, _ = send_with_retries(to, request.to_json(), "invoke", ACCEPT_TIMEOUT_S)
+    response = extract_verified_reply(data, request)
+    if not isinstance(response, dict) or str(response.get("type", "")).startswith("urn:dms:problem:"):
+        raise RefusedThere(response, link.name or link.did, signed=True)
+    return response
 
 
-def _give(did: str, paths: Iterable[str], until: datetime) -> tuple[Token, bool]:
+def _ensure_delegation(did: str, paths: Iterable[str], until: datetime) -> tuple[Token, bool]:
     """Return a delegation of `paths` to another site, and whether it is new: an equal one is used again."""
     wanted = tuple(paths)
     own = get_site_identity()
@@ -349,7 +373,7 @@ def _give(did: str, paths: Iterable[str], until: datetime) -> tuple[Token, bool]
     return services.grant_capabilities(own, did, wanted, until - timezone.now(), topics=TOPICS, depth=1), True
 
 
-def _take_back(token: Token, *, sent: bool) -> None:
+def _withdraw_token(token: Token, *, sent: bool) -> None:
     rows = select_token_by_key(token.key)
     if sent:
         for row in rows:
@@ -358,12 +382,12 @@ def _take_back(token: Token, *, sent: bool) -> None:
         rows.delete()
 
 
-def _received(document: Any, *, issuer: str, subject: str, paths: Iterable[str]) -> Token:
+def _validate_received_token(document: Any, *, issuer: str, subject: str, paths: Iterable[str]) -> Token:
     """Return the other site's token, if it gives what was agreed; Refusal names what is missing."""
-    listed = TokenList.from_document(document).tokens
-    if len(listed) != 1:
-        raise Refusal("bad_token", f"expected one token, got {len(listed)}")
-    token = listed[0]
+    tokens = TokenList.from_document(document).tokens
+    if len(tokens) != 1:
+        raise Refusal("bad_token", f"expected one token, got {len(tokens)}")
+    token = tokens[0]
     verify_token(token, now_ns=time.time_ns())
     if (
         (token.action, token.issuer, token.subject) != ("delegate", issuer, subject)
@@ -381,12 +405,12 @@ def _received(document: Any, *, issuer: str, subject: str, paths: Iterable[str])
         if not covered(token.capabilities, (path,))
     )
     if missing:
-        lacking = ", ".join(reason.needed for reason in missing)
-        raise Refusal("bad_token", f"the token does not cover {lacking}", reasons=missing)
+        missing_paths = ", ".join(reason.needed for reason in missing)
+        raise Refusal("bad_token", f"the token does not cover {missing_paths}", reasons=missing)
     return token
 
 
-def _anchor(kind: str, token: Token) -> None:
+def _store_anchor(kind: str, token: Token) -> None:
     Anchor.objects.get_or_create(
         context=CONTEXT,
         kind=kind,

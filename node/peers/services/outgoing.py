@@ -18,8 +18,8 @@ from capabilities.token.rules.token_format import TokenListDocument
 from capabilities.token.rules.tokens import Token, TokenList
 from node.models import Outgoing, Peer
 from node.peers.rules.delivery import RefusedThere
-from node.peers.services.sending import ask, of_peer
-from node.wake import NETWORK, wake
+from node.peers.services.sending import build_peer_destination, invoke_peer
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 logger = logging.getLogger(__name__)
 REVOKE = "/dms/cap/revoke/broadcast"
@@ -27,7 +27,7 @@ DELIVER = "workers.tasks.peers.deliver"
 WAITING = Outgoing.State.WAITING
 
 
-def revocation_out(tokens: Sequence[Token]) -> None:
+def enqueue_revocations(tokens: Sequence[Token]) -> None:
     """Queue revocations for every known site except their issuer, in the transaction that stores them."""
     peers = list(Peer.objects.values_list("pk", "did"))
     if not peers:
@@ -48,16 +48,16 @@ def revocation_out(tokens: Sequence[Token]) -> None:
         ],
         ignore_conflicts=True,
     )
-    wake(DELIVER, queue=NETWORK)
+    enqueue_on_commit(DELIVER, queue=NETWORK_QUEUE)
 
 
-def send_now(peer: Peer) -> None:
+def flush_outgoing(peer: Peer) -> None:
     """Send the messages that wait for a site now, because it has just shown that it is up."""
     if Outgoing.objects.filter(peer=peer, state=WAITING).update(next_try_at=timezone.now()):
-        wake(DELIVER, queue=NETWORK)
+        enqueue_on_commit(DELIVER, queue=NETWORK_QUEUE)
 
 
-def due(now: datetime) -> list[Peer]:
+def list_peers_with_due_messages(now: datetime) -> list[Peer]:
     """Return the sites with messages to send now. Expired messages become undelivered and stay listed."""
     if not Outgoing.objects.exists():
         return []
@@ -68,7 +68,7 @@ def due(now: datetime) -> list[Peer]:
     return list(Peer.objects.filter(pk__in=waiting, blocked_at=None).order_by("pk"))
 
 
-def deliver(peer: Peer) -> int:
+def deliver_outgoing(peer: Peer) -> int:
     """Send the messages that wait for one site, revocations together; return how many it has accepted."""
     sent = 0
     while True:
@@ -78,12 +78,12 @@ def deliver(peer: Peer) -> int:
             return sent
         if rows[0].behavior == REVOKE:
             rows = [row for row in rows if row.behavior == REVOKE]
-            payload = {"Token": _together(rows)}
+            payload = {"Token": _merge_revocations(rows)}
         else:
             rows = rows[:1]
             payload = rows[0].payload
         try:
-            ask(of_peer(peer), rows[0].behavior, payload, timeout_s=10.0, rounds=1)
+            invoke_peer(build_peer_destination(peer), rows[0].behavior, payload, timeout_s=10.0, rounds=1)
         except Refusal as refusal:
             retry_later(rows, refusal)
             return sent
@@ -91,29 +91,29 @@ def deliver(peer: Peer) -> int:
         sent += len(rows)
 
 
-def _together(rows: list[Outgoing]) -> TokenListDocument:
+def _merge_revocations(rows: list[Outgoing]) -> TokenListDocument:
     return TokenList(tuple(Token.parse(row.payload) for row in rows)).document()
 
 
-def retry_later(rows: list[Outgoing], why: Refusal) -> None:
+def retry_later(rows: list[Outgoing], refusal: Refusal) -> None:
     """Schedule the next try after an uneven pause that doubles each time; a refusal gets the longest pause."""
     tries = rows[0].attempts
-    most_s = NUMBERS.outgoing_backoff_max_s
+    max_s = NUMBERS.outgoing_backoff_max_s
     pause_s = (
-        most_s
-        if isinstance(why, RefusedThere)
-        else min(NUMBERS.outgoing_backoff_s * 2 ** min(tries, 30), most_s)
+        max_s
+        if isinstance(refusal, RefusedThere)
+        else min(NUMBERS.outgoing_backoff_s * 2 ** min(tries, 30), max_s)
     )
     pause_s *= random.uniform(0.75, 1.25)  # noqa: S311 - spreads load, guards nothing
     with transaction.atomic():
         Outgoing.objects.filter(pk__in=[row.pk for row in rows]).update(
             attempts=F("attempts") + 1,
             next_try_at=timezone.now() + timedelta(seconds=pause_s),
-            last_error=why.detail[:500],
+            last_error=refusal.detail[:500],
         )
 
 
-def resend(row: Outgoing) -> Outgoing:
+def resend_outgoing(row: Outgoing) -> Outgoing:
     """Send a waiting or undelivered message again now; Refusal when the token that it revokes has expired."""
     ends_at = timezone.now() + timedelta(seconds=NUMBERS.outgoing_kept_s)
     if row.behavior == REVOKE:
@@ -127,11 +127,11 @@ def resend(row: Outgoing) -> Outgoing:
         )
     values: dict[str, object] = {"next_try_at": timezone.now(), "expires_at": ends_at, "ended_at": None}
     Outgoing.objects.filter(pk=row.pk).update(state=WAITING, **values)
-    wake(DELIVER, queue=NETWORK)
+    enqueue_on_commit(DELIVER, queue=NETWORK_QUEUE)
     row.refresh_from_db()
     return row
 
 
-def discard(row: Outgoing) -> None:
+def discard_outgoing(row: Outgoing) -> None:
     """Delete a message: it is neither sent nor shown any more."""
     row.delete()

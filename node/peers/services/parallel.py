@@ -19,7 +19,9 @@ GRACE_S = 0.5
 T = TypeVar("T")
 
 
-def at_once(work: Sequence[Callable[[], T]], timeout_s: float) -> Iterator[tuple[int, Future[T] | None]]:
+def run_concurrently(
+    work: Sequence[Callable[[], T]], timeout_s: float
+) -> Iterator[tuple[int, Future[T] | None]]:
     """Do all of `work` in a bounded number of threads; yield the index and the finished future of each as it ends.
 
     Work that has not ended in time yields None in place of its future. A caller that stops early does not wait: work
@@ -29,7 +31,7 @@ def at_once(work: Sequence[Callable[[], T]], timeout_s: float) -> Iterator[tuple
         return
     pool = ThreadPoolExecutor(min(len(work), NUMBERS.peer_asks_at_once), "asking")
     try:
-        futures = {pool.submit(contextvars.copy_context().run, one): i for i, one in enumerate(work)}
+        futures = {pool.submit(contextvars.copy_context().run, call): i for i, call in enumerate(work)}
         try:
             for future in as_completed(list(futures), timeout=timeout_s + GRACE_S):
                 yield futures.pop(future), future

@@ -18,48 +18,50 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_once
 from node.actors.registry import Call
-from node.hosts.rules.lease import own_term
-from node.hosts.selectors import host_urls
-from node.machine.services.hardware import node_event
+from node.hosts.rules.lease import get_own_leader_term
+from node.hosts.selectors import list_host_urls
+from node.machine.services.hardware import record_node_event
 from node.models import Node, Peer, PeerEvent
 from node.outside import OUTSIDE
-from node.pages.live import changed
-from node.peers.exclusions import check_not_ended, forget
-from node.peers.rules.addresses import AddressRecord, clock_words, place_check
-from node.peers.rules.delivery import Carried
+from node.pages.live import publish_live_update
+from node.peers.exclusions import clear_blocked_cache, require_agreement_not_ended
+from node.peers.rules.addresses import AddressRecord, describe_clock_offset, validate_peer_address
+from node.peers.rules.delivery import ResponseBytes
 from node.peers.rules.multiaddr import is_multiaddr
-from node.peers.selectors.names import identity_rename
-from node.peers.services.host import own_multiaddrs
-from node.selectors import site_node
-from node.site.selectors import site_address
+from node.peers.selectors.names import rename_peer_identity
+from node.peers.services.host import list_own_multiaddrs
+from node.selectors import get_site_node
+from node.site.selectors import get_site_address
 
 SEEN_EVERY = timedelta(seconds=NUMBERS.peer_seen_every_s)
 
 
-def own_addresses() -> list[str]:
+def list_own_addresses() -> list[str]:
     """Return this site's addresses: DMS_ADVERTISE, else that of its settings, else those at which its hosts listen.
 
     The addresses of its libp2p host follow. With DMS_ADVERTISE=none they are the only ones.
     """
-    return list(dict.fromkeys(told_addresses() + own_multiaddrs()))[: NUMBERS.peer_addresses_max]
+    return list(dict.fromkeys(list_advertised_addresses() + list_own_multiaddrs()))[
+        : NUMBERS.peer_addresses_max
+    ]
 
 
 @read_once
-def told_addresses() -> list[str]:
+def list_advertised_addresses() -> list[str]:
     """Return this site's addresses without those of its libp2p host."""
-    said = [part.strip() for part in os.environ.get("DMS_ADVERTISE", "").split(",") if part.strip()]
-    if said == ["none"]:
+    addresses = [part.strip() for part in os.environ.get("DMS_ADVERTISE", "").split(",") if part.strip()]
+    if addresses == ["none"]:
         return []
-    if not said and (address := site_address()):
-        said = [address]
-    if not said:
-        said = [*OUTSIDE.site_urls()[:1], *(host_urls() if own_term() else ())]
-    return [place_check(address) for address in said]
+    if not addresses and (address := get_site_address()):
+        addresses = [address]
+    if not addresses:
+        addresses = [*OUTSIDE.site_urls()[:1], *(list_host_urls() if get_own_leader_term() else ())]
+    return [validate_peer_address(address) for address in addresses]
 
 
-def invited_to() -> list[str]:
+def require_own_addresses() -> list[str]:
     """Return the addresses that an invitation names; Refusal `no_address` when there are none."""
-    addresses = own_addresses()
+    addresses = list_own_addresses()
     if not addresses:
         raise Refusal(
             "no_address",
@@ -70,7 +72,7 @@ def invited_to() -> list[str]:
     return addresses
 
 
-def own_fingerprint() -> str:
+def read_own_tls_fingerprint() -> str:
     """Return the SHA-256 of this site's self-signed certificate; empty without one."""
     if not settings.DMS_TLS_SELF:
         return ""
@@ -81,25 +83,25 @@ def own_fingerprint() -> str:
         return ""
 
 
-def own_record() -> AddressRecord:
+def issue_own_address_record() -> AddressRecord:
     """Return this site's address record, signed now."""
-    node = site_node()
+    node = get_site_node()
     nodes = Node.objects.select_related("identity").order_by("created_at")[: NUMBERS.peer_addresses_max]
     return AddressRecord.issue(
         custody.node_key(),
         name=node.name,
         peers={row.peer_id: row.identity.did for row in nodes},
-        addresses=own_addresses(),
+        addresses=list_own_addresses(),
         now_ns=time.time_ns(),
-        tls=own_fingerprint(),
+        tls=read_own_tls_fingerprint(),
     )
 
 
-def peer_learn(record: AddressRecord, via: str) -> Peer:
+def upsert_peer(record: AddressRecord, via: str) -> Peer:
     """Make the site that signed `record` known, or update its row when the record is newer."""
-    known = Peer.objects.filter(did=record.did).first()
-    if known is None:
-        check_not_ended(record.did)
+    peer = Peer.objects.filter(did=record.did).first()
+    if peer is None:
+        require_agreement_not_ended(record.did)
         if Peer.objects.count() >= NUMBERS.peers_max:
             raise Refusal(
                 "too_many_peers",
@@ -107,29 +109,33 @@ def peer_learn(record: AddressRecord, via: str) -> Peer:
                 status=409,
                 hint=f"end the agreement with some of them: {DMS} peers end DID",
             )
-        known, _ = Peer.objects.get_or_create(did=record.did, defaults={"via": via})
+        peer, _ = Peer.objects.get_or_create(did=record.did, defaults={"via": via})
     values: dict[str, object] = {}
     if via != Peer.Via.HELLO:
         values["via"] = via
-    if known.record is None or int(known.record.get("issued", 0)) <= record.issued_ns:
+    if peer.record is None or int(peer.record.get("issued", 0)) <= record.issued_ns:
         values |= {
             "name": record.name.replace("\x00", ""),
             "addresses": list(record.addresses),
             "record": record.document(),
         }
-    if "record" in values and known.record is not None and known.record.get("tls", "") != record.tls:
-        peer_event(known, PeerEvent.Kind.LEARNED, f"its certificate is now {record.tls or 'a public one'}")
-    if "record" in values and known.record is not None and known.addresses != values["addresses"]:
-        peer_event(known, PeerEvent.Kind.LEARNED, f"its addresses are now {', '.join(record.addresses)}")
-    Peer.objects.filter(pk=known.pk).update(**values)
+    if "record" in values and peer.record is not None and peer.record.get("tls", "") != record.tls:
+        record_peer_event(
+            peer, PeerEvent.Kind.LEARNED, f"its certificate is now {record.tls or 'a public one'}"
+        )
+    if "record" in values and peer.record is not None and peer.addresses != values["addresses"]:
+        record_peer_event(
+            peer, PeerEvent.Kind.LEARNED, f"its addresses are now {', '.join(record.addresses)}"
+        )
+    Peer.objects.filter(pk=peer.pk).update(**values)
     for name, value in values.items():
-        setattr(known, name, value)
-    identity_rename(known)
-    update_pages()
-    return known
+        setattr(peer, name, value)
+    rename_peer_identity(peer)
+    refresh_peer_pages()
+    return peer
 
 
-def peer_seen(peer: Peer, *, address: str = "", rtt_ms: float | None = None) -> None:
+def record_peer_seen(peer: Peer, *, address: str = "", rtt_ms: float | None = None) -> None:
     """Record that the site has answered or sent a message; every few seconds at most, unless its state changes."""
     if address.startswith("/p2p/"):
         # The message used an existing connection: store an address at which the site can be dialled again.
@@ -143,65 +149,67 @@ def peer_seen(peer: Peer, *, address: str = "", rtt_ms: float | None = None) -> 
         values["used_address"] = address
     if rtt_ms is not None:
         values["rtt_ms"] = rtt_ms
-    _note(peer, values)
+    _update_peer(peer, values)
 
 
-def peer_answered(peer: Peer, data: Carried) -> None:
+def record_response_origin(peer: Peer, data: ResponseBytes) -> None:
     """Store from where a signed answer of the site has come. The addresses in its record are only its own word."""
     if (data.host, data.source) != (peer.answered_as, peer.answered_from):
-        _note(peer, {"answered_as": data.host, "answered_from": data.source})
+        _update_peer(peer, {"answered_as": data.host, "answered_from": data.source})
 
 
-def peer_event(peer: Peer, kind: PeerEvent.Kind, text: str = "", rtt_ms: float | None = None) -> None:
+def record_peer_event(peer: Peer, kind: PeerEvent.Kind, text: str = "", rtt_ms: float | None = None) -> None:
     """Add an event to the history of the site."""
     PeerEvent.objects.create(peer=peer, kind=kind, text=text[:500], rtt_ms=rtt_ms)
 
 
-def peer_failed(peer: Peer, why: str, address: str = "") -> None:
+def record_peer_failure(peer: Peer, reason: str, address: str = "") -> None:
     """Record that the site could not be reached, so that the next try begins with another address."""
-    if peer.state != "unreachable" or peer.last_error != why[:500]:
-        peer_event(peer, PeerEvent.Kind.FAILED, why)
-    values: dict[str, object] = {"last_error": why[:500], "last_error_at": timezone.now()}
+    if peer.state != "unreachable" or peer.last_error != reason[:500]:
+        record_peer_event(peer, PeerEvent.Kind.FAILED, reason)
+    values: dict[str, object] = {"last_error": reason[:500], "last_error_at": timezone.now()}
     if address and address == peer.used_address:
-        values["used_address"] = next((one for one in peer.addresses if one != address), address)
-    _note(peer, values)
+        values["used_address"] = next(
+            (candidate for candidate in peer.addresses if candidate != address), address
+        )
+    _update_peer(peer, values)
 
 
-def _note(peer: Peer, values: dict[str, object]) -> None:
+def _update_peer(peer: Peer, values: dict[str, object]) -> None:
     Peer.objects.filter(pk=peer.pk).update(**values)
     for name, value in values.items():
         setattr(peer, name, value)
-    update_pages()
+    refresh_peer_pages()
 
 
-def clock_note(peer: Peer, offset_ms: int) -> str:
+def record_clock_offset(peer: Peer, offset_ms: int) -> str:
     """Store how far the site's clock differs; the timeline says when the difference becomes too large or ends."""
-    before, after = clock_words(peer.clock_offset_ms), clock_words(offset_ms)
+    before, after = describe_clock_offset(peer.clock_offset_ms), describe_clock_offset(offset_ms)
     Peer.objects.filter(pk=peer.pk).update(clock_offset_ms=offset_ms)
     peer.clock_offset_ms = offset_ms
     if bool(before) != bool(after):
         text = f"{peer}: {after or 'its clock agrees with ours again'}"
-        node_event(site_node(), "clock", text, peer=peer.did, offset_ms=offset_ms)
+        record_node_event(get_site_node(), "clock", text, peer=peer.did, offset_ms=offset_ms)
     return after
 
 
-def update_pages() -> None:
+def refresh_peer_pages() -> None:
     """Tell open pages that the known sites have changed."""
-    changed(*(f"node.{pk}" for pk in Node.objects.values_list("pk", flat=True)[:10]))
+    publish_live_update(*(f"node.{pk}" for pk in Node.objects.values_list("pk", flat=True)[:10]))
 
 
-def block(call: Call, peer: Peer, reason: str) -> None:
+def block_peer(call: Call, peer: Peer, reason: str) -> None:
     """Block a site. Every process refuses its messages within `blocked_kept_s` seconds."""
     with transaction.atomic():
         if not Peer.objects.filter(pk=peer.pk, blocked_at=None).update(
             blocked_at=call.now, blocked_reason=reason
         ):
             raise Refusal("already_blocked", f"{peer} is blocked already", status=409)
-        _say(call, peer, PeerEvent.Kind.BLOCKED, reason)
-    forget()
+        _record_block_event(call, peer, PeerEvent.Kind.BLOCKED, reason)
+    clear_blocked_cache()
 
 
-def unblock(call: Call, peer: Peer) -> None:
+def unblock_peer(call: Call, peer: Peer) -> None:
     """Unblock a site: its tokens count again."""
     with transaction.atomic():
         if (
@@ -210,12 +218,12 @@ def unblock(call: Call, peer: Peer) -> None:
             .update(blocked_at=None, blocked_reason="")
         ):
             raise Refusal("not_blocked", f"{peer} is not blocked", status=409)
-        _say(call, peer, PeerEvent.Kind.UNBLOCKED)
-    forget()
+        _record_block_event(call, peer, PeerEvent.Kind.UNBLOCKED)
+    clear_blocked_cache()
 
 
-def _say(call: Call, peer: Peer, kind: PeerEvent.Kind, why: str = "") -> None:
-    peer_event(peer, kind, why)
-    text = f"{kind.label} {peer}{f': {why}' if why else ''}"
-    node_event(call.node, "peer", text, actor=call.invoker.did, peer=peer.did)
-    update_pages()
+def _record_block_event(call: Call, peer: Peer, kind: PeerEvent.Kind, reason: str = "") -> None:
+    record_peer_event(peer, kind, reason)
+    text = f"{kind.label} {peer}{f': {reason}' if reason else ''}"
+    record_node_event(call.node, "peer", text, actor=call.invoker.did, peer=peer.did)
+    refresh_peer_pages()

@@ -17,24 +17,24 @@ from node.models import Node, Peer
 from node.selectors import find_node, node_named
 
 
-def peer_keys(peer: Peer) -> dict[str, PublicKey]:
+def map_peer_signing_keys(peer: Peer) -> dict[str, PublicKey]:
     """Return the peer ids of a site's nodes, each with the key that signs for it: the host key of the site."""
     try:
         key = decode_did_key(peer.did)
     except InvalidDidError:
         return {}
-    listed = (peer.record or {}).get("peers") or {}
-    return {key.peer_id(): key, **dict.fromkeys(map(str, listed), key)}
+    node_ids = (peer.record or {}).get("peers") or {}
+    return {key.peer_id(): key, **dict.fromkeys(map(str, node_ids), key)}
 
 
-def node_learn(peer: Peer, peer_id: str, handle: Handle, location: Mapping[str, str]) -> Node:
+def upsert_remote_node(peer: Peer, peer_id: str, handle: Handle, location: Mapping[str, str]) -> Node:
     """Return the row of a site's node. A new node gets a row, and a changed location is stored.
 
     Refusal when the peer id belongs to a node of this site or of a third one.
     """
     row = Node.known.filter(peer_id=peer_id).first()
     if row is None:
-        row = _made(peer, peer_id, handle)
+        row = _create_remote_node(peer, peer_id, handle)
     if row.site != peer.did:
         raise Refusal("bad_bid", f"peer {peer_id} is known as a node of another site", status=409)
     if row.location != dict(location):
@@ -43,34 +43,36 @@ def node_learn(peer: Peer, peer_id: str, handle: Handle, location: Mapping[str, 
     return row
 
 
-def machine_named(text: str) -> Node:
+def resolve_any_site_node(text: str) -> Node:
     """Return the node of any site with this name or id, or the host node of the site with this name or DID.
 
     A node that has never bid gets its row from the signed record of its site. Raise Refusal if there is none.
     """
-    if (known := find_node(Node.known.all(), text)) and known.site:
-        return known
+    if (node := find_node(Node.known.all(), text)) and node.site:
+        return node
     try:
         return node_named(text)
     except Refusal as refusal:
-        found = [
+        matches = [
             (peer, peer_id, did)
             for peer in Peer.objects.filter(blocked_at=None)
             for peer_id, did in ((peer.record or {}).get("peers") or {}).items()
             if text == peer_id or (did == peer.did and text in (peer.name, peer.did))
         ]
-        if len(found) != 1:
-            refusal.detail = f"{len(found) or 'no'} nodes of this site or of others are called {text[:200]!r}"
+        if len(matches) != 1:
+            refusal.detail = (
+                f"{len(matches) or 'no'} nodes of this site or of others are called {text[:200]!r}"
+            )
             refusal.hint += f", and {DMS} peers list the other sites"
             raise
-    peer, peer_id, did = found[0]
+    peer, peer_id, did = matches[0]
     if (key := decode_did_key(did)).peer_id() != peer_id:
         raise Refusal("bad_record", f"{peer} lists the node {peer_id} with the key of another", status=409)
-    known = Node.known.filter(peer_id=peer_id).first()
-    return node_learn(peer, peer_id, Handle(key, did), known.location if known else {})
+    node = Node.known.filter(peer_id=peer_id).first()
+    return upsert_remote_node(peer, peer_id, Handle(key, did), node.location if node else {})
 
 
-def node_name(peer: Peer, peer_id: str) -> str:
+def choose_remote_node_name(peer: Peer, peer_id: str) -> str:
     """Return the name for a new node: that of its site, with the end of its peer id if the name is taken."""
     name = peer.name or peer_id[-12:]
     others = Node.known.exclude(peer_id=peer_id).filter(name=name)
@@ -79,12 +81,12 @@ def node_name(peer: Peer, peer_id: str) -> str:
     return name
 
 
-def _made(peer: Peer, peer_id: str, handle: Handle) -> Node:
+def _create_remote_node(peer: Peer, peer_id: str, handle: Handle) -> Node:
     key = handle.public_key
     if key is None:
         raise Refusal("bad_bid", f"the handle of peer {peer_id} carries no key", status=400)
     identity = ensure_peer_identity(handle.did)
-    name = node_name(peer, peer_id)
+    name = choose_remote_node_name(peer, peer_id)
     try:
         with transaction.atomic():
             return Node.known.create(

@@ -20,37 +20,37 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Anchor, Context
 from capabilities.selectors import CONTEXT
 from capabilities.token.rules.tokens import Token, TokenList
-from node.actors.actor import local_actor
+from node.actors.actor import get_local_actor
 from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import EMPTY
 from node.models import Node
 from node.network.admission import REVOCATION
 from node.outside import OUTSIDE
 from node.peers.services.outgoing import REVOKE
-from node.wake import NETWORK, wake
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
-TELL = "workers.tasks.peers.tell_revocations"
-MOST = NUMBERS.gossip_revocations_max
+PUBLISH_TASK = "workers.tasks.peers.tell_revocations"
+BATCH_MAX = NUMBERS.gossip_revocations_max
 
 
-def _note(keys: Iterable[str]) -> None:
+def _mark_as_gossiped(keys: Iterable[str]) -> None:
     """Note revocations as known on the topic. One worker hears them, and any may be the one to publish them."""
     cache.set_many({f"revocation-heard:{key}": True for key in keys}, NUMBERS.gossip_revocations_heard_s)
 
 
-def heard(envelope: Envelope) -> None:
+def record_gossiped_revocations(envelope: Envelope) -> None:
     """Note the accepted revocations of a gossip message: this site need not publish them again.
 
     Others are not noted: if this site accepts them later, it publishes them for sites that trust it, not the author.
     """
     if envelope.topic != REVOCATION:
         return
-    said = envelope.payload()
-    tokens = TokenList.from_document(said.get("Token") if isinstance(said, dict) else None).tokens
-    _note(_rows([token.key for token in tokens]).values_list("key", flat=True))
+    payload = envelope.payload()
+    tokens = TokenList.from_document(payload.get("Token") if isinstance(payload, dict) else None).tokens
+    _mark_as_gossiped(_list_revocation_anchors([token.key for token in tokens]).values_list("key", flat=True))
 
 
-def revocation_gossip(tokens: Sequence[Token]) -> None:
+def schedule_revocation_gossip(tokens: Sequence[Token]) -> None:
     """Publish new revocations on the topic, after the transaction that stores them.
 
     Those of this site's own keys are published at once, because no other site can have done so yet.
@@ -62,30 +62,34 @@ def revocation_gossip(tokens: Sequence[Token]) -> None:
     at_once = [token.key for token in tokens if token.issuer in own]
     later = [token.key for token in tokens if token.issuer not in own]
     if at_once:
-        wake(TELL, at_once, queue=NETWORK)
+        enqueue_on_commit(PUBLISH_TASK, at_once, queue=NETWORK_QUEUE)
     if later:
         pause_s = random.uniform(0.1, 1.0) * NUMBERS.gossip_revocations_pause_s  # noqa: S311 - spreads load
-        wake(TELL, later, queue=NETWORK, after_s=pause_s)
+        enqueue_on_commit(PUBLISH_TASK, later, queue=NETWORK_QUEUE, after_s=pause_s)
 
 
-def revocations_tell(keys: Sequence[str]) -> int:
+def gossip_revocations(keys: Sequence[str]) -> int:
     """Publish revocations on the topic, except those that were heard there; return how many.
 
     Unreachable where no host runs.
     """
     if OUTSIDE.network is None:
         return 0
-    wanted = [key for key in keys if not cache.get(f"revocation-heard:{key}")]
-    rows = _rows(wanted).filter(token__isnull=False, expires_at__gt=timezone.now()).order_by("pk")
+    unpublished = [key for key in keys if not cache.get(f"revocation-heard:{key}")]
+    rows = (
+        _list_revocation_anchors(unpublished)
+        .filter(token__isnull=False, expires_at__gt=timezone.now())
+        .order_by("pk")
+    )
     tokens = [Token.parse(document) for document in rows.values_list("token", flat=True)]
-    for start in range(0, len(tokens), MOST):
-        some = tuple(tokens[start : start + MOST])
-        payload = {"Token": TokenList(some).document()}
-        told = local_actor().compose(EMPTY, REVOKE, payload, topic=REVOCATION)
-        OUTSIDE.network.publish(REVOCATION, told.to_json(), NUMBERS.peer_hello_timeout_s)
-        _note(token.key for token in some)
+    for start in range(0, len(tokens), BATCH_MAX):
+        batch = tuple(tokens[start : start + BATCH_MAX])
+        payload = {"Token": TokenList(batch).document()}
+        envelope = get_local_actor().compose(EMPTY, REVOKE, payload, topic=REVOCATION)
+        OUTSIDE.network.publish(REVOCATION, envelope.to_json(), NUMBERS.peer_hello_timeout_s)
+        _mark_as_gossiped(token.key for token in batch)
     return len(tokens)
 
 
-def _rows(keys: Sequence[str]) -> QuerySet[Anchor]:
+def _list_revocation_anchors(keys: Sequence[str]) -> QuerySet[Anchor]:
     return Anchor.objects.filter(context=CONTEXT, kind=Anchor.Kind.REVOKE, key__in=keys)

@@ -18,23 +18,23 @@ from capabilities.key.rules.keys import InvalidKeyError
 from capabilities.rules.gojson import read_storable_int
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from node.actors.actor import local_actor
+from node.actors.actor import get_local_actor
 from node.actors.registry import REGISTRY
 from node.actors.rules.envelope import Envelope, Payload
-from node.actors.rules.handle import Handle, HandleFault
-from node.actors.rules.inboxes import reply_read
-from node.logger.rules.spans import TRACES, carried, happened
+from node.actors.rules.handle import Handle, HandleError
+from node.actors.rules.inboxes import parse_signed_reply
+from node.logger.rules.spans import TRACES, add_span_event, carried
 from node.models import Peer
-from node.outside import transport_of
-from node.peers.exclusions import check_not_blocked, check_not_ended
-from node.peers.rules.addresses import address_check, pinned
-from node.peers.rules.delivery import Carried, RefusedThere, Unreachable
-from node.peers.rules.multiaddr import is_multiaddr, multiaddr_check, peer_of
+from node.outside import get_transport
+from node.peers.exclusions import require_agreement_not_ended, require_not_blocked
+from node.peers.rules.addresses import append_certificate_pin, validate_site_url
+from node.peers.rules.delivery import RefusedThere, ResponseBytes, Unreachable
+from node.peers.rules.multiaddr import extract_peer_id, is_multiaddr, multiaddr_check
 from node.peers.selectors.names import find_site
-from node.peers.services.host import host_await, host_up
-from node.peers.services.parallel import at_once
-from node.peers.services.peers import peer_answered, peer_failed, peer_seen
-from node.workers.stopping import leave_if_stopping, pause
+from node.peers.services.host import is_p2p_host_up, wait_for_p2p_host
+from node.peers.services.parallel import run_concurrently
+from node.peers.services.peers import record_peer_failure, record_peer_seen, record_response_origin
+from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 
 MS = 1_000_000
 EXPIRED = ("message_expired", "invalid_message")
@@ -65,13 +65,13 @@ class Destination:
         return str(self.peer or self.handle.did)
 
     @property
-    def own(self) -> bool:
+    def is_own_site(self) -> bool:
         """Whether it is this site itself."""
-        return self.handle.public_key == local_actor().handle.public_key
+        return self.handle.public_key == get_local_actor().handle.public_key
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class PeerResponse:
     """An answer: its content, the site that gave it, the address that was used, and the round trip."""
 
     payload: Any
@@ -80,101 +80,101 @@ class Answer:
     rtt_ms: float
 
 
-def destination(text: str) -> Destination:
+def resolve_peer_destination(text: str) -> Destination:
     """Return the site that `text` names: by an address, a DID, a peer id, a handle, or the name of a known site.
 
     Refusal when it names no site; Unreachable when no address of the site is known.
     """
     if text.startswith(("http://", "https://")):
-        return _at(text)
+        return _resolve_url(text)
     if is_multiaddr(text):
-        return _at_multiaddr(text)
+        return _resolve_multiaddr(text)
     try:
         if text.startswith("{"):
             handle = Handle.parse(json.loads(text))
         elif "@" in text:
             handle = Handle.from_text(text)
         elif text.startswith("did:"):
-            handle = Handle.of_did(text)
+            handle = Handle.from_did(text)
         else:
             handle = _resolve_id_or_name(text)
-    except (InvalidDidError, InvalidKeyError, HandleFault, ValueError) as fault:
+    except (InvalidDidError, InvalidKeyError, HandleError, ValueError) as error:
         raise Refusal(
             "bad_destination",
-            f"{text[:200]!r} is neither a known site nor a DID nor an address: {fault}",
+            f"{text[:200]!r} is neither a known site nor a DID nor an address: {error}",
             hint=f"{DMS} peers list shows the known sites; an address begins with https:// or http://",
         ) from None
-    if handle.public_key == local_actor().handle.public_key:
+    if handle.public_key == get_local_actor().handle.public_key:
         return Destination(handle, ("local",))
     peer = Peer.objects.filter(did=handle.did).first()
-    check_not_ended(handle.did)
+    require_agreement_not_ended(handle.did)
     if peer is None:
-        if host_up():
+        if is_p2p_host_up():
             # The libp2p host may find the site, or be connected to it already.
             return Destination(handle, (f"/p2p/{handle.host}",))
         raise Unreachable("address", f"no address of {handle.did} is known here")
-    return of_peer(peer, handle)
+    return build_peer_destination(peer, handle)
 
 
 def _resolve_id_or_name(text: str) -> Handle:
     """Return the handle for a peer id or a site's name. The id comes first: a site can give itself any name."""
     try:
-        return Handle.of_peer_id(text)
+        return Handle.from_peer_id(text)
     except ValueError:
         if site := find_site(text):
-            return Handle.of_did(site.did)
+            return Handle.from_did(site.did)
         raise
 
 
-def of_peer(peer: Peer, handle: Handle | None = None) -> Destination:
+def build_peer_destination(peer: Peer, handle: Handle | None = None) -> Destination:
     """Return a known site with its addresses: the one that worked last, then HTTPS, which costs less than libp2p."""
-    check_not_ended(peer.did)
-    check_not_blocked(peer)
+    require_agreement_not_ended(peer.did)
+    require_not_blocked(peer)
     cheapest = sorted(peer.addresses, key=is_multiaddr)
     ordered = list(dict.fromkeys([*([peer.used_address] if peer.used_address else []), *cheapest]))
     if not ordered:
         raise Unreachable("address", f"{peer} has published no address")
     plain = [address for address in ordered if not is_multiaddr(address)]
-    if 0 < len(plain) < len(ordered) and not host_up():
+    if 0 < len(plain) < len(ordered) and not is_p2p_host_up():
         ordered = plain
-    return Destination(handle or Handle.of_did(peer.did), tuple(ordered), peer)
+    return Destination(handle or Handle.from_did(peer.did), tuple(ordered), peer)
 
 
-def _at(text: str) -> Destination:
-    address = address_check(text, plain=True)
-    known = next((peer for peer in Peer.objects.exclude(record=None) if address in peer.addresses), None)
-    answer = transport_of(address).handle(
-        pinned(address, known.pin if known else ""), NUMBERS.peer_connect_timeout_s
+def _resolve_url(text: str) -> Destination:
+    address = validate_site_url(text, allow_http=True)
+    known_peer = next((peer for peer in Peer.objects.exclude(record=None) if address in peer.addresses), None)
+    response = get_transport(address).handle(
+        append_certificate_pin(address, known_peer.pin if known_peer else ""), NUMBERS.peer_connect_timeout_s
     )
     try:
-        handle = Handle.parse(json.loads(answer))
+        handle = Handle.parse(json.loads(response))
     except ValueError:
         raise Unreachable("http", f"{address} does not answer like a DMS site", address=address) from None
     if handle.public_key is None:
         raise Unreachable("http", f"the site at {address} does not show its key", address=address)
-    if handle.public_key == local_actor().handle.public_key:
+    if handle.public_key == get_local_actor().handle.public_key:
         return Destination(handle, ("local",))
     peer = Peer.objects.filter(did=handle.did).first()
-    check_not_ended(handle.did)
-    check_not_blocked(peer)
+    require_agreement_not_ended(handle.did)
+    require_not_blocked(peer)
     others = [other for other in peer.addresses if other != address] if peer else []
     return Destination(handle, (address, *others), peer)
 
 
-def _at_multiaddr(text: str) -> Destination:
+def _resolve_multiaddr(text: str) -> Destination:
     address = multiaddr_check(text, peer=True)
-    handle = Handle.of_peer_id(peer_of(address))
-    if handle.public_key == local_actor().handle.public_key:
+    handle = Handle.from_peer_id(extract_peer_id(address))
+    if handle.public_key == get_local_actor().handle.public_key:
         return Destination(handle, ("local",))
     peer = Peer.objects.filter(did=handle.did).first()
-    check_not_ended(handle.did)
-    check_not_blocked(peer)
-    host_await()  # before the message is signed, which may expire sooner than the host starts
+    require_agreement_not_ended(handle.did)
+    require_not_blocked(peer)
+    wait_for_p2p_host()  # before the message is signed, which may expire sooner than the host starts
     return Destination(handle, (address,), peer)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Ask:
+class PeerRequest:
     """One question of several that are asked at the same time. It expires `ahead_ns` later than usual."""
 
     to: Destination | Peer
@@ -183,7 +183,7 @@ class Ask:
     ahead_ns: int = 0
 
 
-def ask(
+def invoke_peer(
     to: Destination,
     behavior: str,
     payload: Payload,
@@ -191,90 +191,106 @@ def ask(
     timeout_s: float = NUMBERS.envelope_expiry_s,
     ahead_ns: int = 0,
     rounds: int = 0,
-) -> Answer:
+) -> PeerResponse:
     """Invoke a behavior of another site as this site's node and return its answer.
 
     `rounds`: how often each address is tried; 0: until the message expires.
     Raise RefusedThere when the site refuses, Unreachable when it does not answer; both say why.
     """
-    question = _question(to, behavior, payload, timeout_s, ahead_ns)
+    request = _compose_request(to, behavior, payload, timeout_s, ahead_ns)
     with recording_failure(to):
-        return _heard(to, question, _put(to, question, timeout_s, rounds))
+        return _process_response(to, request, _send_traced(to, request, timeout_s, rounds))
 
 
-def ask_many(asks: Sequence[Ask], *, timeout_s: float) -> Generator[tuple[Ask, Answer | Refusal], None, None]:
+def ask_many(
+    peer_requests: Sequence[PeerRequest], *, timeout_s: float
+) -> Generator[tuple[PeerRequest, PeerResponse | Refusal], None, None]:
     """Ask all questions at the same time; yield each with its answer, or with a Refusal, as the answers come.
 
     The Refusal is RefusedThere (the other site refuses), Unreachable (with the step that failed), or one of this site
     itself. Every question is yielded once, within little more than `timeout_s` seconds. A caller that stops early does
     not wait. Only the caller's thread uses the database.
     """
-    ready: list[tuple[Ask, Destination, Envelope]] = []
-    refused: list[tuple[Ask, Refusal]] = []
-    for one in asks:
+    ready: list[tuple[PeerRequest, Destination, Envelope]] = []
+    refused: list[tuple[PeerRequest, Refusal]] = []
+    for peer_request in peer_requests:
         try:
-            to = of_peer(one.to) if isinstance(one.to, Peer) else one.to
-            ready.append((one, to, _question(to, one.behavior, one.payload, timeout_s, one.ahead_ns)))
+            to = (
+                build_peer_destination(peer_request.to)
+                if isinstance(peer_request.to, Peer)
+                else peer_request.to
+            )
+            ready.append(
+                (
+                    peer_request,
+                    to,
+                    _compose_request(
+                        to, peer_request.behavior, peer_request.payload, timeout_s, peer_request.ahead_ns
+                    ),
+                )
+            )
         except Refusal as refusal:
-            refused.append((one, refusal))
+            refused.append((peer_request, refusal))
     # There may be fewer threads than questions: sites that answered last time go first.
     ready.sort(key=lambda item: item[1].peer is not None and item[1].peer.state == "unreachable")
     yield from refused
-    work = [partial(_put, to, question, timeout_s) for _, to, question in ready]
-    for index, future in at_once(work, timeout_s):
-        one, to, question = ready[index]
+    work = [partial(_send_traced, to, request, timeout_s) for _, to, request in ready]
+    for index, future in run_concurrently(work, timeout_s):
+        peer_request, to, request = ready[index]
         try:
             with recording_failure(to):
                 if future is None:
-                    raise no_answer(to, timeout_s)
-                end: Answer | Refusal = _heard(to, question, future.result())
+                    raise build_no_response_error(to, timeout_s)
+                outcome: PeerResponse | Refusal = _process_response(to, request, future.result())
         except Refusal as refusal:
-            end = refusal
-        yield one, end
+            outcome = refusal
+        yield peer_request, outcome
 
 
-def no_answer(to: Destination, timeout_s: float) -> Unreachable:
+def build_no_response_error(to: Destination, timeout_s: float) -> Unreachable:
     """Return the refusal for a site whose answer has not come in time."""
     return Unreachable("answer", f"{to.name} did not answer within {timeout_s:.0f} s")
 
 
-def _question(
+def _compose_request(
     to: Destination, behavior: str, payload: Payload, timeout_s: float, ahead_ns: int = 0
 ) -> Envelope:
-    if to.own:
+    if to.is_own_site:
         raise Refusal(
             "own_site", "this is the site itself", status=409, hint="invoke it without a destination"
         )
-    return local_actor().compose(
+    return get_local_actor().compose(
         to.handle, behavior, payload, reply=True, timeout_s=timeout_s, ahead_ns=ahead_ns
     )
 
 
-def _put(to: Destination, question: Envelope, timeout_s: float, rounds: int = 0) -> tuple[bytes, str, float]:
+def _send_traced(
+    to: Destination, request: Envelope, timeout_s: float, rounds: int = 0
+) -> tuple[bytes, str, float]:
     """Carry a question in a span of its own, which is the parent of the other site's."""
-    entry = REGISTRY.get(question.behavior) if TRACES.on else None
-    with TRACES.span(f"ask {entry.declared}" if entry else "ask", kind="CLIENT", site=to.handle.did):
-        envelope = replace(question, traceparent=carried()).to_json()
-        data, address, rtt_ms = carry(to, envelope, "invoke", timeout_s, rounds)
-        happened("answered", transport="libp2p" if is_multiaddr(address) else "https")
+    entry = REGISTRY.get(request.behavior) if TRACES.is_enabled else None
+    with TRACES.span(f"ask {entry.declared_path}" if entry else "ask", kind="CLIENT", site=to.handle.did):
+        envelope = replace(request, traceparent=carried()).to_json()
+        data, address, rtt_ms = send_with_retries(to, envelope, "invoke", timeout_s, rounds)
+        add_span_event("answered", transport="libp2p" if is_multiaddr(address) else "https")
         return data, address, rtt_ms
 
 
-def _heard(to: Destination, question: Envelope, came: tuple[bytes, str, float]) -> Answer:
-    data, address, rtt_ms = came
-    said = answered(data, question)
+def _process_response(to: Destination, request: Envelope, delivery: tuple[bytes, str, float]) -> PeerResponse:
+    data, address, rtt_ms = delivery
+    payload = extract_verified_reply(data, request)
     if to.peer is not None:
-        peer_seen(to.peer, address=address, rtt_ms=rtt_ms)
-        if isinstance(data, Carried):
-            peer_answered(to.peer, data)
-    return Answer(accepted(said, to), to.handle.did, address, rtt_ms)
+        record_peer_seen(to.peer, address=address, rtt_ms=rtt_ms)
+        if isinstance(data, ResponseBytes):
+            record_response_origin(to.peer, data)
+    return PeerResponse(require_not_refused(payload, to), to.handle.did, address, rtt_ms)
 
 
-def accepted(said: Any, to: Destination) -> Any:
+def require_not_refused(payload: Any, to: Destination) -> Any:
     """Return the signed answer of a site; raise RefusedThere when it is a refusal."""
-    if isinstance(said, dict) and str(said.get("type", "")).startswith("urn:dms:problem:"):
-        raise RefusedThere(said, to.name, signed=True)
-    return said
+    if isinstance(payload, dict) and str(payload.get("type", "")).startswith("urn:dms:problem:"):
+        raise RefusedThere(payload, to.name, signed=True)
+    return payload
 
 
 @contextmanager
@@ -282,31 +298,31 @@ def recording_failure(to: Destination) -> Iterator[None]:
     """Record that a known site could not be reached, and report a wrong clock as such, not as a refusal."""
     try:
         yield
-    except Unreachable as fault:
+    except Unreachable as error:
         if to.peer is not None:
-            peer_failed(to.peer, fault.detail, str(fault.members.get("address", "")))
+            record_peer_failure(to.peer, error.detail, str(error.members.get("address", "")))
         raise
     except RefusedThere as refused:
-        _clock(refused, to)
+        _raise_for_clock_skew(refused, to)
         raise
 
 
-def answered(data: bytes, question: Envelope) -> Any:
-    """Return the content of the reply in `data`, after checking that it is from the receiver of `question`."""
-    reply, said = reply_read(data)
+def extract_verified_reply(data: bytes, request: Envelope) -> Any:
+    """Return the content of the reply in `data`, after checking that it is from the receiver of `request`."""
+    reply, payload = parse_signed_reply(data)
     if (
-        reply.sender.public_key != question.to.public_key
-        or reply.to != question.sender
-        or reply.behavior != question.reply_to
+        reply.sender.public_key != request.to.public_key
+        or reply.to != request.sender
+        or reply.behavior != request.reply_to
     ):
         raise Unreachable(
             "http",
             f"the answer is from {reply.sender} to {reply.to}: somebody else answers at this address",
         )
-    return said
+    return payload
 
 
-def carry(
+def send_with_retries(
     to: Destination, envelope: bytes, verb: str, timeout_s: float, rounds: int = 0
 ) -> tuple[bytes, str, float]:
     """Send an envelope to the first address of the site that works; return the answer, that address, and the ms.
@@ -321,60 +337,60 @@ def carry(
         tried = tuple(addresses)
         for index, address in enumerate(tried):
             if is_multiaddr(address):
-                host_await()
+                wait_for_p2p_host()
             left_s = ends_at - time.monotonic()
             if left_s <= 0:
                 break
-            begin = time.monotonic()
+            started = time.monotonic()
             try:
                 # An address that does not even connect must leave time for the next ones.
                 connect_s = min(left_s / (len(tried) - index), NUMBERS.peer_connect_timeout_s)
-                place = pinned(address, to.certificate)
-                data = transport_of(address).carry(envelope, place, verb, left_s, connect_s)
-            except Unreachable as fault:
-                leave_if_stopping()  # this worker has cut the connection itself
+                pinned_address = append_certificate_pin(address, to.certificate)
+                data = get_transport(address).send_envelope(envelope, pinned_address, verb, left_s, connect_s)
+            except Unreachable as error:
+                raise_if_stopping()  # this worker has cut the connection itself
                 # A try that had hardly any time left proves nothing: keep the earlier failure.
                 if address not in failures or left_s >= NUMBERS.peer_connect_timeout_s:
-                    failures[address] = fault
-                if not fault.again:
+                    failures[address] = error
+                if not error.again:
                     raise
-                if fault.lasting:
+                if error.lasting:
                     addresses.remove(address)
             else:
-                return data, address, (time.monotonic() - begin) * 1000
-        pause_s = pause_before(attempt)
+                return data, address, (time.monotonic() - started) * 1000
+        pause_s = compute_send_backoff_s(attempt)
         if not addresses or attempt + 1 == rounds or time.monotonic() + pause_s >= ends_at:
             break
-        pause(pause_s)
-    raise _together(failures, to)
+        sleep_unless_stopping(pause_s)
+    raise _combine_failures(failures, to)
 
 
-def pause_before(attempt: int) -> float:
+def compute_send_backoff_s(attempt: int) -> float:
     """Return how many seconds to wait before the next try; uneven, so that many senders do not come at once."""
-    most_s = min(NUMBERS.peer_try_pause_s * float(2 ** min(attempt, 30)), NUMBERS.peer_try_pause_max_s)
-    return most_s * random.uniform(0.5, 1.0)  # noqa: S311 - spreads load, guards nothing
+    max_s = min(NUMBERS.peer_try_pause_s * float(2 ** min(attempt, 30)), NUMBERS.peer_try_pause_max_s)
+    return max_s * random.uniform(0.5, 1.0)  # noqa: S311 - spreads load, guards nothing
 
 
-def _together(failures: dict[str, Unreachable], to: Destination) -> Unreachable:
+def _combine_failures(failures: dict[str, Unreachable], to: Destination) -> Unreachable:
     if not failures:
         return Unreachable("answer", f"there was no time left to reach {to.name}")
     *_, last = failures.values()
     if len(failures) == 1:
         return last
-    return Unreachable(last.step, "; ".join(fault.detail for fault in failures.values()))
+    return Unreachable(last.step, "; ".join(error.detail for error in failures.values()))
 
 
-def _clock(refused: RefusedThere, to: Destination) -> None:
+def _raise_for_clock_skew(refused: RefusedThere, to: Destination) -> None:
     """Raise Unreachable with the step `clock` if the other site refused because the clocks differ."""
-    there_ns = read_storable_int(refused.members.get("now_ns"))
-    if refused.code not in EXPIRED or there_ns is None:
+    remote_ns = read_storable_int(refused.members.get("now_ns"))
+    if refused.code not in EXPIRED or remote_ns is None:
         return
-    offset_ms = (there_ns - time.time_ns()) // MS
+    offset_ms = (remote_ns - time.time_ns()) // MS
     if abs(offset_ms) < CLOCK_SURE_MS:
         return
-    way = "ahead of" if offset_ms > 0 else "behind"
+    direction = "ahead of" if offset_ms > 0 else "behind"
     raise Unreachable(
         "clock",
-        f"{to.name} refuses the message: its clock is {abs(offset_ms) / 1000:.0f} s {way} ours",
+        f"{to.name} refuses the message: its clock is {abs(offset_ms) / 1000:.0f} s {direction} ours",
         offset_ms=offset_ms,
     )

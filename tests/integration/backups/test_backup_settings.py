@@ -11,9 +11,9 @@ from capabilities.models import AuditEntry
 from capabilities.rules.refusal import Refusal
 from node.actors.invocation import invoke
 from node.backup.models import BackupRepository, BackupRun, Snapshot
-from node.backup.rules.location import Location
-from node.backup.selectors import location_of
-from node.backup.services import sealed
+from node.backup.rules.location import RepositoryLocation
+from node.backup.selectors import unseal_repository_location
+from node.backup.services import seal_repository_location
 from tests.support.backups import KEY, set_up_repository
 
 TIMES = {"schedule": "0 3 * * *", "time_zone": "UTC", "keep_daily": 7, "keep_weekly": 4, "keep_monthly": 6}
@@ -24,13 +24,15 @@ def save(people, **fields):
 
 
 def stored(location):
-    return BackupRepository.objects.create(address=location.address, sealed=sealed(location), restic_id="1")
+    return BackupRepository.objects.create(
+        address=location.address, sealed=seal_repository_location(location), restic_id="1"
+    )
 
 
 def test_the_set_up_shows_the_key_once_and_stores_it_encrypted(people, tmp_path):
     key = re.search(r'id="backup-key">([^<]+)', save(people, address=str(tmp_path / "b")).text)[1]
     row = BackupRepository.objects.get()
-    assert location_of(row).key == key and row.backup_at.hour == 3
+    assert unseal_repository_location(row).key == key and row.backup_at.hour == 3
     assert (tmp_path / "b" / "config").exists()
     pages = [
         people.client("alice").get(path).text
@@ -72,12 +74,12 @@ def test_a_fault_is_shown_at_its_field_and_no_secret_comes_back(people, fields, 
 
 
 def test_another_server_does_not_get_the_stored_credentials(people):
-    stored(Location("s3:http://127.0.0.1:9/b", KEY, "access", "secret"))
+    stored(RepositoryLocation("s3:http://127.0.0.1:9/b", KEY, "access", "secret"))
     assert "needs an access key" in save(people, address="s3:http://127.0.0.1:10/b").text
 
 
 def test_the_times_change_while_the_server_is_down(people):
-    row = stored(Location("s3:http://127.0.0.1:9/b", KEY, "access", "secret"))
+    row = stored(RepositoryLocation("s3:http://127.0.0.1:9/b", KEY, "access", "secret"))
     assert save(people, address=row.address, schedule="every 6h", keep_daily=3).status_code == 302
     row.refresh_from_db()
     assert (row.schedule, row.keep_daily, row.backup_at.hour % 6) == ("every 6h", 3, 0)
@@ -89,7 +91,7 @@ def test_ending_the_backups_waits_for_a_run_and_forgets_the_snapshots(people):
     def remove():
         invoke(identity=people.identity("alice"), path="/dms/backup/remove", payload={}, source="web")
 
-    stored(Location("/mnt/b", KEY))
+    stored(RepositoryLocation("/mnt/b", KEY))
     Snapshot.objects.create(restic_id="a" * 8)
     BackupRun.objects.create(kind="backup", state="running")
     with pytest.raises(Refusal, match="a backup is using the repository"):

@@ -17,7 +17,7 @@ from deployments.storage.backup.selectors import volumes_to_save
 from deployments.storage.backup.services import report_unsavable_volumes
 from deployments.storage.recovery.selectors import newest_backup
 from node.backup.models import BackupRepository, Snapshot
-from node.backup.snapshots import snapshots_compare, snapshots_expire
+from node.backup.snapshots import expire_snapshots, sync_snapshot_rows
 from node.models import Node, Volume
 from node.notice.models import Notice
 from tests.integration.backups.test_volumes import place, restored, site
@@ -86,7 +86,7 @@ def test_owner_can_keep_a_volume_out_and_the_mark_survives_the_database(site):
     site.ask("backup/choose", Name="data")
     assert set(back_up()) == {"dump"}
     Snapshot.objects.all().delete()
-    snapshots_compare(site_restic().snapshots(), listed_at=timezone.now())
+    sync_snapshot_rows(site_restic().snapshots(), listed_at=timezone.now())
     assert Snapshot.objects.get().incomplete
 
 
@@ -112,7 +112,7 @@ def test_keep_rules_spare_the_last_complete_backup(site):
     for days_ago, incomplete in ((9, ""), (8, ""), (7, "no dump"), (6, "no dump")):
         add_snapshot("dump", days_ago=days_ago, incomplete=incomplete)
     rules = BackupRepository(keep_daily=1, keep_weekly=0, keep_monthly=0)
-    assert snapshots_expire(rules, [], now=timezone.now()) == ["dump7", "dump9"]
+    assert expire_snapshots(rules, [], now=timezone.now()) == ["dump7", "dump9"]
 
 
 def test_owner_hears_when_the_machine_of_a_sleeper_is_switched_off(site):

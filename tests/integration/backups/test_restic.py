@@ -12,20 +12,20 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.backup.rules.location import Location
-from node.backup.rules.tags import Tags
+from node.backup.rules.location import RepositoryLocation
+from node.backup.rules.tags import SnapshotTags
 from node.workers import stopping
 from tests.support.require import require
 from workers.storage.backup.restic import Restic
 
-TAGS = Tags(site="did:key:z6Mk", reason="request", node="1", folder="ab", name="data")
+TAGS = SnapshotTags(site="did:key:z6Mk", reason="request", node="1", folder="ab", name="data")
 
 
 @pytest.fixture(scope="module")
 def restic(tmp_path_factory):
     require("restic")
     folder = tmp_path_factory.mktemp("restic")
-    made = Restic(Location(str(folder / "repository"), "the key"), folder / "a folder")
+    made = Restic(RepositoryLocation(str(folder / "repository"), "the key"), folder / "a folder")
     made.init()
     return made
 
@@ -55,7 +55,10 @@ def test_a_snapshot_is_listed_with_its_tags_and_files(restic, saved):
 
 def test_a_wrong_key_and_a_missing_repository_are_told_apart(restic, tmp_path):
     codes = []
-    for location in (Location(restic.location.address, "another"), Location(str(tmp_path), "the key")):
+    for location in (
+        RepositoryLocation(restic.location.address, "another"),
+        RepositoryLocation(str(tmp_path), "the key"),
+    ):
         with pytest.raises(Refusal) as refused:
             dataclasses.replace(restic, location=location).identity()
         codes.append(refused.value.code)

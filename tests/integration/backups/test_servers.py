@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from node.backup.rules.location import Location
+from node.backup.rules.location import RepositoryLocation
 from tests.support.backups import KEY, S3_KEYS, s3_server, sftp_server
 from workers.storage.backup.access import repository_open
 
@@ -21,7 +21,7 @@ def refused(location, **changes):
 
 def test_s3_tells_wrong_credentials_from_a_server_that_is_down(tmp_path):
     with s3_server(tmp_path) as address:
-        location = Location(address, KEY, *S3_KEYS.values())
+        location = RepositoryLocation(address, KEY, *S3_KEYS.values())
         assert refused(location, secret_key="another secret") == "repository_denied"
         assert repository_open(location) == repository_open(location)
     assert refused(location) == "repository_unreachable"
@@ -30,7 +30,7 @@ def test_s3_tells_wrong_credentials_from_a_server_that_is_down(tmp_path):
 def test_sftp_believes_only_the_given_host_key(tmp_path):
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", tmp_path / "other"], check=True)
     with sftp_server(tmp_path / "server") as (address, key, host_key):
-        location = Location(address, KEY, ssh_key=key.read_text(), host_key=host_key)
+        location = RepositoryLocation(address, KEY, ssh_key=key.read_text(), host_key=host_key)
         assert refused(location, host_key=(tmp_path / "other.pub").read_text()) == "wrong_host_key"
         assert refused(location, ssh_key=(tmp_path / "other").read_text()) == "repository_denied"
         assert not (tmp_path / "server" / "site").exists()

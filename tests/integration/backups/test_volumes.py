@@ -26,8 +26,8 @@ from deployments.storage.transfer import progress
 from dmsweb.accounts.services import user_create
 from dmsweb.backup.repository import back_up
 from node.backup.models import BackupRun, Snapshot
-from node.backup.rules.tags import Tags
-from node.backup.services import site_did, snapshot_note
+from node.backup.rules.tags import SnapshotTags
+from node.backup.services import read_site_did_column, record_snapshot
 from node.models import Volume
 from node.notice.models import Notice
 from tests.support import trees
@@ -331,8 +331,8 @@ def test_fewer_backups_free_a_repository_that_is_full(site: Place, tmp_path: Pat
         )
         for days in (6, 5):
             (tmp_path / "old").write_bytes(os.urandom(4 * MIB))
-            old = site_restic().backup(tmp_path / "old", Tags(site_did(), "schedule"))
-            row = snapshot_note(old, reason="schedule")
+            old = site_restic().backup(tmp_path / "old", SnapshotTags(read_site_did_column(), "schedule"))
+            row = record_snapshot(old, reason="schedule")
             Snapshot.objects.filter(pk=row.pk).update(created_at=timezone.now() - timedelta(days=days))
         (ballast := settings.DMS_HOME.path("ballast")).write_bytes(os.urandom(5 * MIB))
         stack.callback(ballast.unlink)

@@ -14,7 +14,7 @@ from celery import Celery
 
 from capabilities.rules.full_disk import find_disk_full_refusal
 from capabilities.rules.refusal import Refusal
-from node.logger.rules.lines import document
+from node.logger.rules.lines import serialize_log_record
 
 
 def chained(cause: Exception) -> Exception:
@@ -67,7 +67,7 @@ def test_a_log_line_says_it_in_a_sentence_instead_of_a_traceback() -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
     except OSError:
         record = logging.makeLogRecord({"msg": "measuring a volume", "exc_info": sys.exc_info()})
-    line = document(record)
+    line = serialize_log_record(record)
     assert "exception" not in line
     assert line["message"].startswith("measuring a volume: the disk that holds ")
     assert json.dumps(line)
@@ -81,6 +81,6 @@ def test_a_task_that_meets_a_full_disk_logs_no_traceback(caplog: pytest.LogCaptu
     write.apply()
     # The handlers of signals that earlier tests have connected may log, too.
     (record,) = [one for one in caplog.records if one.exc_info and one.name == "celery.app.trace"]
-    line = document(record)
+    line = serialize_log_record(record)
     assert "the disk that holds " in line["message"]
     assert "Traceback" not in json.dumps(line)

@@ -28,8 +28,8 @@ from node.actors.rules.envelope import Envelope
 from node.capability.rules.location import Coordinates
 from node.models import Node, Onboarding, Peer
 from node.peers.rules.delivery import Unreachable
-from node.peers.services.peers import peer_learn
-from node.peers.services.remote_nodes import node_learn
+from node.peers.services.peers import upsert_peer
+from node.peers.services.remote_nodes import upsert_remote_node
 from tests.unit.deployments import world
 from tests.unit.node.doorway import House
 from tests.unit.node.other_site import Other
@@ -210,7 +210,7 @@ class Provider:
 
 
 def known(here: House, provider: Provider, *paths: str) -> None:
-    peer_learn(provider.other.record(), Peer.Via.JOINED)
+    upsert_peer(provider.other.record(), Peer.Via.JOINED)
     token = provider.other.token(here.node.identity.did, *paths or ["/dms/deployment"])
     Anchor.objects.create(
         context=CONTEXT,
@@ -278,8 +278,8 @@ def silent_for(since: timedelta) -> list[str]:
 def handed_over(deployment: Deployment, name: str) -> Part:
     """Put an instance on a further site, as far on as the first. No worker sends its messages; return its part."""
     other = Other(name="further")
-    node = node_learn(
-        peer_learn(other.record(), Peer.Via.JOINED), other.key.public.peer_id(), other.actor, {}
+    node = upsert_remote_node(
+        upsert_peer(other.record(), Peer.Via.JOINED), other.key.public.peer_id(), other.actor, {}
     )
     deployment.allocations.filter(name=name).update(node=node)
     part = deployment.parts.get()

@@ -24,9 +24,9 @@ from deployments.storage.volume.messages import VolumeInfoRequest
 from dmsweb.cli.common import signing
 from node.actors.registry import Call
 from node.models import Node, Peer, Snapshot, Volume
-from node.peers.behaviors.outgoing import known
+from node.peers.behaviors.outgoing import require_known_peer
 from node.peers.services import sending
-from node.peers.services.remote_nodes import machine_named
+from node.peers.services.remote_nodes import resolve_any_site_node
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.change.conftest import scene, service
 from tests.unit.deployments.test_references import NAME, Datasets, DiskImages
@@ -145,7 +145,9 @@ def find_signing_destination(text):
     return signing.destination(session, text)
 
 
-@pytest.mark.parametrize("find", [known, peer_named, sending.destination, find_signing_destination])
+@pytest.mark.parametrize(
+    "find", [require_known_peer, peer_named, sending.resolve_peer_destination, find_signing_destination]
+)
 def test_name_of_two_sites_is_ambiguous(scene, find):
     for person in (scene.alice, scene.bob):
         Peer.objects.create(did=person.did, name=NAME)
@@ -155,4 +157,4 @@ def test_name_of_two_sites_is_ambiguous(scene, find):
 
 def test_name_of_a_lent_machine_does_not_hide_an_id(scene):
     Node.objects.filter(pk=world.make_node().pk).update(site="did:key:other", name=scene.node.peer_id)
-    assert machine_named(scene.node.peer_id) == scene.node
+    assert resolve_any_site_node(scene.node.peer_id) == scene.node

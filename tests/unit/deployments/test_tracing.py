@@ -16,13 +16,13 @@ from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
 from deployments.tracing import following
-from node.actors.actor import local_actor
+from node.actors.actor import get_local_actor
 from node.actors.invocation import receive
 from node.actors.rules.envelope import Envelope
 from node.logger.rules import spans
 from node.logger.rules.settings import LoggerConfig
-from node.logger.rules.spans import TRACES, carried, keep
-from node.logger.rules.traceparent import TRACEPARENT_LENGTH, foreign_parent, trace_of
+from node.logger.rules.spans import TRACES, carried, keep_current_span
+from node.logger.rules.traceparent import TRACEPARENT_LENGTH, extract_trace_id, sanitize_traceparent
 from tests.support.collector import Collector, Span, collector
 from tests.support.services import wait_for
 from tests.unit.deployments.world import allocation, ensemble, make_node, make_owner, submit
@@ -80,7 +80,7 @@ def test_the_trace_of_an_old_deployment_takes_no_more_work(db: None, apm: Collec
     deployment = submitted()
     Deployment.objects.update(created_at=timezone.now() - timedelta(seconds=NUMBERS.trace_follow_s + 1))
     with following("late", deployment.pk):
-        keep()
+        keep_current_span()
     assert [span.name for span in sent(apm)] == ["submission"]
 
 
@@ -94,7 +94,7 @@ def test_a_full_trace_takes_no_more_spans_and_a_call_begins_another(apm: Collect
     with TRACES.span("call", start=True, within=within):
         pass
     *full, call = sent(apm)
-    assert [span.trace for span in full] == [trace_of(within)] * 3
+    assert [span.trace for span in full] == [extract_trace_id(within)] * 3
     assert (call.name, call.parent) == ("call", "")
 
 
@@ -128,19 +128,19 @@ def test_only_an_allowed_message_with_a_recorded_parent_chooses_the_trace(
 @signed
 def test_another_site_cannot_switch_traces_on(here: House) -> None:
     with TRACES.span("call", start=True, within=PARENT):
-        assert b"traceparent" not in local_actor().compose(here.handle, "/test/who", {}).to_json()
+        assert b"traceparent" not in get_local_actor().compose(here.handle, "/test/who", {}).to_json()
 
 
 @signed
 def test_a_reader_that_drops_the_traceparent_finds_the_signature_valid(here: House, apm: Collector) -> None:
     with TRACES.span("call", start=True):
-        document = json.loads(local_actor().compose(here.handle, "/test/who", {}).to_json())
+        document = json.loads(get_local_actor().compose(here.handle, "/test/who", {}).to_json())
         assert document.pop("traceparent") == carried()
     assert Envelope.from_document(document).verify()
 
 
 @given(st.integers(0, TRACEPARENT_LENGTH), st.integers(0, 2), st.text(max_size=3))
 def test_a_damaged_traceparent_is_dropped_or_still_well_formed(at: int, cut: int, put: str) -> None:
-    if taken := foreign_parent(PARENT[:at] + put + PARENT[at + cut :]):
+    if taken := sanitize_traceparent(PARENT[:at] + put + PARENT[at + cut :]):
         assert [len(piece) for piece in taken.split("-")] == [2, 32, 16, 2]
         assert bytes.fromhex(taken.replace("-", ""))[-1] & 1

@@ -29,7 +29,7 @@ from node import outside as node_outside
 from node.actors.invocation import invoke
 from node.logger import services as logging_settings
 from node.peers.rules.delivery import Unreachable
-from node.volume.services import volume_mounted
+from node.volume.services import record_volume_mount
 from tests.unit.deployments import world
 from tests.unit.dmsweb.conftest import People
 from tests.unit.node.doorway import Sender
@@ -109,7 +109,7 @@ def sealed(folder: Path) -> Iterator[None]:
 
     with pytest.MonkeyPatch.context() as patch:
         ports = {
-            node_outside: node_outside.Outside(
+            node_outside: node_outside.ExternalInterfaces(
                 probe=Probe(),
                 transports=dict.fromkeys(node_outside.OUTSIDE.transports, Nobody()),
                 network=Nobody(),
@@ -127,7 +127,7 @@ def sealed(folder: Path) -> Iterator[None]:
             for name, value in vars(replaced).items():
                 patch.setattr(module.OUTSIDE, name, value)
         # It would start the threads that send log lines and traces.
-        patch.setattr(logging_settings, "apply", lambda config: None)
+        patch.setattr(logging_settings, "apply_logger_config", lambda config: None)
         # The thread of a download records its end, and would wait for the transaction of the test.
         patch.setattr(browsing, "exec_end", lambda *args, **kwargs: None)
         for owner, names in (
@@ -214,7 +214,7 @@ def rows_of_every_kind(people: People) -> Rows:
     work.Allocation.objects.update(status="running", execution_id="x-1", started_at=now)
     allocation = work.Allocation.objects.get()
     ended = people.deploy("alice", status="Completed", completed_at=now)
-    volume_mounted(node, owner=alice, folder="f", name="data", now=now, allocation_id=allocation.pk)
+    record_volume_mount(node, owner=alice, folder="f", name="data", now=now, allocation_id=allocation.pk)
     peer = machine.Peer.objects.create(did=other, name="other", via="hello", addresses=["http://127.0.0.1:9"])
     work.AllocationSample.objects.create(allocation=allocation)
     work.AllocationTombstone.objects.create(allocation_id="gone", owner_did=alice.did, created_at=now)

@@ -61,8 +61,8 @@ class Pc:
         self.measure()
 
     def measure(self):
-        hardware.record_sample(self.node)
-        hardware.record_facts(self.node)
+        hardware.record_usage_sample(self.node)
+        hardware.record_hardware_facts(self.node)
 
     def invoke(self, path, **payload):
         behavior = REGISTRY.get(path)

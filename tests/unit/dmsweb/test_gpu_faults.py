@@ -10,7 +10,7 @@ from deployments.lifecycle.allocation.rules.assignments import Ending
 from deployments.rules.failures import Cause
 from deployments.services.stop import stop_ask
 from node.machine.services.gpus import record_gpu_fault
-from node.machine.services.hardware import usage_now
+from node.machine.services.hardware import require_machine_usage
 from node.notice.models import Notice
 from tests.support.gpus.machines import GAMING_PC, MACHINES
 from tests.unit.deployments import world
@@ -95,7 +95,7 @@ def test_crash_is_blamed_on_the_card_only_if_that_is_lost(pc):
 def test_owner_is_notified_once_and_a_driver_update_ends_no_job(pc, machine, notices, ended):
     run(pc, make_job(1))
     pc.install(MACHINES[machine])
-    watch, uses = GpuWatch(), usage_now(pc.node).gpus
+    watch, uses = GpuWatch(), require_machine_usage(pc.node).gpus
     assert watch.review(pc.node, uses) == []
     assert len(list(list_attempts_on(pc.node, watch.review(pc.node, uses)))) == ended
     assert Notice.objects.filter(kind="gpu_faulty").count() == notices

@@ -11,7 +11,7 @@ from django.utils import timezone
 from deployments.models import Deployment
 from deployments.placement.bids.rules.request import Requested
 from dmsweb.launch.doctor.gpu import toolkit
-from node.status.metrics import machine_metrics
+from node.status.metrics import collect_machine_metrics
 from tests.support.gpus.machines import DESKTOP, GAME, MACHINES, Process
 from tests.unit.deployments import world
 from tests.unit.dmsweb.gpu_pc import list_cards, make_job
@@ -125,7 +125,7 @@ def test_card_that_its_owner_uses_is_free_nowhere(pc, program):
     page = pc.people.client("alice").get(f"/nodes/{pc.node.pk}/").text
     assert "Used by its owner" in page and "RTX 4090 · used by its owner" in page
     assert len(pc.invoke("/dms/node/deployment/plan", Ensemble=make_job(1))["totals"]["free"]["gpus"]) == 1
-    metrics = {metric.name: metric.samples for metric in machine_metrics(pc.node)}
+    metrics = {metric.name: metric.samples for metric in collect_machine_metrics(pc.node)}
     assert metrics["dms_gpu_state"][1].labels == {"gpu": "1", "state": "used_by_owner"}
     assert {sample.labels["state"]: sample.value for sample in metrics["dms_gpus"]}["free"] == 1
 

@@ -22,7 +22,7 @@ from dmsweb.accounts.services import login_link_create
 from dmsweb.cli.launch.up import admin_lines
 from dmsweb.setup.steps import broker_check
 from dmsweb.sockets import urls as routing
-from node.logger.rules.lines import PATHS, JsonLines, TextLines, hidden
+from node.logger.rules.lines import SECRET_PATHS, JsonLines, TextLines, redact_credentials
 from tests.support.site import ROOT
 
 ROWS = pytest.mark.django_db(databases=["default", "nonces"])
@@ -45,10 +45,10 @@ def test_every_address_that_ends_in_a_secret_is_known() -> None:
         names = re.findall(r"<(?:\w+:)?(\w+)>", route)
         if any(SECRET.search(name) or name in {"key", "ticket"} for name in names):
             found.add("/" + re.split(r"[(<]", route.replace("^", ""))[0])
-    assert found - set(NAMES_ONLY) == set(PATHS)
+    assert found - set(NAMES_ONLY) == set(SECRET_PATHS)
     proxy = re.search(r"~\^/\((.+)\)/ 0;", (ROOT / "deploy" / "nginx.conf").read_text())
     assert proxy is not None
-    assert {f"/{path}/" for path in proxy[1].split("|")} == set(PATHS)
+    assert {f"/{path}/" for path in proxy[1].split("|")} == set(SECRET_PATHS)
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_a_line_is_written_without_its_secret(text: str) -> None:
     ],
 )
 def test_what_is_no_secret_stays(text: str) -> None:
-    assert hidden(text) == text
+    assert redact_credentials(text) == text
 
 
 def test_a_long_line_costs_little() -> None:

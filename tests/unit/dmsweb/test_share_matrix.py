@@ -29,8 +29,8 @@ from dmsweb.accounts.token.services import token_create
 from node.actors import invocation
 from node.actors.registry import REGISTRY
 from node.models import Image, Node, Volume
-from node.volume.people import name_with_key
-from node.volume.services import volume_mounted
+from node.volume.person_keys import append_person_key
+from node.volume.services import record_volume_mount
 from tests.unit.deployments import world
 from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SHARED
 from tests.unit.dmsweb.test_access_matrix import Scene, path_of, routes, undone
@@ -74,7 +74,7 @@ class Things:
         deployment_advance(self.deployment.pk)
         Allocation.objects.update(status="running", execution_id="x-1", executor="vm")
         self.allocation = Allocation.objects.get()
-        volume = volume_mounted(
+        volume = record_volume_mount(
             node, owner=bob, folder="f", name=NAME, now=timezone.now(), allocation_id=self.allocation.pk
         )
         named = {"names": [f"{NAME}:latest"], "label": f"{NAME}:latest", "image_id": f"sha256:{1:064x}"}
@@ -235,7 +235,7 @@ def against_the_lines(things: Things, every: dict[str, Probe]) -> dict[str, set[
 def test_a_volume_on_another_site_has_the_same_lines(things: Things, unnamed: bool) -> None:
     provider = ensure_peer_identity(Sender().did)
     there = Node.known.create(identity=provider, name="there", peer_id="there", site=provider.did)
-    Volume.objects.update(node=there, stored_as=name_with_key(NAME, "0" * 16))
+    Volume.objects.update(node=there, stored_as=append_person_key(NAME, "0" * 16))
     Allocation.objects.update(node=there)
     if unnamed:
         # Only the provider knows that the allocation mounts it.

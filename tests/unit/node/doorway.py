@@ -22,7 +22,7 @@ from dmsweb.accounts.services import user_create
 from dmsweb.setup.steps import node_ensure
 from node.actors import actor
 from node.actors.registry import REGISTRY, Behavior, Call
-from node.actors.rules.envelope import Envelope, compose
+from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
 from node.actors.rules.message import Message
 from node.models import Node
@@ -92,7 +92,7 @@ class House:
     @property
     def handle(self) -> Handle:
         """How the node is addressed."""
-        return Handle.of_key(self.key.public)
+        return Handle.from_key(self.key.public)
 
 
 @contextmanager
@@ -103,7 +103,7 @@ def house() -> Iterator[House]:
             key, (node, root, person) = begin("house", _rows)
             yield House(node, key, root, person)
     finally:
-        actor.stop()
+        actor.stop_local_actor()
         custody.clear_key_cache()
         selectors.clear_context_cache()
 
@@ -146,8 +146,8 @@ class Sender:
         """Return a signed message; `to` None for a broadcast."""
         self.nonce += 1
         more.setdefault("now_ns", time.time_ns())
-        sender = more.pop("sender", None) or Handle.of_key(self.key.public, "user-1")
-        draft = compose(
+        sender = more.pop("sender", None) or Handle.from_key(self.key.public, "user-1")
+        draft = compose_envelope(
             to=EMPTY if to is None else to,
             behavior=path,
             sender=sender,

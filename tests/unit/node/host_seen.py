@@ -28,7 +28,7 @@ class HostSeen:
 
     answers: dict[str, Any] = field(default_factory=dict)
 
-    def seen(self, what: str, timeout_s: float) -> Any:
+    def query_host(self, what: str, timeout_s: float) -> Any:
         return self.answers[what]
 
 

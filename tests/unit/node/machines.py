@@ -4,7 +4,7 @@ from typing import Any
 
 from capabilities.models import Identity
 from node.machine.rules.gpus import Gpu
-from node.machine.rules.hardware import GpuUse, HardwareFacts, Usage
+from node.machine.rules.hardware import GpuUse, HardwareFacts, MachineUsage
 from node.machine.rules.resources import CpuTraits
 from node.models import Node, Onboarding
 
@@ -20,7 +20,7 @@ FACTS = HardwareFacts(
 )
 
 
-def usage(**changes: Any) -> Usage:
+def usage(**changes: Any) -> MachineUsage:
     """Return the use of an idle machine, with changes."""
     values: dict[str, Any] = {
         "cpu_percent": 0.0,
@@ -32,13 +32,13 @@ def usage(**changes: Any) -> Usage:
         "disk_free_bytes": 100 * GIB,
         "gpus": (GpuUse(CARD),),
     }
-    return Usage(**values | changes)
+    return MachineUsage(**values | changes)
 
 
 class StillProbe:
     """Reports a fixed machine. Stands in only where the test is about decisions and not about measuring."""
 
-    def __init__(self, now: Usage | None = None, busy: frozenset[int] = frozenset()) -> None:
+    def __init__(self, now: MachineUsage | None = None, busy: frozenset[int] = frozenset()) -> None:
         self.now = now or usage()
         self.busy = busy
 
@@ -51,7 +51,7 @@ class StillProbe:
     def benchmark(self, budget_s: float) -> dict[str, Any]:
         return {"cpu_single": {"value": budget_s, "unit": "events/s", "method": "a still probe"}}
 
-    def port_busy(self, port: int) -> bool:
+    def is_port_busy(self, port: int) -> bool:
         return port in self.busy
 
 

@@ -39,7 +39,7 @@ class Other:
 
     @property
     def actor(self) -> Handle:
-        return Handle.of_key(self.key.public)
+        return Handle.from_key(self.key.public)
 
     def now_ns(self) -> int:
         return time.time_ns() + self.clock_ahead_ns
@@ -52,7 +52,9 @@ class Other:
         more.setdefault("expires_ns", time.time_ns() + 3600 * NS)
         return tokens.issue_token(self.key, action=action, subject=subject, capabilities=paths, **more)
 
-    def carry(self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float) -> bytes:
+    def send_envelope(
+        self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float
+    ) -> bytes:
         if self.failures:
             raise self.failures.pop(0)
         found = Envelope.parse(envelope)

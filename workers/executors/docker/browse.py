@@ -24,7 +24,7 @@ from docker.types import Mount
 from capabilities.config.numbers import NUMBERS
 from deployments.outside import Command, Terminal
 from deployments.rules.browsing import FOR_SSH
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
@@ -114,7 +114,7 @@ class Beside:
             try:
                 self._container = create()
             except ImageNotFound:
-                with locked(settings.DMS_HOME.path("run", "base-image.lock")):
+                with hold_file_lock(settings.DMS_HOME.path("run", "base-image.lock")):
                     base.ensure(client, timeout_s=NUMBERS.docker_timeout_s, reference=base.WITH_PYTHON)
                 self._container = create()
         try:

@@ -23,7 +23,7 @@ from docker.utils import kwargs_from_env, version_lt
 from docker.utils.config import find_config_file
 
 from capabilities.config.numbers import NUMBERS
-from node.machine.rules.engines import DOCKER_SOCKET, Traits, list_other_sockets
+from node.machine.rules.engines import DOCKER_SOCKET, EngineTraits, list_other_sockets
 from workers.executors.base import Availability, Cause, ExecutorError
 from workers.executors.docker.dialects.podman import PodmanClient
 from workers.executors.docker.rules.limits import lacking
@@ -101,7 +101,7 @@ class Engine:
         self._lock = threading.Lock()
         self._client: APIClient | None = None
         self._pid = 0
-        self.traits = Traits()  # this and the following are known after `client` has been called
+        self.traits = EngineTraits()  # this and the following are known after `client` has been called
         self.address = ""
         self.is_apart = False  # its networks are in a namespace or on a machine of its own
         self.platform = ("", "")  # system and architecture, as images name them
@@ -151,12 +151,12 @@ class Engine:
         """
         facts = self.fetch("/info", timeout_s=NUMBERS.docker_probe_timeout_s)
         here = self.is_local and facts.get("KernelVersion") == platform.release()
-        return Traits.of({}, facts).folders() if here else ()
+        return EngineTraits.from_engine_info({}, facts).list_data_folders() if here else ()
 
     def demand(self, ability: str) -> None:
         """Raise ExecutorError if the engine cannot do this, which is a key of `INABILITIES`."""
         self.client()
-        if lack := self.traits.cannot.get(ability):
+        if lack := self.traits.limitations.get(ability):
             raise ExecutorError(Cause.START_FAILED, f"{lack.what}; {lack.hint}")
 
     def reset(self) -> None:
@@ -285,13 +285,13 @@ class Engine:
             version = first.version(api_version=False)
         if "ApiVersion" not in version:
             raise DockerException("it names no version of Docker's API")
-        self.traits = Traits.of(version, {})
+        self.traits = EngineTraits.from_engine_info(version, {})
         spoken = api_version_for(version["ApiVersion"], str(version.get("MinAPIVersion") or API_TESTED))
         client = self._client_for(address, PodmanClient if self.traits.podman else APIClient, spoken)
         self.platform = (str(version.get("Os") or ""), str(version.get("Arch") or ""))
         with suppress(requests.RequestException, DockerException):  # a refused start shows the same later
             facts = client.info()
-            self.traits = Traits.of(version, facts)
+            self.traits = EngineTraits.from_engine_info(version, facts)
             self.lacks = lacking(facts)
             self.is_apart = self.traits.rootless or facts.get("KernelVersion") != platform.release()
             usual = str(facts.get("DefaultRuntime") or "")

@@ -28,7 +28,7 @@ from deployments.storage.secret.rules.masking import Covers
 from node.firewall.rules.egress import Egress
 from node.machine.rules.engines import LINKS, SUBPATHS
 from node.machine.rules.gpus import get_gpu_root
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors.base import (
     EXECUTOR,
     LABEL,
@@ -143,7 +143,7 @@ class DockerExecutor(Defaults):
                 record_engine_roots(self._home, *self._engine.data_folders())
                 self._noted = found
         unlimited = [limit.what for name, limit in LIMITS.items() if name in self._engine.lacks]
-        cannot = list(self._engine.traits.cannot)
+        cannot = list(self._engine.traits.limitations)
         with suppress(ExecutorError):
             found = replace(found, router=self._memberships.engine_digest())
         return replace(found, platforms=platforms(self._engine), unlimited=unlimited, cannot=cannot)
@@ -528,7 +528,7 @@ class DockerExecutor(Defaults):
 
     def own_images_build(self) -> None:
         """Build the node's own images if they are missing, so that no deployment has to wait for that."""
-        with locked(self._image_lock), self._engine.errors("building the node's own images"):
+        with hold_file_lock(self._image_lock), self._engine.errors("building the node's own images"):
             base_image.complete(self._engine.client(), timeout_s=NUMBERS.docker_pull_timeout_s)
 
     def _make_own_image(self, request: ExecutionRequest) -> None:

@@ -67,7 +67,7 @@ def _cdi_names(engine: Engine, gpus: Sequence[GpuDocument]) -> list[str]:
     names = [str(gpu.get("uuid")) for gpu in gpus]
     # Podman on another machine does not list its names, but refuses one that it does not know.
     unseen = engine.traits.podman and not engine.is_local
-    known = unseen or engine.traits.nvidia_names().issuperset(names)
+    known = unseen or engine.traits.list_nvidia_cdi_names().issuperset(names)
     return [f"{NVIDIA_KIND}={name}" for name in names] if known else []
 
 

@@ -16,8 +16,8 @@ from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.options import NO_NETWORK, SHARED_NETWORK
 from deployments.storage.image.rules import FETCH
 from node.allowance.rules import DEVICES
-from node.machine.rules.gpus import vendor_name
-from node.machine.rules.instances import public_id
+from node.machine.rules.gpus import normalize_gpu_vendor
+from node.machine.rules.instances import to_public_allocation_id
 from workers.executors.base import LABEL, NOTES, Cause, ExecutorError
 from workers.executors.docker import nvidia
 from workers.executors.docker.engine import Engine, words
@@ -248,7 +248,9 @@ class Launch:
         marks = [f"{LABEL}.node={request.node_did}", f"{LABEL}.deployment={request.deployment_id}"]
         running = self._engine.client().containers(filters={"label": marks, "status": "running"})
         siblings = [
-            one for one in running if public_id(one["Labels"].get(f"{LABEL}.allocation", "")) == other
+            one
+            for one in running
+            if to_public_allocation_id(one["Labels"].get(f"{LABEL}.allocation", "")) == other
         ]
         if not siblings:
             raise ExecutorError(Cause.GONE, f"it has the network of {name}, which does not run")
@@ -287,7 +289,7 @@ class Launch:
             # The wrapper replaces the image's entrypoint, so it needs the complete command line.
             entrypoint = provision.wrapped(provision.command_line(request.workload, self._image()))
         document = provision.container(request, surroundings, entrypoint=entrypoint, check=self._check)
-        of_nvidia = [gpu for gpu in request.gpus if vendor_name(str(gpu.get("vendor"))) == "NVIDIA"]
+        of_nvidia = [gpu for gpu in request.gpus if normalize_gpu_vendor(str(gpu.get("vendor"))) == "NVIDIA"]
         # NVIDIA's runtime gives all GPUs to an image that asks for them, whoever holds them.
         asks = self._engine.runtimes[:1] == ("nvidia",) and DEVICES not in request.allowances
         if of_nvidia or asks:

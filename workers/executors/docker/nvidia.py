@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from node.machine.rules.gpus import NVIDIA_HOOK, GpuDocument, pci_name
+from node.machine.rules.gpus import NVIDIA_HOOK, GpuDocument, normalize_pci_address
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.rules.documents import HostConfig
 
@@ -138,7 +138,9 @@ class Driver:
         for card in sorted(self.cards.glob("*/information")):
             pairs = (line.partition(":") for line in card.read_text(errors="replace").splitlines())
             facts = {name.strip(): value.strip() for name, _, value in pairs}
-            if uuid == facts.get("GPU UUID") or (address and pci_name(address) == pci_name(card.parent.name)):
+            if uuid == facts.get("GPU UUID") or (
+                address and normalize_pci_address(address) == normalize_pci_address(card.parent.name)
+            ):
                 return facts["Device Minor"]
         raise ExecutorError(Cause.START_FAILED, f"the NVIDIA driver does not know the GPU {uuid or address}")
 

@@ -27,7 +27,7 @@ from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece
 from deployments.storage.secret.rules.masking import NOTHING, Covers, Replacer
-from node.workers.locks import is_locked
+from node.workers.locks import is_file_locked
 from workers.executors.base import ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine
@@ -70,7 +70,7 @@ class Recording:
         if self.whole:
             return False
         try:
-            return is_locked(self.folder / LOCK)
+            return is_file_locked(self.folder / LOCK)
         except OSError:
             return False
 

@@ -14,7 +14,7 @@ from capabilities.config.numbers import NUMBERS, Numbers
 from deployments.rules.confinement import violations
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.formats.paths import rooted
-from node.volume.people import keeper_parts
+from node.volume.person_keys import split_keeper_id
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.process.cgroups import Group
@@ -133,7 +133,7 @@ def prepare(
     folder: Folder, request: ExecutionRequest, group: Group | None, backend: str, numbers: Numbers
 ) -> dict[str, object]:
     """Create the folders of an execution, and return the document that its shim needs."""
-    ids = outer_ids(keeper_parts(request.owner_did)[0])  # a volume may pass to another person of a site
+    ids = outer_ids(split_keeper_id(request.owner_did)[0])  # a volume may pass to another person of a site
     host = _HOSTNAME.sub("-", request.dns_name or "sandbox")[:63]
     folder.path.chmod(0o700)
     for name in ("etc", "scripts", "work", "root"):

@@ -21,7 +21,7 @@ from deployments.access.logs.text import Piece
 from deployments.outside import Command, Terminal
 from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.workload.model import Workload
-from node.workers.stopping import leave_if_stopping
+from node.workers.stopping import raise_if_stopping
 from workers.executors import syscalls
 from workers.executors.base import Availability, Cause, Execution, ExecutorError, State, Stats
 from workers.executors.defaults import Defaults
@@ -337,7 +337,7 @@ class ProcessExecutor(Defaults):
                 left = deadline - time.monotonic()
                 if left <= 0:
                     return False
-                leave_if_stopping()
+                raise_if_stopping()
                 if handle is None:
                     time.sleep(_PAUSE_S)
                 else:

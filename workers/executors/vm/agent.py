@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from deployments.outside import Command
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
 
@@ -42,7 +42,7 @@ class Agent:
     def ask(self, verb: str, **arguments: Any) -> Any:
         """Return the agent's answer. Raise ExecutorError if it refuses, or if the guest has no agent."""
         request = json.dumps({"execute": verb} | ({"arguments": arguments} if arguments else {}))
-        with locked(self._lock):
+        with hold_file_lock(self._lock):
             said = self._run([str(ANSWER_S), str(secrets.randbelow(1 << 31)), request])
         try:
             answer = json.loads(said)

@@ -9,7 +9,7 @@ from functools import cached_property
 from capabilities.config.numbers import NUMBERS
 from deployments.outside import Command, Terminal
 from deployments.spec.ensemble.workload.machine import KVM, UEFI
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors.base import Availability, Cause, Execution, ExecutorError, ExternalContainer, State
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.docker.rules.documents import Container
@@ -138,7 +138,7 @@ class VmExecutor(DockerExecutor):
     def _make_own_image(self, request: ExecutionRequest) -> None:
         request.progress("building the image")
         with (
-            locked(self._image_lock),
+            hold_file_lock(self._image_lock),
             self._engine.errors(f"building {image.REFERENCE}", Cause.IMAGE_MISSING),
         ):
             image.ensure(self._engine.client(), timeout_s=NUMBERS.docker_pull_timeout_s)

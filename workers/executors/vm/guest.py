@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from deployments.spec.ensemble.workload.machine import RAM_OVERHEAD_BYTES, first_disk_bytes
 from deployments.spec.ensemble.workload.model import Workload
-from node.allowance.rules import for_device
+from node.allowance.rules import build_device_allowance
 from workers.executors.order import ExecutionRequest
 from workers.executors.vm.firmware import uefi
 from workers.executors.vm.image import FOLDER, REFERENCE, START, emulator
@@ -67,7 +67,7 @@ def in_container(request: ExecutionRequest, *, kvm_group: int | None = None) -> 
     allowances: frozenset[str] = frozenset()
     if kvm_group is not None:
         workload = replace(workload, devices=(KVM,), group_add=(str(kvm_group),))
-        allowances = frozenset({for_device(KVM)})  # the emulator uses it, and not the workload
+        allowances = frozenset({build_device_allowance(KVM)})  # the emulator uses it, and not the workload
     return replace(request, executor="vm", workload=workload, allowances=allowances, default_rights=False)
 
 

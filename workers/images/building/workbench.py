@@ -27,7 +27,7 @@ from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
 from deployments.spec.formats.archives import END
 from deployments.storage.secret.rules.masking import MASK, Covers, stand_ins
-from node.workers.stopping import leave_if_stopping
+from node.workers.stopping import raise_if_stopping
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import FULL_HINT, Engine, words
@@ -129,7 +129,7 @@ class Workbench:
 
     def proceed(self, written: int = 0) -> None:
         """Raise ExecutorError if the build must end, for example because `written` more bytes have no room."""
-        leave_if_stopping()
+        raise_if_stopping()
         if (now := time.monotonic()) > self._look_at:
             self._look_at = now + WATCH_S
             self._over(self._written + written)

@@ -10,7 +10,7 @@ from dataclasses import asdict, dataclass, field
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from node.firewall.rules.egress import Egress, Opening, Reach
+from node.firewall.rules.egress import Egress, FirewallOpening, Reach
 from workers.executors.base import Cause, ExecutorError
 
 
@@ -48,7 +48,7 @@ class Files:
         with suppress(FileNotFoundError, ValueError, KeyError, TypeError):
             stored = json.loads((self._orders / deployment_id).read_text())
             openings = (
-                Opening(IPv4Network(one["addresses"]), one["port"], one["protocol"])
+                FirewallOpening(IPv4Network(one["addresses"]), one["port"], one["protocol"])
                 for one in stored["egress"]["openings"]
             )
             return Order(Egress(Reach(stored["egress"]["reach"]), tuple(openings)), stored["spared"])

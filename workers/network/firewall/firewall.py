@@ -10,7 +10,7 @@ from pathlib import Path
 
 from docker.errors import APIError
 
-from node.firewall.rules.egress import Egress, Proof, Reach
+from node.firewall.rules.egress import Egress, FirewallVerification, Reach
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import PASSING, host_network
@@ -188,7 +188,7 @@ class Firewall:
         orders = {key: self._files.order(key) for key in sorted(egresses)}
         return Sight(tampered, tuple(key for key, order in orders.items() if order and order.spared))
 
-    def prove(self) -> Proof:
+    def prove(self) -> FirewallVerification:
         """Return whether the firewall holds. ExecutorError if the engine cannot tell now."""
         return self._prover.prove()
 

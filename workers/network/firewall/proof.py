@@ -15,8 +15,8 @@ from typing import Final
 from docker.errors import ImageNotFound, NotFound
 
 from capabilities.config.numbers import NUMBERS
-from node.firewall.rules.egress import Proof
-from node.workers.locks import locked
+from node.firewall.rules.egress import FirewallVerification
+from node.workers.locks import hold_file_lock
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import container_name
@@ -56,13 +56,15 @@ class Prover:
         self._image_lock = home / "run" / "base-image.lock"
         self._network = network_name(node_did, PROOF)
 
-    def prove(self) -> Proof:
+    def prove(self) -> FirewallVerification:
         """Return whether the firewall holds. ExecutorError if the engine does not answer."""
         self._engine.client()
         if missing := IMAGE.missing_packages():
             hint = f"Install it (Debian: apt install {' '.join(missing)})."
-            return Proof(False, f"this machine lacks the package {' and '.join(missing)}", hint)
-        with locked(self._lock):
+            return FirewallVerification(
+                False, f"this machine lacks the package {' and '.join(missing)}", hint
+            )
+        with hold_file_lock(self._lock):
             self._begun.parent.mkdir(parents=True, exist_ok=True)
             self._begun.touch()
             try:
@@ -77,7 +79,7 @@ class Prover:
     def clear(self) -> None:
         """Wait for a proof that runs, and remove what a killed one has left."""
         if self._begun.exists():
-            with locked(self._lock):
+            with hold_file_lock(self._lock):
                 self._clear()
 
     def _clear(self) -> None:
@@ -89,16 +91,16 @@ class Prover:
             self._table.load()
         self._begun.unlink(missing_ok=True)
 
-    def _result(self) -> Proof:
+    def _result(self) -> FirewallVerification:
         try:
             with self._engine.errors("testing the firewall"):
                 return self._try()
         except ExecutorError as error:
             if error.cause is Cause.ENGINE_UNREACHABLE:
                 raise
-            return Proof(False, error.detail, ENGINE_HINT)
+            return FirewallVerification(False, error.detail, ENGINE_HINT)
 
-    def _try(self) -> Proof:
+    def _try(self) -> FirewallVerification:
         client, word = self._engine.client(), uuid.uuid4().hex
         self._networks.add(self._network, {PROOF: "1"}, internal=False)
         with self._table.turn():
@@ -114,17 +116,19 @@ class Prover:
         finally:
             lines.close()
         if not answers:
-            return Proof(
+            return FirewallVerification(
                 False, f"the test's listener at {target} does not answer the machine itself", OTHERS_HINT
             )
         with self._table.turn():
             before = self._table.watchdog.counted()
         if word.encode() in client.exec_start(client.exec_create(guest, ["sh", "-c", DIAL, target])["Id"]):
-            return Proof(False, "a test guest has reached this machine", OTHERS_HINT)
+            return FirewallVerification(False, "a test guest has reached this machine", OTHERS_HINT)
         with self._table.turn():
             if self._table.watchdog.counted() <= before:
-                return Proof(False, "the packets of a test guest do not pass the node's rules", OTHERS_HINT)
-        return Proof(True)
+                return FirewallVerification(
+                    False, "the packets of a test guest do not pass the node's rules", OTHERS_HINT
+                )
+        return FirewallVerification(True)
 
     def _start(self, role: str, network: str, *script: str) -> str:
         client, name = self._engine.client(), container_name(self._node_did, f"{PROOF} {role}")
@@ -135,7 +139,7 @@ class Prover:
         try:
             client.create_container_from_config(asked, name=name)  # type: ignore[no-untyped-call]
         except ImageNotFound:
-            with locked(self._image_lock):
+            with hold_file_lock(self._image_lock):
                 base.ensure(client, timeout_s=NUMBERS.docker_timeout_s)
             client.create_container_from_config(asked, name=name)  # type: ignore[no-untyped-call]
         client.start(name)

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from typing import Final
 
 from capabilities.rules.hosts import CLOUD_HOSTS
-from node.firewall.rules.egress import Egress, Opening, Reach
+from node.firewall.rules.egress import Egress, FirewallOpening, Reach
 
 # Private, shared, loopback, link-local and reserved addresses, and a cloud's own. None is a part of the internet.
 NOT_PUBLIC: Final = CLOUD_HOSTS + tuple(
@@ -91,7 +91,7 @@ def latched(bridges: Iterable[Guarded], listings: str) -> list[Guarded]:
     return [one for one in bridges if one.gateway and (one.interface, one.gateway) not in held]
 
 
-def _opening(opening: Opening) -> str:
+def _opening(opening: FirewallOpening) -> str:
     protocol = opening.protocol if opening.protocol in ("tcp", "udp") else "{ tcp, udp }"
     narrower = f" meta l4proto {protocol}" if opening.port or opening.protocol else ""
     port = f" th dport {opening.port:d}" if opening.port else ""

@@ -11,7 +11,7 @@ from typing import Final
 from docker.errors import NotFound
 
 from node.firewall.rules.egress import Egress, Reach
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.network.bridges import NETWORK, PROOF, Networks, is_guarded
@@ -44,7 +44,7 @@ class Table:
     @contextmanager
     def turn(self) -> Iterator[None]:
         """Keep the node's other threads and processes from the table and the watchdog."""
-        with locked(self._lock):
+        with hold_file_lock(self._lock):
             try:
                 with self._engine.errors("the engine"):
                     yield

@@ -16,11 +16,11 @@ from django.conf import settings
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.access.firewall.selectors import running_on
-from node.firewall.rules.egress import Proof
-from node.firewall.rules.standing import Standing, State
-from node.firewall.selectors import standing_of
-from node.firewall.services import EVENT, record
-from node.machine.services.hardware import node_event
+from node.firewall.rules.egress import FirewallVerification
+from node.firewall.rules.standing import FirewallStatus, State
+from node.firewall.selectors import get_firewall_status
+from node.firewall.services import EVENT, record_firewall_verification
+from node.machine.services.hardware import record_node_event
 from node.models import Node
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.registry import executors
@@ -49,7 +49,7 @@ class FirewallWatch:
         self._executor = executor
         self._clock = clock
         self._lock = threading.Lock()
-        self._proof: Proof | None = None
+        self._proof: FirewallVerification | None = None
         self._proved_at = 0.0
         self._due = 0.0  # the time of the next proof
         self._quiet_until = 0.0  # the timeline hears of no further tampering before
@@ -59,7 +59,7 @@ class FirewallWatch:
         """Look once."""
         with self._lock:
             if not settings.FIREWALL:
-                record(node, Proof(False))
+                record_firewall_verification(node, FirewallVerification(False))
                 if not self._executor.firewall.in_use:
                     return
             try:
@@ -69,8 +69,8 @@ class FirewallWatch:
                 self._due = 0.0  # the machine may be another one when its engine is back
                 if _stored(node).state in (State.HOLDS, State.FAILS):
                     return  # the last proof stands, and no guest starts meanwhile
-                proof = Proof(False, error.detail, NOT_LOADED_HINT)
-            record(node, proof)
+                proof = FirewallVerification(False, error.detail, NOT_LOADED_HINT)
+            record_firewall_verification(node, proof)
 
     def demand_proof(self, node: Node) -> None:
         """Raise ExecutorError unless the firewall holds. One that is not known to hold is proved first."""
@@ -87,7 +87,7 @@ class FirewallWatch:
             )
             raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 
-    def _looked(self, node: Node) -> Proof:
+    def _looked(self, node: Node) -> FirewallVerification:
         firewall = self._executor.firewall
         try:
             sight = firewall.look(partial(running_on, node))
@@ -97,13 +97,13 @@ class FirewallWatch:
                 raise
             self._stop_guests(node, error.detail)
             self._due = 0.0
-            return Proof(False, error.detail, NOT_LOADED_HINT)
+            return FirewallVerification(False, error.detail, NOT_LOADED_HINT)
         self._failures = 0
         if sight.tampered and self._clock() >= self._quiet_until:
-            node_event(node, EVENT, TAMPERED)
+            record_node_event(node, EVENT, TAMPERED)
             self._due, self._quiet_until = 0.0, self._clock() + NUMBERS.firewall_retry_s
         if not settings.FIREWALL:
-            return Proof(False)
+            return FirewallVerification(False)
         if self._proof is None or self._clock() >= self._due:
             self._proof = firewall.prove()
             pause_s = NUMBERS.firewall_proof_s if self._proof.holds else NUMBERS.firewall_retry_s
@@ -117,12 +117,12 @@ class FirewallWatch:
                 self._executor.kill(execution_id, Cause.KILLED, STOPPED)
 
         if count := self._executor.firewall.stop_guests(kill):
-            node_event(node, EVENT, f"{why}; containers stopped because of this: {count}")
+            record_node_event(node, EVENT, f"{why}; containers stopped because of this: {count}")
 
 
-def _stored(node: Node) -> Standing:
+def _stored(node: Node) -> FirewallStatus:
     node.refresh_from_db(fields=["firewall"])
-    return standing_of(node)
+    return get_firewall_status(node)
 
 
 @cache

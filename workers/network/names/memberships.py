@@ -17,7 +17,7 @@ from typing import Final
 from deployments.access.subnet.rules.pool import PREFIX
 from deployments.access.subnet.rules.wire import Holding, Member, Name, Plan, Report, Segment
 from deployments.spec.ensemble.workload.networks import USUAL, Network
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors.base import Cause, ExecutorError, Membership
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules import documents
@@ -153,7 +153,7 @@ class Memberships:
                 self._store(deployment_id, left=True)
 
     def _turn(self, deployment_id: str) -> AbstractContextManager[None]:
-        return locked(self._locks / f"subnet-{deployment_id[:1]}.lock")  # deployments share 16 locks
+        return hold_file_lock(self._locks / f"subnet-{deployment_id[:1]}.lock")  # deployments share 16 locks
 
     def _present(self, deployment_id: str) -> Present:
         named = self._bridges.of(deployment_id)

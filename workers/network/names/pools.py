@@ -14,7 +14,7 @@ from ipaddress import IPv4Network
 from itertools import chain
 from pathlib import Path
 
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.network.names.parts import SegmentShare
 
 # A name keeps so many of its latest addresses, besides those that it had when a neighbour started.
@@ -141,7 +141,7 @@ class AddressPools:
     @contextmanager
     def changing(self, name: str) -> Iterator[AddressPool]:
         """Store what the block changes. Other threads and processes wait meanwhile."""
-        with locked(self._lock):
+        with hold_file_lock(self._lock):
             pool = self.read(name)
             before = asdict(pool)
             yield pool

@@ -13,7 +13,7 @@ from docker.errors import APIError, DockerException, ImageNotFound
 
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.options import NO_NETWORK
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import OF_CONTAINER
@@ -85,7 +85,7 @@ class Tool:
         with suppress(ImageNotFound):
             return work()
         try:
-            with locked(self._image_lock):
+            with hold_file_lock(self._image_lock):
                 client, timeout_s = self._engine.client(), NUMBERS.docker_timeout_s
                 base.ensure(client, timeout_s=timeout_s, reference=base.WITH_PYTHON)
         except APIError:

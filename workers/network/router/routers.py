@@ -12,7 +12,7 @@ from typing import Final
 from docker.errors import APIError, DockerException
 
 from deployments.access.subnet.rules.wire import Endpoint, Plan, Report
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.images import base
@@ -97,7 +97,7 @@ class Routers:
         container = Container(self._engine, self._node_did, deployment_id)
         shares = shares_of(plan, member_id)
         seated = {key: name for key, name in bridges.items() if key in shares}
-        with locked(self._lock(container)), self._engine.errors("setting up the deployment's router"):
+        with hold_file_lock(self._lock(container)), self._engine.errors("setting up the deployment's router"):
             try:
                 identity, found, status = self._running(container, self._identities.of(deployment_id), named)
                 wanted = {name: shares[key].router for key, name in seated.items()}
@@ -140,7 +140,7 @@ class Routers:
         if not self._has_image:  # an image that the engine has already may hold programs with known faults
             IMAGE.ensure(self._engine, image_lock)
             self._has_image = True
-        with locked(self._locks / "routers.lock"):
+        with hold_file_lock(self._locks / "routers.lock"):
             self._outside.ensure()
             for port in self._identities.ports(identity)[:PORT_TRIES]:
                 # The file comes first, so that `deployments` also leads to a network without a container.
@@ -154,9 +154,9 @@ class Routers:
     def remove(self, deployment_id: str) -> None:
         """Remove the deployment's router and its key. The last one takes the network of the routers with it."""
         container = Container(self._engine, self._node_did, deployment_id)
-        with locked(self._lock(container)), self._engine.errors("removing the deployment's router"):
+        with hold_file_lock(self._lock(container)), self._engine.errors("removing the deployment's router"):
             container.remove()
-            with locked(self._locks / "routers.lock"):
+            with hold_file_lock(self._locks / "routers.lock"):
                 if not self._contained():
                     self._outside.remove()
                 self._identities.drop(deployment_id)

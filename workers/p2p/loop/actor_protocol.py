@@ -22,7 +22,7 @@ from libp2p.peer.id import ID
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.handle import ROOT_INBOX
-from node.network.buckets import Buckets
+from node.network.buckets import KeyedTokenBuckets
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from workers.p2p.loop.connections.failures import FAULTS, failed
 from workers.p2p.loop.connections.links import Links
@@ -48,7 +48,7 @@ class Messages:
         self._answers: dict[tuple[str, str], trio.MemorySendChannel[bytes]] = {}
         self._inboxes: Counter[str] = Counter()
         self._of_peer: Counter[str] = Counter()
-        self._paces = Buckets(
+        self._paces = KeyedTokenBuckets(
             NUMBERS.p2p_messages_of_peer_per_s,
             NUMBERS.p2p_messages_of_peer_burst,
             NUMBERS.p2p_connections_max,
@@ -116,7 +116,7 @@ class Messages:
     def _too_many(self, peer_id: str) -> bool:
         """Say whether a peer sends more than it may, at once or in time."""
         most = NUMBERS.p2p_messages_of_peer_at_once
-        return not self._paces.of(peer_id).take(trio.current_time()) or self._of_peer[peer_id] > most
+        return not self._paces.get_bucket(peer_id).take(trio.current_time()) or self._of_peer[peer_id] > most
 
     async def _taken(self, stream: Any, peer_id: str) -> None:
         with self._room.reading(_reader(stream), known=self._links.knows(peer_id)) as read:

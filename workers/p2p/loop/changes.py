@@ -45,6 +45,8 @@ class ChangeWatch:
         return (
             self._members.changes,
             frozenset(self._links.connected()),
-            frozenset(row.peer for row in self._gossip.scores.rows(now) if row.banned(now)),
+            frozenset(
+                row.peer for row in self._gossip.scores.list_scores_to_store(now) if row.is_banned(now)
+            ),
             sum(count for (_, what), count in self._gossip.counts.items() if what not in USUAL),
         )

@@ -15,7 +15,7 @@ from libp2p.tools.anyio_service import background_trio_service
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.peers.rules.multiaddr import multiaddr_check, peer_of
+from node.peers.rules.multiaddr import extract_peer_id, multiaddr_check
 from workers.p2p.loop import control
 from workers.p2p.loop.actor_protocol import Messages
 from workers.p2p.loop.broadcasts.gossip import Gossip
@@ -53,12 +53,14 @@ class Loop:
         ask = head.get("ask")
         if ask == "carry":
             answer = await self._carry(head, body)
-            return {"source": self.links.source(peer_of(str(head["address"]).strip().rstrip("/")))}, answer
+            return {
+                "source": self.links.source(extract_peer_id(str(head["address"]).strip().rstrip("/")))
+            }, answer
         if ask == "connect":
             address = multiaddr_check(str(head["address"]), peer=True)
             timeout_s = float(head["timeout_s"])
-            await self.links.connect(peer_of(address), [address], timeout_s=timeout_s)
-            return {"rtt_ms": await self.links.ping(peer_of(address))}, b""
+            await self.links.connect(extract_peer_id(address), [address], timeout_s=timeout_s)
+            return {"rtt_ms": await self.links.ping(extract_peer_id(address))}, b""
         if ask == "publish":
             await self.gossip.publish(str(head["topic"]), body)
             return {}, b""
@@ -82,7 +84,7 @@ class Loop:
     async def _carry(self, head: dict[str, Any], body: bytes) -> bytes:
         address = multiaddr_check(str(head["address"]), peer=True)
         return await self.messages.carry(
-            peer_of(address),
+            extract_peer_id(address),
             [address],
             body,
             str(head["verb"]),

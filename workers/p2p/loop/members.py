@@ -21,11 +21,11 @@ import trio
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import InvalidKeyError, KeyType, PrivateKey, PublicKey
-from node.network.buckets import Buckets
-from node.network.claims import Claim, State
-from node.network.members import liveness
-from node.network.membership import Membership
-from node.network.messages import Kind, Message, Send
+from node.network.buckets import KeyedTokenBuckets
+from node.network.claims import MemberClaim, MemberState
+from node.network.members import compute_member_state
+from node.network.membership import MembershipProtocol
+from node.network.messages import MemberMessage, MemberMessageKind, OutboundMemberMessage
 from node.network.roster import Roster
 from node.peers.rules.host_view import MemberRow
 from workers.p2p.loop.connections.dialer import named
@@ -46,23 +46,23 @@ CLAIMS_A_MESSAGE = 16
 TOLD_A_MESSAGE = 64
 SIGNED = b"dms:member:"
 # A banned peer still gets answers to these messages. Of all others only the claims about itself count.
-SIGNS_OF_LIFE = frozenset({Kind.PING, Kind.ACK, Kind.NACK})
+SIGNS_OF_LIFE = frozenset({MemberMessageKind.PING, MemberMessageKind.ACK, MemberMessageKind.NACK})
 # The sequence number of the ping that carries a goodbye. Probes count from 1.
 GOODBYE = 0
 
 
-def signed_bytes(claim: Claim) -> bytes:
+def signed_bytes(claim: MemberClaim) -> bytes:
     """Return the part of a claim that the member itself signs. Only a claim that it leaves says so in these bytes."""
-    leaves = ["left"] if claim.state is State.LEFT else []
+    leaves = ["left"] if claim.state is MemberState.LEFT else []
     return SIGNED + json.dumps([claim.id, claim.incarnation, claim.address, *leaves]).encode()
 
 
-def prove(key: PrivateKey, claim: Claim) -> str:
+def prove(key: PrivateKey, claim: MemberClaim) -> str:
     """Return a member's proof of its own claim."""
     return base64.b64encode(key.sign(signed_bytes(claim))).decode()
 
 
-def proven(claim: Claim) -> bool:
+def proven(claim: MemberClaim) -> bool:
     """Say whether a claim has a valid proof of its member, whose id is its key."""
     try:
         signature = base64.b64decode(claim.proof, validate=True)
@@ -78,10 +78,10 @@ class Members:
         self, parts: Parts, links: Links, seed: bytes, address: str, kept: Path | None = None
     ) -> None:
         self._host, self._links = parts.host, links
-        me = Claim(links.own, int(time.time() * 1000), address=address)
+        me = MemberClaim(links.own, int(time.time() * 1000), address=address)
         self._mute: dict[str, float] = {}
         self._kept, now = kept, trio.current_time()
-        self._engine = Membership(
+        self._engine = MembershipProtocol(
             me,
             random.Random(),  # noqa: S311 - picks whom to ask, guards nothing
             now,
@@ -96,13 +96,13 @@ class Members:
         self._out: dict[str, Any] = {}
         self._locks: dict[str, trio.Lock] = {}
         self._goodbyes: dict[str, trio.Event] = {}
-        self._paces = Buckets(
+        self._paces = KeyedTokenBuckets(
             NUMBERS.member_messages_of_peer_per_s,
             NUMBERS.member_messages_of_peer_burst,
             NUMBERS.p2p_connections_max,
         )
         self._woken = trio.Event()
-        self._sends, self._queue = trio.open_memory_channel[Send](1_000)
+        self._sends, self._queue = trio.open_memory_channel[OutboundMemberMessage](1_000)
         parts.host.set_stream_handler(PROTOCOL, self.handle)
         links.on_met(self._met)
 
@@ -111,9 +111,11 @@ class Members:
 
         A few that are gone are among them: a member that is back, or was cut off, may know no address that works.
         """
-        found = self._engine.view.members(trio.current_time())
+        found = self._engine.view.list_neighbours(trio.current_time())
         sought = (self._engine.roster.get(one) for one in self._engine.sought)
-        found += [member for member in sought if member is not None and member.claim.state is State.GONE]
+        found += [
+            member for member in sought if member is not None and member.claim.state is MemberState.GONE
+        ]
         return [Wanted(member.id, (member.claim.address,)) for member in found if member.claim.address]
 
     def there(self) -> int:
@@ -130,7 +132,9 @@ class Members:
         now = trio.current_time()
         return {
             member.id: {
-                "state": liveness(member, now, self._engine.pace, self._engine.knowledge.members).value,
+                "state": compute_member_state(
+                    member, now, self._engine.pace, self._engine.knowledge.member_count
+                ).value,
                 "since_s": round(now - member.since, 1),
                 "evidence": member.evidence,
                 "seen_s": None if member.seen is None else round(now - member.seen, 1),
@@ -148,7 +152,7 @@ class Members:
             while True:
                 now = trio.current_time()
                 self._put(self._engine.tick(now))
-                for peer_id in self._engine.view.made_room():
+                for peer_id in self._engine.view.take_evicted():
                     nursery.start_soon(self._links.let_go, peer_id)
                 self._woken = trio.Event()
                 with trio.move_on_at(max(self._engine.next_at, now + 0.01)):
@@ -178,10 +182,12 @@ class Members:
             for send in self._engine.leave(trio.current_time()):
                 nursery.start_soon(self._say_goodbye, send)
 
-    async def _say_goodbye(self, send: Send) -> None:
+    async def _say_goodbye(self, send: OutboundMemberMessage) -> None:
         """Send a goodbye as a ping, and wait for its answer: a member drops unread bytes when the connection closes."""
         answered = self._goodbyes[send.to] = trio.Event()
-        await self._sent(replace(send, message=replace(send.message, kind=Kind.PING, sequence=GOODBYE)))
+        await self._sent(
+            replace(send, message=replace(send.message, kind=MemberMessageKind.PING, sequence=GOODBYE))
+        )
         if send.to in self._out:
             await answered.wait()
 
@@ -213,17 +219,17 @@ class Members:
         read = ReadAhead(stream.read).read
         try:
             while (data := await frame_read(read, MESSAGE_MAX_BYTES)) is not None:
-                message = Message.parse(json.loads(data))
-                if message.kind is Kind.ACK and message.sequence == GOODBYE:
+                message = MemberMessage.parse(json.loads(data))
+                if message.kind is MemberMessageKind.ACK and message.sequence == GOODBYE:
                     self._goodbye_done(peer_id)
                 await self._paced(peer_id, 1 + len(message.claims) // CLAIMS_A_MESSAGE)
                 if self.banned_s(peer_id) > 0:
                     # Its signs of life are still answered: otherwise others would be told that it is gone.
-                    kind = message.kind if message.kind in SIGNS_OF_LIFE else Kind.GOSSIP
+                    kind = message.kind if message.kind in SIGNS_OF_LIFE else MemberMessageKind.GOSSIP
                     own = tuple(claim for claim in message.claims if claim.id == peer_id)
                     message = replace(message, kind=kind, claims=own)
                     # Its table of members is ignored, so do not ask for it again.
-                    self._engine.join_end(peer_id)
+                    self._engine.stop_joining(peer_id)
                 answers = self._engine.receive(peer_id, message, trio.current_time())
                 self._put(answers)
                 self._woken.set()
@@ -238,7 +244,7 @@ class Members:
     async def _paced(self, peer_id: str, messages: int) -> None:
         """Wait as long as the peer's rate requires for this number of messages."""
         if messages >= 1:
-            await trio.sleep(self._paces.of(peer_id).spend(trio.current_time(), messages))
+            await trio.sleep(self._paces.get_bucket(peer_id).spend(trio.current_time(), messages))
 
     def _reached(self, peer_id: str) -> bool:
         muted = self._mute.get(peer_id, 0.0) > trio.current_time()
@@ -248,7 +254,7 @@ class Members:
         self._mute.pop(peer_id, None)
         self._put(self._engine.met(peer_id, trio.current_time()))
 
-    def _put(self, sends: list[Send]) -> None:
+    def _put(self, sends: list[OutboundMemberMessage]) -> None:
         for send in sends:
             try:
                 self._sends.send_nowait(send)
@@ -260,7 +266,7 @@ class Members:
         async for send in self._queue:
             nursery.start_soon(self._sent, send)
 
-    async def _sent(self, send: Send) -> None:
+    async def _sent(self, send: OutboundMemberMessage) -> None:
         """Send one message to a connected member. `links` dials the others, and the protocol asks them again later."""
         peer_id = send.to or send.address
         if not self._links.connections(peer_id):
@@ -288,6 +294,6 @@ class Members:
 
     def _gone(self, peer_id: str) -> None:
         """Forget the state of a peer that is not connected; it is greeted when it connects again."""
-        self._engine.join_end(peer_id)
+        self._engine.stop_joining(peer_id)
         for kept in (self._out, self._locks, self._mute):
             kept.pop(peer_id, None)

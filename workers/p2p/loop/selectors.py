@@ -9,7 +9,7 @@ from typing import Any
 
 import trio
 
-from node.network.scores import Standing, explained, standing, total
+from node.network.scores import ScoreStatus, classify_score, compute_total_score, list_score_components
 from node.peers.rules.host_view import ConnectedPeer, DhtRow, ScoreRow
 from workers.p2p.loop.broadcasts.gossip import Gossip
 from workers.p2p.loop.connections.links import Links
@@ -38,10 +38,10 @@ def _host(conn: Any) -> str:
 
 
 MEANS = {
-    Standing.GOOD: "it takes part",
-    Standing.NO_GOSSIP: "nothing is gossiped to it",
-    Standing.NO_PUBLISH: "nothing is gossiped or published to it",
-    Standing.GRAYLISTED: "its messages are ignored",
+    ScoreStatus.GOOD: "it takes part",
+    ScoreStatus.NO_GOSSIP: "nothing is gossiped to it",
+    ScoreStatus.NO_PUBLISH: "nothing is gossiped or published to it",
+    ScoreStatus.GRAYLISTED: "its messages are ignored",
 }
 
 
@@ -60,7 +60,7 @@ def peer_rows(parts: Parts, links: Links, gossip: Gossip) -> dict[str, Connected
             "connected_s": round(now - links.link(peer_id).since, 1),
             "topics": sorted(topics.get(peer_id, [])),
             "mesh": sorted(mesh.get(peer_id, [])),
-            "score": round(total(gossip.score_of(peer_id), time.time()), 1),
+            "score": round(compute_total_score(gossip.score_of(peer_id), time.time()), 1),
         }
         for peer_id, ways in ((one, links.addresses(one)) for one in links.connected())
     }
@@ -98,13 +98,13 @@ def dht_rows(parts: Parts) -> list[DhtRow]:
 def score_rows(links: Links, gossip: Gossip) -> dict[str, ScoreRow]:
     """Return the score of each connected or remembered peer, with its reasons and its meaning."""
     now = time.time()
-    remembered = {row.peer for row in gossip.scores.rows(now)}
+    remembered = {row.peer for row in gossip.scores.list_scores_to_store(now)}
     rows: dict[str, ScoreRow] = {}
     for peer_id in sorted(remembered | set(links.connected())):
         score = gossip.score_of(peer_id)
-        held = standing(score, now)
+        held = classify_score(score, now)
         rows[peer_id] = {
-            "Score": round(total(score, now), 1),
+            "Score": round(compute_total_score(score, now), 1),
             "Standing": held.value,
             "Meaning": MEANS[held],
             "Reasons": [
@@ -114,7 +114,7 @@ def score_rows(links: Links, gossip: Gossip) -> dict[str, ScoreRow]:
                     "worth": round(one.worth, 1),
                     "why": one.words,
                 }
-                for one in explained(score, now)
+                for one in list_score_components(score, now)
             ],
             "BannedFor": round(max(0.0, score.banned_until - now), 0),
             "BanReason": score.ban_reason,

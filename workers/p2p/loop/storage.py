@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from capabilities.config.numbers import NUMBERS
-from node.network.claims import Claim
-from node.network.members import Member
-from node.network.scores import Deed, PeerScore
+from node.network.claims import MemberClaim
+from node.network.members import RosterMember
+from node.network.scores import PeerScore, ScoreEvent
 
 logger = logging.getLogger(__name__)
 FORM = 1
@@ -43,14 +43,14 @@ def scores_write(path: Path, rows: list[PeerScore]) -> None:
     _write(path, "scores", {"scores": found})
 
 
-def members_read(path: Path, now: float, wall: float) -> list[Member]:
+def members_read(path: Path, now: float, wall: float) -> list[RosterMember]:
     """Return the stored members; `now` and `wall`: the times of the loop's clock and the wall clock.
 
     This host heard nobody while it was down: suspected members get that much more time to refute. A file older than a
     day is ignored: other members may have forgotten by then who is gone, and would believe that it is there.
     """
 
-    def members(document: dict[str, Any]) -> list[Member]:
+    def members(document: dict[str, Any]) -> list[RosterMember]:
         lost_s = max(0.0, wall - float(document["at"]))
         if lost_s > NUMBERS.member_gone_kept_s:
             return []
@@ -59,7 +59,7 @@ def members_read(path: Path, now: float, wall: float) -> list[Member]:
     return _read(path, "members", members)
 
 
-def members_write(path: Path, rows: Iterable[Member], now: float, wall: float) -> None:
+def members_write(path: Path, rows: Iterable[RosterMember], now: float, wall: float) -> None:
     """Store the members for `members_read`."""
     found = [
         {
@@ -95,10 +95,10 @@ def _write(path: Path, what: str, document: dict[str, Any]) -> None:
         logger.warning("the %s cannot be kept in %s: %s", what, path, fault)
 
 
-def _member(row: dict[str, Any], ahead_s: float, lost_s: float) -> Member:
+def _member(row: dict[str, Any], ahead_s: float, lost_s: float) -> RosterMember:
     seen = row["seen"]
-    return Member(
-        Claim.parse(row["claim"]),
+    return RosterMember(
+        MemberClaim.parse(row["claim"]),
         float(row["since"]) + ahead_s,
         str(row["evidence"]),
         None if seen is None else float(seen) + ahead_s,
@@ -113,7 +113,7 @@ def _score(row: dict[str, object]) -> PeerScore:
     return PeerScore(
         str(row["peer"]),
         float(str(row["at"])),
-        {Deed(deed): float(count) for deed, count in counts.items()},
+        {ScoreEvent(deed): float(count) for deed, count in counts.items()},
         int(str(row["bans"])),
         float(str(row["banned_until"])),
         str(row["ban_reason"]),

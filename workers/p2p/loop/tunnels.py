@@ -20,7 +20,7 @@ from libp2p.peer.id import ID
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.peers.rules.multiaddr import multiaddr_check, peer_of
+from node.peers.rules.multiaddr import extract_peer_id, multiaddr_check
 from workers.p2p.control import WEB_SOCKETS
 from workers.p2p.loop.connections.failures import FAULTS, failed, unspoken
 from workers.p2p.loop.connections.links import Links
@@ -42,7 +42,7 @@ class Tunnels:
 
     async def open(self, address: str, timeout_s: float) -> INetStream:
         """Return a new tunnel to the site at a multiaddr."""
-        peer_id = peer_of(multiaddr_check(address, peer=True))
+        peer_id = extract_peer_id(multiaddr_check(address, peer=True))
         await self._links.connect(peer_id, [address], timeout_s=timeout_s)
         try:
             stream: INetStream = await self._host.new_stream(ID.from_string(peer_id), [PROTOCOL])

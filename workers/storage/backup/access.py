@@ -10,12 +10,12 @@ from django.conf import settings
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from node.backup.rules.faults import EXISTS, WRONG_KEY
-from node.backup.rules.location import Location, invalid
-from node.backup.rules.snapshots import Stored
-from node.backup.selectors import location_of, repository_get
-from node.backup.snapshots import snapshots_compare
-from node.pages.rules.formats import count
+from node.backup.rules.location import RepositoryLocation, build_backup_setting_refusal
+from node.backup.rules.restic_errors import EXISTS, WRONG_KEY
+from node.backup.rules.snapshots import ListedSnapshot
+from node.backup.selectors import require_backup_repository, unseal_repository_location
+from node.backup.snapshots import sync_snapshot_rows
+from node.pages.rules.formats import format_count
 from workers.storage.backup.restic import Restic
 from workers.storage.files.removal import remove_folder
 
@@ -28,10 +28,10 @@ def backup_folder(*parts: str) -> Path:
 
 def site_restic() -> Restic:
     """Return the site's repository. Raises Refusal if backups are not set up."""
-    return Restic(location_of(repository_get()), backup_folder("restic"))
+    return Restic(unseal_repository_location(require_backup_repository()), backup_folder("restic"))
 
 
-def repository_open(location: Location) -> str:
+def repository_open(location: RepositoryLocation) -> str:
     """Return the id of a repository, and make it first if the address has none."""
     restic = Restic(location, backup_folder("restic"))
     # restic never overwrites a repository. To look first would take long: it waits for a missing bucket to appear.
@@ -45,19 +45,19 @@ def repository_open(location: Location) -> str:
     except Refusal as refusal:
         if refusal.code != WRONG_KEY:
             raise
-    raise invalid(
+    raise build_backup_setting_refusal(
         "key", "this address has a repository with another key", "give its key, or choose another address"
     )
 
 
-def compared(restic: Restic) -> tuple[list[Stored], list[str]]:
+def compared(restic: Restic) -> tuple[list[ListedSnapshot], list[str]]:
     """Bring the rows of snapshots in line with the repository. Return its snapshots, and a fault if it lacks some."""
     restic.identity()  # this gives up soon, while other commands try a silent server for a quarter of an hour
     listed_at, listed = timezone.now(), restic.snapshots()
-    gone = snapshots_compare(listed, listed_at=listed_at)
-    return listed, [f"the repository has lost {count(gone, 'snapshot')}: find out who deletes there"] * bool(
-        gone
-    )
+    gone = sync_snapshot_rows(listed, listed_at=listed_at)
+    return listed, [
+        f"the repository has lost {format_count(gone, 'snapshot')}: find out who deletes there"
+    ] * bool(gone)
 
 
 @contextmanager

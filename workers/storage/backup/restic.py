@@ -28,11 +28,16 @@ import psutil
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.backup.rules.faults import FULL, LOCKED, refusal_of
-from node.backup.rules.location import Address, Kind, Location, host_key_of
-from node.backup.rules.snapshots import Entry, Saved, Stored
-from node.backup.rules.tags import Tags
-from node.workers.stopping import leave_if_stopping, pause
+from node.backup.rules.location import (
+    RepositoryAddress,
+    RepositoryKind,
+    RepositoryLocation,
+    parse_ssh_host_key,
+)
+from node.backup.rules.restic_errors import FULL, LOCKED, build_restic_refusal
+from node.backup.rules.snapshots import ListedSnapshot, SavedSnapshot, SnapshotFile
+from node.backup.rules.tags import SnapshotTags
+from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 
 # A snapshot builds on the last one of the same host and folder, and a container's host name changes.
 HOST: Final = "dms"
@@ -73,7 +78,7 @@ class Restic:
     becomes restic, such as `unshare`.
     """
 
-    location: Location
+    location: RepositoryLocation
     folder: Path
     locks: bool = True
     wrap: tuple[str, ...] = ()
@@ -90,18 +95,21 @@ class Restic:
     def backup(
         self,
         folder: Path,
-        tags: Tags,
+        tags: SnapshotTags,
         *,
         beside: Sequence[str] = (),
         exclude: Sequence[str] = (),
         parent: str = "",
-    ) -> Saved:
+    ) -> SavedSnapshot:
         """Save a folder as /NAME, so that its own owner and mode are kept. Links are not followed.
 
         `beside` names more things in the folder above. restic does not read again what has not changed since `parent`,
         which by default is the last snapshot of the same paths.
         """
-        options = [*(f"--tag={word}" for word in tags.words()), *(f"--exclude={one}" for one in exclude)]
+        options = [
+            *(f"--tag={word}" for word in tags.to_restic_tags()),
+            *(f"--exclude={one}" for one in exclude),
+        ]
         options += [f"--parent={parent}"] if parent else []
         unread: list[str] = []
         arguments = ("backup", "--quiet", f"--host={HOST}", *options, "--", folder.name, *beside)
@@ -110,28 +118,28 @@ class Restic:
         files, size, added = map(int, numbers)
         # A file that its workload has deleted in the meantime is no loss.
         lost = tuple(name for name in dict.fromkeys(unread) if not _is_gone(folder.parent / name))
-        return Saved(summary["snapshot_id"], folder.name, files, size, added, lost)
+        return SavedSnapshot(summary["snapshot_id"], folder.name, files, size, added, lost)
 
-    def snapshots(self) -> list[Stored]:
+    def snapshots(self) -> list[ListedSnapshot]:
         """Return all snapshots, the oldest first."""
         listed = json.loads(b"".join(self._output("snapshots", "--json", "--no-lock"))) or []
         found = [
-            Stored(
+            ListedSnapshot(
                 one["id"],
                 Path(one["paths"][0]).name,
                 datetime.fromisoformat(one["time"]),
-                Tags.read(one.get("tags") or ()),
+                SnapshotTags.from_restic_tags(one.get("tags") or ()),
             )
             for one in listed
         ]
         return sorted(found, key=lambda one: one.at)
 
-    def ls(self, snapshot: str, folder: str = "") -> Iterator[Entry]:
+    def ls(self, snapshot: str, folder: str = "") -> Iterator[SnapshotFile]:
         """Yield all entries of a snapshot, or `folder` (/ROOT/..) and what lies directly in it."""
         for one in self._documents("ls", "--no-lock", "--", snapshot, *filter(None, [folder])):
             if "path" in one:
                 size, mode, uid, gid = (int(one.get(name, 0)) for name in ("size", "mode", "uid", "gid"))
-                yield Entry(
+                yield SnapshotFile(
                     one["path"],
                     one["type"],
                     size,
@@ -200,7 +208,7 @@ class Restic:
             except Refusal as refusal:
                 if refusal.code != LOCKED or time.monotonic() > until:
                     raise
-            pause(wait_s)
+            sleep_unless_stopping(wait_s)
             wait_s = min(2 * wait_s + 1, 30)
             if all(map(self._is_left_over, self._locks())):
                 self._run("unlock")
@@ -238,7 +246,7 @@ class Restic:
     def _once(
         self, arguments: Sequence[str], cwd: Path | None, within_s: float, unread: list[str] | None
     ) -> Iterator[bytes]:
-        leave_if_stopping()
+        raise_if_stopping()
         until = time.monotonic() + within_s
         with self._command() as (command, variables, log), tempfile.TemporaryFile(dir=self.folder) as errors:
             started = _started([*command, *arguments], variables, cwd or Path("/"), errors.fileno())
@@ -247,7 +255,7 @@ class Restic:
                 waiting = select.poll()
                 waiting.register(process.stdout, select.POLLIN)
                 while not (late := time.monotonic() > until):
-                    leave_if_stopping()
+                    raise_if_stopping()
                     if not waiting.poll(LOOK_S * 1000):
                         continue
                     if not (chunk := os.read(process.stdout.fileno(), CHUNK)):
@@ -257,17 +265,17 @@ class Restic:
             errors.seek(max(0, os.fstat(errors.fileno()).st_size - ERRORS_MAX))
             said = (errors.read() + (log.read_bytes() if log else b"")).decode(errors="replace")
         if late:
-            raise refusal_of(f"{said}\nit timed out after {within_s:.0f} s", self.location)
+            raise build_restic_refusal(f"{said}\nit timed out after {within_s:.0f} s", self.location)
         if unread is not None and process.returncode == INCOMPLETE:
             unread += _items(said)
         elif process.returncode:
-            leave_if_stopping()
-            raise refusal_of(said, self.location)
+            raise_if_stopping()
+            raise build_restic_refusal(said, self.location)
 
     @contextmanager
     def _command(self) -> Iterator[tuple[list[str], dict[str, str], Path | None]]:
         """Yield the beginning of a command line, its environment, and the file with the errors of ssh."""
-        given, address = self.location, self.location.checked()
+        given, address = self.location, self.location.validate()
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         command = [*self.wrap, _program("restic", "restic"), *([] if self.locks else ["--no-lock"])]
         variables = {name: value for name, value in os.environ.items() if INHERITED.fullmatch(name)} | {
@@ -276,10 +284,10 @@ class Restic:
             "RESTIC_REPOSITORY": given.address,
             "RESTIC_PASSWORD": given.key,
         }
-        if address.kind is Kind.S3:
+        if address.kind is RepositoryKind.S3:
             variables |= {"AWS_ACCESS_KEY_ID": given.access_key, "AWS_SECRET_ACCESS_KEY": given.secret_key}
             variables |= {"AWS_DEFAULT_REGION": given.region}
-        if address.kind is not Kind.SFTP:
+        if address.kind is not RepositoryKind.SFTP:
             yield command, variables, None
             return
         with tempfile.TemporaryDirectory(prefix="ssh-", dir=self.folder) as private:
@@ -294,14 +302,14 @@ def keeps_holes() -> bool:
     return b"--sparse" in subprocess.run(asked, capture_output=True, check=False).stdout
 
 
-def _ssh(address: Address, given: Location, folder: Path) -> str:
+def _ssh(address: RepositoryAddress, given: RepositoryLocation, folder: Path) -> str:
     """Return a script that connects to the SFTP server, and believes only the given host key."""
     options = " ".join(f"-o {one}" for one in (*SSH_OPTIONS, "UserKnownHostsFile=known"))
     server = f"-p {address.port or 22} -l {address.user} {address.host}"
     _program("ssh", "openssh-client")
     texts = {
         "key": given.ssh_key.replace("\r", "").strip(),
-        "known": f"repository {host_key_of(given.host_key)}",
+        "known": f"repository {parse_ssh_host_key(given.host_key)}",
         # restic may end before it has passed on why ssh has failed.
         "log": "",
         # ssh and restic each split paths with spaces in their own way.

@@ -16,7 +16,7 @@ from deployments.storage.dataset.selectors import digests_mounted
 from deployments.storage.dataset.services import copies_note
 from node.models import Node, Volume
 from node.selectors import host_node, local_node
-from node.workers.rules import on_worker_node
+from node.workers.rules import is_on_worker_node
 from workers.images.cleaning import bytes_lacking
 from workers.storage.dataset.store import DatasetStore, original_of
 from workers.storage.files.store import INDEX
@@ -25,7 +25,7 @@ from workers.storage.files.store import INDEX
 def store_for(allocation: Allocation, digest: str) -> DatasetStore:
     """Return the store in which this machine has a version that an allocation mounts, or is to fetch it."""
     site = allocation.deployment.site
-    if not (site or on_worker_node()):
+    if not (site or is_on_worker_node()):
         return original_of(digest)
     copies_note([local_node()], digest, timezone.now(), site)
     # By this folder, `copies_clean` also finds a fetch that was stopped half way.

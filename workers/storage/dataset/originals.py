@@ -24,8 +24,8 @@ from deployments.spec.formats.archives import opened
 from deployments.storage.dataset.selectors import digests_mounted
 from deployments.storage.dataset.services import demand_publishable, room_for, version_set
 from node.models import Volume
-from node.storage.services import group_drop
-from node.workers.stopping import leave_if_stopping
+from node.storage.services import drop_stored_group
+from node.workers.stopping import raise_if_stopping
 from workers.executors.base import ExecutorError
 from workers.storage.dataset.store import DatasetStore
 from workers.storage.files.packing import Packing
@@ -66,14 +66,14 @@ def tend(owner_id: int) -> None:
         try:
             _publish(version, owner, store)
         except (Refusal, OSError, ExecutorError, ConnectionLost) as fault:
-            leave_if_stopping()
+            raise_if_stopping()
             version_set(version, state=State.FAILED, note=str(fault))
     versions.filter(state=State.WITHDRAWN).exclude(digest__in=digests_mounted()).delete()
     if kept := set(versions.exclude(digest="").values_list("digest", flat=True)):
         store.clean(kept, 0)
     else:
         if stored := store.stored:
-            group_drop(stored.group)
+            drop_stored_group(stored.group)
         shutil.rmtree(store.root, ignore_errors=True)
     Volume.objects.filter(owner=owner, name=store.root.name).update(measured_at=None)
 
@@ -84,7 +84,7 @@ def _publish(version: DatasetVersion, owner: Identity, store: DatasetStore) -> N
 
     def grown(size: int) -> None:
         nonlocal told_at
-        leave_if_stopping()
+        raise_if_stopping()
         if time.monotonic() - told_at > TELL_EVERY_S:
             told_at = time.monotonic()
             if not version_set(version, size_bytes=size):

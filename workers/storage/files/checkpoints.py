@@ -18,7 +18,7 @@ from django.conf import settings
 from deployments.models import Allocation
 from deployments.spec.formats.entries import ROOT, Entry, text_of
 from deployments.storage.files.services import results_left
-from node.workers.stopping import leave_if_stopping
+from node.workers.stopping import raise_if_stopping
 from workers.executors.order import Archive, ExecutionRequest, Inside
 from workers.storage.files.gathering import add_result, get_complete_archive
 from workers.storage.files.packing import Packing
@@ -35,7 +35,7 @@ def pack_checkpoint(instance: Allocation) -> tuple[str | None, str]:
     results = get_complete_archive(instance, left)
     if results is None or not any(left.places):
         return None, "; ".join(["it left no results for the next attempt", *left.left_out])
-    packing = Packing(Store.of(settings.DMS_HOME.root, instance.owner.did), lambda size: leave_if_stopping())
+    packing = Packing(Store.of(settings.DMS_HOME.root, instance.owner.did), lambda size: raise_if_stopping())
     for position, place in enumerate(left.places[: len(instance.declared.results)]):
         if place:
             add_result(packing, instance, results, place, str(position))

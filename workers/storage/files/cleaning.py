@@ -10,7 +10,7 @@ from capabilities.config.numbers import NUMBERS
 from deployments.storage.files.services import files_in_use, files_kept
 from node.selectors import local_node
 from node.storage.rules import UPLOADS
-from node.storage.selectors import storage_in_use, stored_groups
+from node.storage.selectors import is_storage_in_use, list_stored_groups
 from workers.images.cleaning import bytes_lacking
 from workers.storage.files.store import Store, stores
 from workers.storage.site.chunks import root_of
@@ -25,8 +25,8 @@ def clean_if_due() -> None:
         return
     _due = time.monotonic() + NUMBERS.files_clean_s
     folders = set(stores(settings.DMS_HOME.root))
-    if storage_in_use():
-        folders.update(map(root_of, stored_groups(UPLOADS)))
+    if is_storage_in_use():
+        folders.update(map(root_of, list_stored_groups(UPLOADS)))
     if folders:
         used, kept = files_in_use(), files_kept()
         for store in map(Store, folders):

@@ -16,9 +16,9 @@ import httpcore
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.machine.rules.quantities import show_bytes
-from node.workers.locks import locked_when_free
-from node.workers.stopping import leave_if_stopping, pause
+from node.machine.rules.quantities import format_byte_size
+from node.workers.locks import hold_file_lock_when_free
+from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.storage.files.store import Store
 from workers.storage.files.web import header, opened
 
@@ -49,11 +49,11 @@ def downloaded(
     def wait_for_other_download() -> None:
         _demand_wanted(stopped)
         say("waiting for the same download of another workload")
-        pause(PAUSE_S)
+        sleep_unless_stopping(PAUSE_S)
 
     place = store.web / checksum.replace(":", "-")
     place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with locked_when_free(place.with_name(f"{place.name}.lock"), wait_for_other_download):
+    with hold_file_lock_when_free(place.with_name(f"{place.name}.lock"), wait_for_other_download):
         if not place.exists():
             part = place.with_name(f"{place.name}.part")
             _whole(url, part, say, stopped, room)
@@ -88,7 +88,7 @@ def _whole(
         elif time.monotonic() > until:
             raise Refusal("download_failed", f"{url[:300]} cannot be downloaded: {fault}", status=502)
         say(f"trying again to download {url[:200]}: {fault}"[:300])
-        pause(PAUSE_S)
+        sleep_unless_stopping(PAUSE_S)
 
 
 def _more(
@@ -128,7 +128,7 @@ def _more(
                     _demand_wanted(stopped)
                     room(have, have)
                     say(f"downloading: {have >> 20} of {total >> 20 or '?'} MiB")
-    leave_if_stopping()  # without a length, a connection that was cut looks like the end of the file
+    raise_if_stopping()  # without a length, a connection that was cut looks like the end of the file
     room(have, have)
     return True
 
@@ -137,13 +137,13 @@ def _demand_room(size: int, have: int, too_large: Callable[[int], str]) -> None:
     """Raise Refusal if a file of this size is too large. `have`: what is on the disk already."""
     most = NUMBERS.files_max_bytes
     if size > most:
-        raise Refusal("download_failed", f"the file has more than {show_bytes(most)}", status=413)
+        raise Refusal("download_failed", f"the file has more than {format_byte_size(most)}", status=413)
     if size > have and (why := too_large(size - have)):
         raise Refusal("download_failed", why, status=507)
 
 
 def _demand_wanted(stopped: Callable[[], bool]) -> None:
-    leave_if_stopping()
+    raise_if_stopping()
     if stopped():
         raise Refusal("stopped", "it was stopped before the download had ended")
 
@@ -154,7 +154,7 @@ def _demand(checksum: str, part: Path, url: str) -> None:
     digest = hashlib.new(kind)
     with part.open("rb") as file:
         while chunk := file.read(CHUNK_BYTES):
-            leave_if_stopping()
+            raise_if_stopping()
             digest.update(chunk)
     found = digest.hexdigest()
     if found != wanted:

@@ -23,9 +23,9 @@ from deployments.models import Allocation
 from deployments.spec.ensemble.members.volumes import folders_needed
 from deployments.spec.formats.bundle import batches, sized_chunks
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from node.workers.locks import locked_if_free
-from node.workers.rules import on_worker_node
-from node.workers.stopping import pause
+from node.workers.locks import hold_file_lock_if_free
+from node.workers.rules import is_on_worker_node
+from node.workers.stopping import sleep_unless_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest, Mount
 from workers.storage.dataset.copies import store_for
@@ -155,7 +155,7 @@ def _with_downloads(request: ExecutionRequest) -> ExecutionRequest:
 
 def source_of(allocation: Allocation) -> Source | None:
     """Return where this node gets missing chunks; None on the node to which they were uploaded."""
-    if on_worker_node():
+    if is_on_worker_node():
         return HostSource(allocation)
     return OrchestratorSource(allocation) if allocation.deployment.site else None
 
@@ -216,7 +216,7 @@ def _turn_to_fetch(
     name = hashlib.sha256(f"{store.root}:{digest}".encode()).hexdigest()[:32]
     waited = False
     while True:
-        with locked_if_free(settings.DMS_HOME.path("run", "tasks", f"fetch.{name}")) as free:
+        with hold_file_lock_if_free(settings.DMS_HOME.path("run", "tasks", f"fetch.{name}")) as free:
             if free:
                 yield waited
                 return
@@ -225,7 +225,7 @@ def _turn_to_fetch(
         if not waited:
             say("waiting for its files, which another start fetches")
         waited = True
-        pause(TURN_PAUSE_S)
+        sleep_unless_stopping(TURN_PAUSE_S)
 
 
 def _fetch(
@@ -277,4 +277,4 @@ def _get(
         elif time.monotonic() > until or (refused is not None and refused.status in (403, 404, 409)):
             raise refused or Refusal("files_missing", f"{source.name} does not have all of them")
         else:
-            pause(PAUSE_S)
+            sleep_unless_stopping(PAUSE_S)

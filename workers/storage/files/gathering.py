@@ -16,7 +16,7 @@ from deployments.models import Allocation
 from deployments.spec.formats.archives import Broken, part, stored
 from deployments.spec.formats.results import Left, lost
 from deployments.storage.files.services import results_left
-from node.workers.stopping import leave_if_stopping
+from node.workers.stopping import raise_if_stopping
 from workers.storage.files.packing import Packing
 from workers.storage.files.results import results_of
 from workers.storage.files.store import Store
@@ -28,7 +28,7 @@ def gather(owner: Identity, sources: Sequence[tuple[str, Allocation]]) -> str:
 
     Raise Refusal if the site lacks some of what an allocation has left.
     """
-    packing = Packing(Store.of(settings.DMS_HOME.root, owner.did), lambda size: leave_if_stopping())
+    packing = Packing(Store.of(settings.DMS_HOME.root, owner.did), lambda size: raise_if_stopping())
     for folder, allocation in sources:
         if not allocation.declared.results:
             continue

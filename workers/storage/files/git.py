@@ -35,7 +35,7 @@ from deployments.spec.formats.entries import (
 )
 from deployments.spec.formats.repository import Repository
 from deployments.storage.files.services import ignored_by_build
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from workers.storage.files.packing import bundle_of
 from workers.storage.files.store import Store
 from workers.storage.files.web import header, may_carry_login, opened
@@ -274,7 +274,7 @@ def _content(objects: subprocess.Popen[bytes], name: str) -> Iterator[bytes]:
 
 def _demand_size(repository: Repository, size: int) -> None:
     if size > NUMBERS.files_beside_max_bytes:
-        most = show_bytes(NUMBERS.files_beside_max_bytes)
+        most = format_byte_size(NUMBERS.files_beside_max_bytes)
         raise _failed(repository, f"it is larger than {most} (DMS_FILES_BESIDE_MAX_BYTES)")
 
 

@@ -35,8 +35,8 @@ from deployments.spec.formats.archives import (
 )
 from deployments.spec.formats.results import Left, lost, still_held
 from deployments.storage.files.services import results_note
-from node.machine.rules.quantities import show_bytes
-from node.workers.stopping import leave_if_stopping, pause
+from node.machine.rules.quantities import format_byte_size
+from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.executors.base import Cause, Executor, ExecutorError, State, Streams
 from workers.storage.files.held import size_of
 from workers.storage.site.attempts import results_fetch
@@ -181,16 +181,16 @@ class Archive:
                     self.left_out.append(fault.detail)
                     return
             self._alive("waiting for the engine, to store its results")
-            pause(PAUSE_S)
+            sleep_unless_stopping(PAUSE_S)
 
     def _watched(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         """Yield the chunks, and show meanwhile that the copy is alive: one file may take minutes."""
         told = -LOOK_S
         for chunk in chunks:
-            leave_if_stopping()
+            raise_if_stopping()
             if (now := time.monotonic()) - told > LOOK_S:
                 told = now
-                self._alive(f"storing its results: {show_bytes(self.size)}")
+                self._alive(f"storing its results: {format_byte_size(self.size)}")
             yield chunk
 
     def _add(self, place: str, archive: io.BufferedReader) -> None:
@@ -228,7 +228,7 @@ class Archive:
     def _has_room(self, size: int) -> bool:
         most = NUMBERS.results_max_bytes
         if self.size + size > most:
-            self._full = f"results may have {show_bytes(most)}"
+            self._full = f"results may have {format_byte_size(most)}"
             return False
         now = time.monotonic()
         if size > BUFFER_BYTES or now - self._looked > LOOK_S:

@@ -10,9 +10,9 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Job
 from deployments.rules.paths import ensemble_path
-from node.hosts.selectors import leader_node
+from node.hosts.selectors import get_leader_node
 from node.models import Peer
-from node.peers.services.sending import Ask, ask_many
+from node.peers.services.sending import PeerRequest, ask_many
 from workers.streams.node import read_stream
 from workers.streams.questions import Chunks
 
@@ -41,7 +41,9 @@ class OrchestratorSource:
         if self._peer is None:
             raise Refusal("not_found", f"{self.name} is no longer known")
         asks = [
-            Ask(self._peer, self._behavior, {"Epoch": self._epoch, "Bundle": digest, "Parts": list(group)})
+            PeerRequest(
+                self._peer, self._behavior, {"Epoch": self._epoch, "Bundle": digest, "Parts": list(group)}
+            )
             for group in groups
         ]
         refused: Refusal | None = None
@@ -68,4 +70,4 @@ class HostSource:
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
         """Yield the chunks that the host node sends."""
         chunks = tuple(chunk for group in groups for chunk in group)
-        return read_stream(leader_node(), Chunks(self._allocation, digest, chunks))
+        return read_stream(get_leader_node(), Chunks(self._allocation, digest, chunks))

@@ -31,8 +31,8 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import FILES_VOLUME, Bundle, digest_of, sized_chunks
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, Entry, is_digest, text_of
-from node.volume.people import keeper_parts
-from node.workers.stopping import leave_if_stopping
+from node.volume.person_keys import split_keeper_id
+from node.workers.stopping import raise_if_stopping
 from workers.storage.site.chunks import StoredChunks
 from workers.storage.volume.folders import owner_folder
 
@@ -67,7 +67,7 @@ class Store:
     def of(cls, home: Path, owner_did: str) -> Store:
         """Return the store of an owner, which may have no files yet."""
         own, whole = (
-            owner_folder(home, did) / FILES_VOLUME for did in (owner_did, keeper_parts(owner_did)[0])
+            owner_folder(home, did) / FILES_VOLUME for did in (owner_did, split_keeper_id(owner_did)[0])
         )
         return cls(own, whole)
 
@@ -138,7 +138,7 @@ class Store:
 
     def read(self, digest: str) -> bytes:
         """Return a chunk; raise Absent if it is missing. A damaged one is deleted, so that it is fetched again."""
-        leave_if_stopping()  # every long copy of files passes here
+        raise_if_stopping()  # every long copy of files passes here
         data = self._read_here(digest)
         if data is None and (stored := self.stored) and (data := stored.read(digest)) is not None:
             with written(self._chunk(digest)) as file:

@@ -23,8 +23,8 @@ from deployments.spec.formats.entries import (
     nanoseconds_of,
     text_of,
 )
-from node.workers.locks import locked_if_free
-from node.workers.stopping import pause
+from node.workers.locks import hold_file_lock_if_free
+from node.workers.stopping import sleep_unless_stopping
 from workers.executors.order import BEGINS, Inside
 from workers.storage.files.seeds import User, seed_note
 from workers.storage.files.store import TREE, Store
@@ -45,9 +45,9 @@ def tree_of(store: Store, digest: str) -> Path:
     """
     place = store.place(digest) / TREE
     while not place.exists():
-        with locked_if_free(place.with_name(".unpacking")) as free:
+        with hold_file_lock_if_free(place.with_name(".unpacking")) as free:
             if not free:
-                pause(TURN_PAUSE_S)
+                sleep_unless_stopping(TURN_PAUSE_S)
             elif not place.exists():
                 _unpack(store, digest, place)
     return place

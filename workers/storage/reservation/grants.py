@@ -9,7 +9,7 @@ from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from deployments.storage.volume.room import DiskLimit
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from workers.storage.browse.space import Grant, SpaceRequest
 from workers.storage.reservation.store import Reservation, edit_reservations, find_measured, load_reservations
 from workers.storage.reservation.targets import UploadTarget
@@ -103,7 +103,7 @@ def _subtract_reserved(limit: DiskLimit, pending: Collection[Reservation]) -> Di
     reserved = min(limit.left, sum(item.size for item in pending if limit.scope in item.scopes))
     if not reserved:
         return limit
-    reason = f"uploads have reserved {show_bytes(reserved)}, and without them {limit.reason}"
+    reason = f"uploads have reserved {format_byte_size(reserved)}, and without them {limit.reason}"
     return limit._replace(left=limit.left - reserved, reason=reason)
 
 

@@ -15,11 +15,11 @@ from capabilities.rules.full_disk import measure_free_bytes
 from deployments.models import Allocation
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.storage.volume.room import DiskLimit, list_owner_limits
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from node.machine.services.ledger import ledger
 from node.models import Node, Volume
-from node.selectors import onboarded
-from node.volume.services import charges_on
+from node.selectors import find_onboarded_resources
+from node.volume.services import sum_charges_by_allocation
 from workers.executors.base import ExecutorError
 from workers.runner.disks import measure_disk, offered_disk_bytes
 from workers.storage.browse.space import UNLIMITED
@@ -78,12 +78,12 @@ class UploadTarget:
 
     def read_limits(self) -> list[DiskLimit]:
         """Return what each limit leaves. The growth of a volume counts against all who may write to it."""
-        charges = charges_on(self.node)
+        charges = sum_charges_by_allocation(self.node)
         usage = {writer: _read_usage(writer, charges.get(writer.pk, 0)) for writer in self._list_writers()}
         limits = [NO_LIMIT, *self._read_offer_limit(usage)]
         for writer, used in usage.items():
             left = max(0, _subtract_headroom(most_of(writer).disk_bytes) - used)
-            reason = f"the disk limit of {writer} leaves room for {show_bytes(left)}; {RAISE}"
+            reason = f"the disk limit of {writer} leaves room for {format_byte_size(left)}; {RAISE}"
             limits.append(DiskLimit(left, reason, f"allocation:{writer.pk}"))
         if volume := self._load_volume():
             if not usage:
@@ -92,13 +92,15 @@ class UploadTarget:
                 free := measure_free_bytes(folder_of(settings.DMS_HOME.root, volume.folder, volume.name))
             ) is not None:
                 left = max(0, free - NUMBERS.home_min_free_bytes)
-                reason = f"the disk of {self.node.name} has room for {show_bytes(left)}"
+                reason = f"the disk of {self.node.name} has room for {format_byte_size(left)}"
                 limits.append(DiskLimit(left, reason, f"disk:{self.node.pk}"))
         return limits
 
     def _read_offer_limit(self, usage: Mapping[Allocation, int]) -> Iterator[DiskLimit]:
         """Yield what is left before `relieve_disk` ends an allocation that uses more than it has reserved."""
-        if onboarded(self.node) is None or (usage and not any(map(_may_exceed_reservation, usage))):
+        if find_onboarded_resources(self.node) is None or (
+            usage and not any(map(_may_exceed_reservation, usage))
+        ):
             return
         running = self._list_running()
         if not any(map(_may_exceed_reservation, running)):
@@ -106,7 +108,7 @@ class UploadTarget:
         used = sum(usage[row] if row in usage else _read_last_sample(row) for row in running)
         promised = min((writer.resources.disk_bytes - size for writer, size in usage.items()), default=0)
         left = max(0, promised, _subtract_headroom(offered_disk_bytes(ledger(self.node))) - used)
-        reason = f"the work on {self.node.name} leaves room for {show_bytes(left)}"
+        reason = f"the work on {self.node.name} leaves room for {format_byte_size(left)}"
         yield DiskLimit(left, reason, f"offer:{self.node.pk}")
 
     def _load_volume(self) -> Volume | None:

@@ -26,10 +26,10 @@ from deployments.storage.secret.services import (
     secrets_given,
     values_before,
 )
-from node.hosts.selectors import leader_node
+from node.hosts.selectors import get_leader_node
 from node.models import Peer
-from node.peers.services.sending import ask, of_peer
-from node.workers.rules import on_worker_node
+from node.peers.services.sending import build_peer_destination, invoke_peer
+from node.workers.rules import is_on_worker_node
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.storage.secret.keys import copies_of
@@ -83,8 +83,8 @@ def _obtained(allocation: Allocation, names: set[str]) -> Values:
 
 def values_for(allocation: Allocation) -> Values:
     """Return the secrets of an allocation. Raise Refusal, with a status of 500 or more if another try may help."""
-    if on_worker_node():
-        return _opened(ask_node(leader_node(), Secrets(allocation.pk)))
+    if is_on_worker_node():
+        return _opened(ask_node(get_leader_node(), Secrets(allocation.pk)))
     if allocation.deployment.site:
         return _from_orchestrator(allocation)
     return values_to_start(allocation)
@@ -97,7 +97,7 @@ def _from_orchestrator(allocation: Allocation) -> Values:
         raise Refusal("not_found", f"the site {site[:24]} is no longer known", status=404)
     asked = naming(allocation, Job.objects.get(pk=allocation.deployment_id)).wire()
     path = f"{ensemble_path(allocation.deployment_id)}/secrets"
-    answer = ask(of_peer(peer), path, asked, timeout_s=NUMBERS.secrets_answer_s)
+    answer = invoke_peer(build_peer_destination(peer), path, asked, timeout_s=NUMBERS.secrets_answer_s)
     return _opened(base64.b64decode((answer.payload or {}).get("Sealed") or ""))
 
 

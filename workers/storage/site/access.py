@@ -16,9 +16,9 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.storage.models import SiteStorage
-from node.storage.rules import UNAVAILABLE, Kind, place_of
-from node.storage.selectors import location_of
-from node.workers.stopping import leave_if_stopping
+from node.storage.rules import UNAVAILABLE, StorageKind, parse_storage_address
+from node.storage.selectors import unseal_storage_credentials
+from node.workers.stopping import raise_if_stopping
 from workers.storage.site.folder import FolderStorage
 
 if TYPE_CHECKING:
@@ -83,12 +83,12 @@ def storage_try(storage: SiteStorage) -> None:
 @lru_cache(maxsize=4)
 def _backend(address: str, folder: str, sealed: bytes) -> Backend:
     """Return the client of a storage, which keeps its connections."""
-    place = place_of(address)
-    if place.kind is Kind.FOLDER:
+    place = parse_storage_address(address)
+    if place.kind is StorageKind.FOLDER:
         return FolderStorage(Path(place.path, folder))
     from workers.storage.site.s3 import S3Storage
 
-    return S3Storage(location_of(SiteStorage(sealed=sealed)), folder)
+    return S3Storage(unseal_storage_credentials(SiteStorage(sealed=sealed)), folder)
 
 
 def _run(backend: Backend, jobs: Sequence[Job], patience_s: float) -> None:
@@ -120,7 +120,7 @@ def _run(backend: Backend, jobs: Sequence[Job], patience_s: float) -> None:
         for _ in jobs:
             until = time.monotonic() + patience_s
             while not ended.acquire(timeout=LOOK_S):
-                leave_if_stopping()
+                raise_if_stopping()
                 if time.monotonic() > until:
                     raise Unavailable("it does not answer")
             for fault in faults:

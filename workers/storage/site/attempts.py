@@ -24,8 +24,8 @@ from capabilities.rules.full_disk import require_free_disk
 from deployments.models import Allocation
 from node.models import StoredFile
 from node.storage.rules import DEPLOYMENTS
-from node.storage.selectors import current_storage, storage_in_use, stored_files
-from node.storage.services import files_drop
+from node.storage.selectors import find_current_storage, is_storage_in_use, list_stored_files
+from node.storage.services import drop_stored_files
 from workers.storage.site import objects
 from workers.storage.site.objects import Item
 from workers.streams.log.files import MISSING
@@ -58,19 +58,21 @@ def path_of(row: StoredFile) -> Path:
 
 def stored(allocation: Allocation, kind: str) -> dict[int, StoredFile]:
     """Return the stored logs or results of an allocation by their attempts; none on a site without a storage."""
-    if not storage_in_use():
+    if not is_storage_in_use():
         return {}
     rows = _rows(allocation).filter(name__endswith=f"/{kind}")
     return {int(row.name.split("/")[-2].removeprefix(PREFIX)): row for row in rows}
 
 
 def _rows(allocation: Allocation) -> QuerySet[StoredFile]:
-    return stored_files(group_of(allocation.deployment_id)).filter(name__startswith=f"{allocation}/{PREFIX}")
+    return list_stored_files(group_of(allocation.deployment_id)).filter(
+        name__startswith=f"{allocation}/{PREFIX}"
+    )
 
 
 def attempts_store(allocation: Allocation) -> None:
     """Store the logs and the results that the home has of an allocation, and the storage lacks. Raise Unavailable."""
-    if current_storage() is None:
+    if find_current_storage() is None:
         return
     group, logs, results = (
         group_of(allocation.deployment_id),
@@ -95,7 +97,7 @@ def attempts_store(allocation: Allocation) -> None:
     going = [row.pk for attempt, row in results.items() if attempt < newest]
     going += [logs[attempt].pk for attempt in attempts[: -NUMBERS.log_attempts_kept] if attempt in logs]
     if going:
-        files_drop(stored_files().filter(pk__in=going))
+        drop_stored_files(list_stored_files().filter(pk__in=going))
 
 
 def logs_fetch(allocation: Allocation) -> None:

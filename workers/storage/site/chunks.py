@@ -20,9 +20,9 @@ from capabilities.config.numbers import NUMBERS
 from deployments.spec.formats.bundle import DATASETS_VOLUME, FILES_VOLUME, digest_of
 from node.models import Peer, StoredFile
 from node.storage.rules import DATASETS, UPLOADS
-from node.storage.selectors import current_storage, storage_in_use, stored_files
-from node.storage.services import files_drop
-from node.volume.people import folder_name, owners_part
+from node.storage.selectors import find_current_storage, is_storage_in_use, list_stored_files
+from node.storage.services import drop_stored_files
+from node.volume.person_keys import derive_keeper_folder, extract_owner_folder
 from workers.storage.groups import in_groups
 from workers.storage.site import objects
 from workers.storage.site.objects import ROWS_AT_ONCE, Item
@@ -41,7 +41,7 @@ def root_of(group: str) -> Path:
 
 def guest_folders() -> set[str]:
     """Return the folders of other sites. Those send their files again, so neither backups nor the storage get them."""
-    return set(map(folder_name, Peer.objects.values_list("did", flat=True)))
+    return set(map(derive_keeper_folder, Peer.objects.values_list("did", flat=True)))
 
 
 class StoredChunks:
@@ -54,9 +54,9 @@ class StoredChunks:
     def behind(cls, root: Path) -> StoredChunks | None:
         """Return what stands behind the store in a folder; None if that folder is the only place of its files."""
         group = f"{KINDS.get(root.name)}/{root.parent.name}"
-        if root.name not in KINDS or root != root_of(group) or not storage_in_use():
+        if root.name not in KINDS or root != root_of(group) or not is_storage_in_use():
             return None
-        return None if owners_part(root.parent.name) in guest_folders() else cls(group)
+        return None if extract_owner_folder(root.parent.name) in guest_folders() else cls(group)
 
     @property
     def size_bytes(self) -> int:
@@ -73,7 +73,7 @@ class StoredChunks:
 
     def add(self, digests: Collection[str], read: Callable[[str], bytes]) -> None:
         """Store those of the chunks that are not there."""
-        if current_storage() is None:
+        if find_current_storage() is None:
             return
         there = self.sizes(digests)
         for some in in_groups((digest for digest in digests if digest not in there), CHUNKS_AT_ONCE):
@@ -84,7 +84,9 @@ class StoredChunks:
         data = objects.get(self.group, PARTS + digest)
         if data is None or digest_of(data) == digest:
             return data
-        objects.lose(list(stored_files(self.group).filter(name=PARTS + digest).values_list("pk", flat=True)))
+        objects.lose(
+            list(list_stored_files(self.group).filter(name=PARTS + digest).values_list("pk", flat=True))
+        )
         return None
 
     def add_bundle(self, digest: str, index: bytes) -> None:
@@ -93,7 +95,7 @@ class StoredChunks:
 
     def lists(self, digest: str) -> bool:
         """Say whether a bundle is there. That is no use of it."""
-        return stored_files(self.group).filter(name=BUNDLES + digest).exists()
+        return list_stored_files(self.group).filter(name=BUNDLES + digest).exists()
 
     def has(self, digest: str) -> bool:
         """Say whether a bundle is there, and keep it for a while."""
@@ -110,24 +112,24 @@ class StoredChunks:
 
     def drop_bundle(self, digest: str, before: float) -> bool:
         """Drop a bundle unless somebody has asked for it since `before`; say whether it is dropped."""
-        return bool(files_drop(self._unused(BUNDLES, before).filter(name=BUNDLES + digest)))
+        return bool(drop_stored_files(self._unused(BUNDLES, before).filter(name=BUNDLES + digest)))
 
     def drop_chunks(self, needed: Callable[[str], bool], before: float) -> None:
         """Drop the chunks that are not needed, and for which nobody has asked since `before`."""
         rows = self._unused(PARTS, before)
         going = [name for name in rows.values_list("name", flat=True) if not needed(name.removeprefix(PARTS))]
         for some in in_groups(going, ROWS_AT_ONCE):
-            files_drop(rows.filter(name__in=some))
+            drop_stored_files(rows.filter(name__in=some))
 
     def _rows(self, kind: str) -> QuerySet[StoredFile]:
-        return stored_files(self.group).filter(name__startswith=kind)
+        return list_stored_files(self.group).filter(name__startswith=kind)
 
     def _unused(self, kind: str, before: float) -> QuerySet[StoredFile]:
         return self._rows(kind).filter(used_at__lt=datetime.fromtimestamp(before, UTC))
 
     def _kept(self, names: list[str]) -> QuerySet[StoredFile]:
         """Return the rows with these names. Their time of use is written seldom, because most calls only read."""
-        rows, now = stored_files(self.group).filter(name__in=names), timezone.now()
+        rows, now = list_stored_files(self.group).filter(name__in=names), timezone.now()
         if (stale := rows.filter(used_at__lt=now - timedelta(seconds=NUMBERS.files_kept_s / 100))).exists():
             stale.update(used_at=now)
         return rows

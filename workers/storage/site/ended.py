@@ -14,8 +14,8 @@ from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, AllocationAttempt
 from node.models import Node
-from node.storage.selectors import current_storage
-from node.workers.selectors import away_reasons
+from node.storage.selectors import find_current_storage
+from node.workers.selectors import list_absence_reasons
 from workers.executors.base import Cause
 from workers.remote.results import comes
 from workers.runtime.alone import alone
@@ -37,7 +37,7 @@ def unstored() -> QuerySet[AllocationAttempt]:
 
 def due(now: datetime, most: int | None = DUE_MAX) -> list[str]:
     """Return the allocations with such attempts, unless their nodes are away."""
-    away = [key for key in Node.objects.values_list("pk", flat=True) if away_reasons(key, now)]
+    away = [key for key in Node.objects.values_list("pk", flat=True) if list_absence_reasons(key, now)]
     rows = unstored().exclude(allocation__node__in=away)
     return list(rows.values_list("allocation", flat=True).distinct()[:most])
 
@@ -45,7 +45,7 @@ def due(now: datetime, most: int | None = DUE_MAX) -> list[str]:
 @alone
 def store_if_due(allocation_id: str) -> None:
     """Store what an allocation has left, if the site has a storage. The sweep repeats what fails."""
-    if current_storage() is not None:
+    if find_current_storage() is not None:
         try:
             store(allocation_id)
         except (Refusal, OSError) as fault:

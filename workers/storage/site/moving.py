@@ -26,10 +26,10 @@ from deployments.models import Allocation, AllocationAttempt, DatasetVersion
 from deployments.storage.dataset.services import TEND as TEND_DATASETS
 from node.models import SiteStorage, StoredFile
 from node.storage.rules import DATASETS, DEPLOYMENTS, UPLOADS
-from node.storage.selectors import current_storage, storage_in_use, stored_files
-from node.storage.services import files_drop
-from node.wake import NETWORK, send
-from node.workers.stopping import leave_if_stopping
+from node.storage.selectors import find_current_storage, is_storage_in_use, list_stored_files
+from node.storage.services import drop_stored_files
+from node.wake import NETWORK_QUEUE, enqueue_now
+from node.workers.stopping import raise_if_stopping
 from workers.storage.dataset.store import DatasetStore
 from workers.storage.files.store import Absent, Store, stores
 from workers.storage.site import attempts, ended, objects
@@ -47,10 +47,10 @@ Thing = TypeVar("Thing")
 
 def tend() -> None:
     """Do what is due: delete dropped files, store what the storage lacks, and empty former storages."""
-    if not storage_in_use():
+    if not is_storage_in_use():
         return
     try:
-        if storage := current_storage():
+        if storage := find_current_storage():
             call(storage, [demand_mark])  # operators see that it is away before an upload fails
             _fill(storage, timezone.now())
             objects.purge(storage)
@@ -85,7 +85,7 @@ def _fill(storage: SiteStorage, now: datetime) -> None:
         _bundle_store(DatasetStore.originals(version.dataset.owner.did), version.digest, whole=whole)
     # A version may have been withdrawn meanwhile, or while the storage was away.
     for owner_id in {version.dataset.owner_id for version in versions if whole or storage.fault}:
-        send(TEND_DATASETS, owner_id, queue=NETWORK)
+        enqueue_now(TEND_DATASETS, owner_id, queue=NETWORK_QUEUE)
     for allocation in _counted("logs and results", _allocations(now, whole=whole)):
         attempts.attempts_store(allocation)
     if not storage.filled:
@@ -131,7 +131,7 @@ def _teller() -> Callable[[str], None]:
 
     def tell(step: str) -> None:
         nonlocal told_at
-        leave_if_stopping()
+        raise_if_stopping()
         if time.monotonic() - told_at > TELL_EVERY_S:
             told_at = time.monotonic()
             SiteStorage.objects.filter(filled=False).update(progress=step)
@@ -142,13 +142,13 @@ def _teller() -> Callable[[str], None]:
 def _leave(former: SiteStorage) -> None:
     """Take all files out of a storage, and forget it. Leave off if somebody chooses it again."""
     still_former = SiteStorage.objects.filter(pk=former.pk, current=False)
-    rows, tell = stored_files().filter(storage=former).select_related("storage"), _teller()
+    rows, tell = list_stored_files().filter(storage=former).select_related("storage"), _teller()
     total = left = rows.count()
     try:
         while still_former.exists() and (some := _next(rows)):
             tell(f"files of {former.address[:150]}: {max(0, total - left):,} of {total:,}")
             require_free_disk()
-            (_copy if current_storage() else _bring_home)(some)
+            (_copy if find_current_storage() else _bring_home)(some)
             left -= len(some)
         if not still_former.exists():
             return
@@ -204,5 +204,5 @@ def _bring_home(rows: list[StoredFile]) -> None:
     else:
         StoredTemplates().fetch()
     with transaction.atomic():
-        if current_storage() is None:
-            files_drop(stored_files().filter(pk__in=[row.pk for row in rows]))
+        if find_current_storage() is None:
+            drop_stored_files(list_stored_files().filter(pk__in=[row.pk for row in rows]))

@@ -23,9 +23,9 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from node.storage.models import SiteStorage, StoredFile
-from node.storage.rules import key_of
-from node.storage.selectors import current_storage, stored_files
-from node.storage.services import files_drop
+from node.storage.rules import build_object_key
+from node.storage.selectors import find_current_storage, list_stored_files
+from node.storage.services import drop_stored_files
 from workers.storage.site.access import Backend, Unavailable, call, demand_mark
 
 State = StoredFile.State
@@ -53,7 +53,7 @@ def put(group: str, items: Sequence[Item], *, copy_of: Sequence[StoredFile] = ()
 
     `copy_of` has the row of each item in a former storage. The copy of one that was dropped meanwhile is dropped, too.
     """
-    if not items or (storage := current_storage()) is None:
+    if not items or (storage := find_current_storage()) is None:
         return
     token = secrets.token_hex(8)
     rows = [
@@ -81,12 +81,12 @@ def put(group: str, items: Sequence[Item], *, copy_of: Sequence[StoredFile] = ()
         call(storage, [demand_mark])  # a large file has much time, which a silent storage must not get
     call(storage, jobs, size_bytes=size_bytes)
     with transaction.atomic():
-        sources = stored_files().filter(pk__in=[row.pk for row in copy_of]).select_for_update()
+        sources = list_stored_files().filter(pk__in=[row.pk for row in copy_of]).select_for_update()
         obsolete = {row.name for row in copy_of} - {row.name for row in sources} if copy_of else set()
         if own.update(state=State.STORED) != len(rows):
             raise Unavailable("it has just been replaced by another")
-        named = stored_files(group).filter(name__in=[item.name for item in items])
-        files_drop(
+        named = list_stored_files(group).filter(name__in=[item.name for item in items])
+        drop_stored_files(
             named.exclude(token=token).exclude(name__in=obsolete)
             | named.filter(token=token, name__in=obsolete)
         )
@@ -102,13 +102,13 @@ def _write(name: str, item: Item, backend: Backend) -> None:
 
 def key(row: StoredFile) -> str:
     """Return the name of a row's object."""
-    return key_of(row.group, row.name, row.token)
+    return build_object_key(row.group, row.name, row.token)
 
 
 def fetch(group: str, name: str, target: IO[bytes]) -> StoredFile | None:
     """Copy a file into `target`, and return its row; None if the storage does not have it. Raise Unavailable."""
     # A move may take the object away after its row was read. Then another row has it.
-    while row := stored_files(group).filter(name=name).select_related("storage").last():
+    while row := list_stored_files(group).filter(name=name).select_related("storage").last():
         if fetch_all([row], [target]):
             return row
     return None
@@ -142,7 +142,7 @@ def fetch_all(rows: Sequence[StoredFile], targets: Sequence[IO[bytes]]) -> list[
 
 def lose(keys: Sequence[int]) -> None:
     """Drop the rows of missing or damaged objects. The next comparison stores them again if the home has them."""
-    if files_drop(stored_files().filter(pk__in=keys)):
+    if drop_stored_files(list_stored_files().filter(pk__in=keys)):
         SiteStorage.objects.update(compared_at=None)
 
 
@@ -165,7 +165,7 @@ def purge(storage: SiteStorage) -> None:
     """Delete the objects of dropped rows, and those that a failed write has left. Raise Unavailable."""
     before = timezone.now() - timedelta(seconds=NUMBERS.storage_write_max_s if storage.current else 0)
     unsettled = storage.files.exclude(state=State.STORED)
-    files_drop(unsettled.filter(Q(state=State.WRITING, used_at__lt=before)))
+    drop_stored_files(unsettled.filter(Q(state=State.WRITING, used_at__lt=before)))
     while rows := list(unsettled.filter(state=State.DROPPED)[:ROWS_AT_ONCE]):
         call(storage, [partial(delete, key(row)) for row in rows])
         StoredFile.objects.filter(pk__in=[row.pk for row in rows]).delete()
@@ -182,8 +182,8 @@ def compare(storage: SiteStorage) -> int:
 
     An object without a row stays: a newer copy of the database may know it.
     """
-    rows = stored_files().filter(storage=storage).values_list("pk", "group", "name", "token")
-    expected = {key_of(*names): pk for pk, *names in rows.iterator()}
+    rows = list_stored_files().filter(storage=storage).values_list("pk", "group", "name", "token")
+    expected = {build_object_key(*names): pk for pk, *names in rows.iterator()}
 
     def listed(backend: Backend) -> None:
         demand_mark(backend)

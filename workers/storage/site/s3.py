@@ -16,8 +16,8 @@ from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
 from capabilities.config.numbers import NUMBERS
-from node.backup.rules.location import Location
-from node.storage.rules import place_of
+from node.backup.rules.location import RepositoryLocation
+from node.storage.rules import parse_storage_address
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -33,7 +33,7 @@ STATUS: Final = re.compile(r"status code: (\d{3}[ A-Za-z]*)")
 class S3Storage(Storage):
     """The objects below one folder of a bucket. Every fault is an OSError."""
 
-    def __init__(self, location: Location, folder: str) -> None:
+    def __init__(self, location: RepositoryLocation, folder: str) -> None:
         self._small = _store(location, folder, NUMBERS.storage_answer_s)
         part_s = PART_BYTES / NUMBERS.storage_least_bytes_per_s
         self._large = _store(location, folder, NUMBERS.storage_answer_s + part_s)
@@ -103,8 +103,8 @@ class _Ranges(io.RawIOBase):
         return len(data)
 
 
-def _store(location: Location, folder: str, timeout_s: float) -> S3Store:
-    place = place_of(location.address)
+def _store(location: RepositoryLocation, folder: str, timeout_s: float) -> S3Store:
+    place = parse_storage_address(location.address)
     bucket, _, prefix = f"{place.path}/{folder}".partition("/")
 
     # With a provider, the library never looks for other credentials, such as at the metadata address of a cloud.

@@ -23,8 +23,8 @@ from django.conf import settings
 
 from deployments.spec.template.library import OWN
 from node.storage.rules import TEMPLATES
-from node.storage.selectors import current_storage, storage_in_use, stored_files
-from node.workers.locks import locked
+from node.storage.selectors import find_current_storage, is_storage_in_use, list_stored_files
+from node.workers.locks import hold_file_lock
 from workers.storage.site import objects
 from workers.storage.site.access import call, demand_mark
 from workers.storage.site.objects import Item
@@ -37,7 +37,7 @@ class StoredTemplates:
 
     def fetch(self) -> None:
         """Give the home what has changed in the storage. Raise Unavailable."""
-        if not storage_in_use() or _stored().items() <= _agreed().items():
+        if not is_storage_in_use() or _stored().items() <= _agreed().items():
             return
         with _locked():
             agreed = _agreed()
@@ -48,7 +48,7 @@ class StoredTemplates:
     @contextmanager
     def changing(self) -> Iterator[None]:
         """Store what the block changes in the home. Raise Unavailable, if possible before the block."""
-        if storage := current_storage():
+        if storage := find_current_storage():
             call(storage, [demand_mark])
         self.fetch()
         yield
@@ -56,7 +56,7 @@ class StoredTemplates:
 
     def store(self) -> None:
         """Give the storage what has changed in the home. Raise Unavailable."""
-        if current_storage() is None:
+        if find_current_storage() is None:
             return
         self.fetch()
         with _locked():
@@ -77,7 +77,7 @@ def _folder() -> Path:
 
 
 def _stored() -> dict[str, str]:
-    rows = stored_files(TEMPLATES).values_list("name", "digest")
+    rows = list_stored_files(TEMPLATES).values_list("name", "digest")
     return {unquote(name, errors="surrogateescape"): digest for name, digest in rows}
 
 
@@ -98,7 +98,7 @@ def _agree(name: str, digest: str) -> None:
 @contextmanager
 def _locked() -> Iterator[None]:
     settings.DMS_HOME.path("run").mkdir(mode=0o700, exist_ok=True)
-    with locked(settings.DMS_HOME.path("run", "templates.lock")):
+    with hold_file_lock(settings.DMS_HOME.path("run", "templates.lock")):
         yield
 
 

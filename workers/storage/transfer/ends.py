@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from deployments.outside import Terminal
-from node.workers.stopping import leave_if_stopping
+from node.workers.stopping import raise_if_stopping
 from workers.executors.base import ExecutorError
 from workers.storage.transfer.end import End
 
@@ -45,7 +45,7 @@ class Ends:
 
     def look(self) -> None:
         """Do what a long wait must not neglect."""
-        leave_if_stopping()
+        raise_if_stopping()
         if time.monotonic() - self._looked > LOOK_S:
             self._looked = time.monotonic()
             self._check()

@@ -19,7 +19,7 @@ from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.storage.transfer import progress
 from deployments.storage.transfer.services import transfer_end, transfer_set
 from node.models import Volume
-from node.workers.stopping import leave_if_stopping
+from node.workers.stopping import raise_if_stopping
 from workers.executors.base import ExecutorError
 from workers.remote.volumes import kept_there, opened_there
 from workers.storage.backup.volumes.owners import as_noted
@@ -58,7 +58,7 @@ def transfer_work(key: int) -> None:
         except Overtaken:
             continue
         except (Fault, Refusal) as fault:
-            leave_if_stopping()
+            raise_if_stopping()
             if fault.code in LASTING or (transfer.snapshot and fault.code == "volume_mounted"):
                 transfer_end(transfer, TransferState.FAILED, str(fault))
             else:

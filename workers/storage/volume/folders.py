@@ -23,11 +23,11 @@ import psutil
 
 from deployments.rules.host_paths import means_engine
 from deployments.spec.formats.bundle import FILES_VOLUME, MANAGED_VOLUMES
-from node.allowance.rules import DOCKER_SOCKET, HOST_PATHS, Way, covers, for_path
+from node.allowance.rules import DOCKER_SOCKET, HOST_PATHS, AllowanceHint, build_path_allowance, has_allowance
 from node.storage.rules import UPLOADS
-from node.volume.people import folder_name
-from node.workers.locks import locked_when_free
-from node.workers.stopping import leave_if_stopping, pause
+from node.volume.person_keys import derive_keeper_folder
+from node.workers.locks import hold_file_lock_when_free
+from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
 from workers.storage.volume.engine_socket import engine_socket, holds_socket
@@ -40,7 +40,7 @@ TURN_PAUSE_S = 0.05
 
 def owner_folder(home: Path, owner_did: str) -> Path:
     """Return the folder of the owner's volumes, which may not exist yet."""
-    return home / "work" / "volumes" / folder_name(owner_did)
+    return home / "work" / "volumes" / derive_keeper_folder(owner_did)
 
 
 def volume_names(home: Path, owner_did: str) -> list[str]:
@@ -135,9 +135,9 @@ def set_aside(home: Path, folder: str, name: str, new_name: str, replaces: str =
     path = folder_of(home, folder, name)
     if name == FILES_VOLUME:
         # Imported here, because `doctor` loads this module without Django.
-        from node.storage.services import group_drop
+        from node.storage.services import drop_stored_group
 
-        group_drop(f"{UPLOADS}/{folder}")
+        drop_stored_group(f"{UPLOADS}/{folder}")
     if replaces and os.path.lexists(path):
         final = folder_of(home, folder, replaces)
         set_aside(home, folder, replaces, new_name)
@@ -167,7 +167,7 @@ def used_bytes(
     total, waiting, until = 0, [folder], time.monotonic() + within_s
     seen: set[tuple[int, int]] = set()
     while waiting:
-        leave_if_stopping()
+        raise_if_stopping()
         if time.monotonic() > until:
             raise TimeoutError(f"{folder} has more files than can be measured in {within_s} s")
         try:
@@ -230,12 +230,12 @@ def filling(volumes: Iterable[Mount], alive: Callable[[], object] = lambda: None
 
     def wait() -> None:
         alive()
-        pause(TURN_PAUSE_S)
+        sleep_unless_stopping(TURN_PAUSE_S)
 
     with ExitStack() as turns:
         folders = sorted({mount.source for mount in volumes if mount.new})
         for folder in folders:
-            turns.enter_context(locked_when_free(folder.with_name(f".filling-{folder.name}"), wait))
+            turns.enter_context(hold_file_lock_when_free(folder.with_name(f".filling-{folder.name}"), wait))
         new = set(filter(_is_new, folders))
         for folder in new:
             _unfilled(folder).touch()
@@ -292,14 +292,18 @@ def _source(
     if means_engine(source):
         _demand_socket(source, allowances)
         return engine_socket()
-    needed = for_path(source, read_only=read_only)
-    if not covers(allowances, needed):
-        detail = f"volume source {source!r} is a path of the host; use a name, or {Way().to(needed)}"
+    needed = build_path_allowance(source, read_only=read_only)
+    if not has_allowance(allowances, needed):
+        detail = (
+            f"volume source {source!r} is a path of the host; use a name, or {AllowanceHint().to(needed)}"
+        )
         raise ExecutorError(Cause.CONFINEMENT, detail)
     resolved = path.resolve()
     if holds_socket(resolved):
         _demand_socket(source, allowances)
-    if HOST_PATHS not in allowances and resolved != Path(for_path(source, read_only=False).partition(" ")[2]):
+    if HOST_PATHS not in allowances and resolved != Path(
+        build_path_allowance(source, read_only=False).partition(" ")[2]
+    ):
         # A link may have been created there after the allowance was given.
         detail = (
             f"volume source {source!r} leads through a link to {str(resolved)!r}, which is not allowed; "
@@ -331,7 +335,7 @@ def _demand_socket(source: str, allowances: Collection[str]) -> None:
     if DOCKER_SOCKET not in allowances:
         detail = (
             f"volume source {source!r} leads to the container engine's socket, which gives the whole machine away; "
-            f"leave it out, or {Way().to(DOCKER_SOCKET)}"
+            f"leave it out, or {AllowanceHint().to(DOCKER_SOCKET)}"
         )
         raise ExecutorError(Cause.CONFINEMENT, detail)
 

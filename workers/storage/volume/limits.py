@@ -14,10 +14,10 @@ from deployments.rules.failures import disk_hint
 from deployments.rules.limits import ceiling
 from deployments.services.timeline import announce, record
 from deployments.spec.ensemble.model import LIMIT
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from node.machine.rules.resources import Resources
 from node.models import Volume
-from node.selectors import onboarded
+from node.selectors import find_onboarded_resources
 from workers.executors.base import Runtime
 
 # The timeline gets a line for each of these percentages, once.
@@ -29,7 +29,7 @@ def most_of(allocation: Allocation) -> Resources:
     details, granted = allocation.declared.resources.details, allocation.resources
     if not any(LIMIT in part for part in details.values()):
         return granted
-    return ceiling(details, granted, onboarded(allocation.node) or granted)
+    return ceiling(details, granted, find_onboarded_resources(allocation.node) or granted)
 
 
 def disk_warn(allocation: Allocation, used: int, granted: int, place: Callable[[], str]) -> None:
@@ -40,7 +40,7 @@ def disk_warn(allocation: Allocation, used: int, granted: int, place: Callable[[
     notices = allocation.deployment.events.filter(kind=EventKind.NOTICE, allocation=allocation)
     if notices.filter(data__disk_percent__gte=reached[-1]).exists():
         return
-    text = f"{allocation} has used {show_bytes(used)} of the {show_bytes(granted)} of disk that it may write"
+    text = f"{allocation} has used {format_byte_size(used)} of the {format_byte_size(granted)} of disk that it may write"
     advice = disk_hint(allocation.name)
     record(
         allocation.deployment,

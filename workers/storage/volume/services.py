@@ -25,21 +25,21 @@ from deployments.models import Allocation
 from deployments.rules import states
 from deployments.storage.volume.unnamed import VolumeBusy
 from node.models import Node, Volume
-from node.volume.people import name_parts
+from node.volume.person_keys import split_person_key
 from node.volume.services import (
-    ASIDE,
-    volume_back,
-    volume_begin,
-    volume_gone,
-    volume_measured,
-    volume_missing,
-    volume_mounted,
-    volumes_due,
-    volumes_found,
-    volumes_set_aside,
-    volumes_settle,
+    DELETED_PREFIX,
+    delete_volume_row,
+    list_volumes_to_measure,
+    mark_volume_missing,
+    mark_volume_present,
+    record_volume_mount,
+    record_volume_size,
+    rename_pending_volume_folders,
+    settle_volume_charges,
+    start_volume_charge,
+    sync_volume_rows,
 )
-from node.wake import node_queue
+from node.wake import format_node_queue
 from workers.executors.base import ExecutorError
 from workers.executors.order import Mount
 from workers.executors.registry import executors
@@ -72,19 +72,19 @@ class Sizes:
         there = found_folders(root)
         if not there and not Volume.objects.filter(node=node).exists():
             return
-        volumes_set_aside(node, functools.partial(set_aside, root))
+        rename_pending_volume_folders(node, functools.partial(set_aside, root))
         looked_at = timezone.now()
-        volumes_found(node, found_folders(root), looked_at)
+        sync_volume_rows(node, found_folders(root), looked_at)
         for row in Volume.objects.filter(node=node, delete_wanted=True):
-            send_once(REMOVE, row.pk, queue=node_queue(node.pk))
+            send_once(REMOVE, row.pk, queue=format_node_queue(node.pk))
         _settle_ended(node)
         now = timezone.now()
         idle, busy = (timedelta(seconds=pause) for pause in (NUMBERS.volume_idle_s, NUMBERS.disk_check_s / 2))
-        for row in volumes_due(node, busy_before=now - busy, idle_before=now - idle):
+        for row in list_volumes_to_measure(node, busy_before=now - busy, idle_before=now - idle):
             if self._due.get(row.pk, 0.0) > time.monotonic():
                 continue
             if row.pk in self._slow or not self.measure(row, within_s=NUMBERS.volume_walk_s):
-                send_once(MEASURE, row.pk, queue=node_queue(node.pk))
+                send_once(MEASURE, row.pk, queue=format_node_queue(node.pk))
 
     def measure(self, row: Volume, within_s: float = float("inf")) -> bool:
         """Measure a volume and store the result; False when that takes longer than `within_s`."""
@@ -101,12 +101,12 @@ class Sizes:
         if took < NUMBERS.volume_walk_s:
             self._slow.discard(row.pk)
         self._due[row.pk] = time.monotonic() + took * PAUSE_FACTOR
-        volume_measured(row.pk, used, now, written=self._written_since(row))
+        record_volume_size(row.pk, used, now, written=self._written_since(row))
         return True
 
     def make_way(self, allocation: Allocation) -> None:
         """Rename deleted volumes of the allocation's owner, so that it can create new ones with their names."""
-        volumes_set_aside(
+        rename_pending_volume_folders(
             allocation.node, functools.partial(set_aside, settings.DMS_HOME.root), allocation.owner
         )
 
@@ -114,7 +114,7 @@ class Sizes:
         """Store which volumes an allocation mounts, and charge their growth to it from now on."""
         now = timezone.now()
         for mount in _owned(allocation, mounts):
-            row = volume_mounted(
+            row = record_volume_mount(
                 allocation.node,
                 owner=allocation.owner,
                 allocation_id=allocation.pk,
@@ -123,7 +123,7 @@ class Sizes:
                 now=now,
             )
             if row.incoming_at:  # the copying has begun since `copy_awaited`
-                raise VolumeBusy(f"the volume {name_parts(row.name)[0]} is copied")
+                raise VolumeBusy(f"the volume {split_person_key(row.name)[0]} is copied")
             if not mount.read_only:
                 if not row.charges and row.pk in find_unmeasured_volumes():
                     # The bytes that an upload has written so far are not the allocation's growth.
@@ -131,7 +131,7 @@ class Sizes:
                     row.measured_at = None
                 if (row.measured_at is None or mount.new) and row.pk not in self._slow:
                     self.measure(row, within_s=NUMBERS.volume_walk_s)
-                volume_begin(row.pk, allocation.pk)
+                start_volume_charge(row.pk, allocation.pk)
             if row.copy_key:
                 self.make_way(allocation)  # a copy may have just replaced it
 
@@ -183,9 +183,9 @@ def volume_awaited(allocation: Allocation) -> str:
     """Return for which volume an allocation has to wait, because its folder is gone; empty if all are there."""
     for row, name in _needed(allocation, incoming=False):
         if not os.path.lexists(folder_of(settings.DMS_HOME.root, row.folder, row.name)):
-            volume_missing(row, timezone.now())
+            mark_volume_missing(row, timezone.now())
             return f"a volume's files are gone: restore them, or {DMS} volume delete {name}"
-        volume_back(row)
+        mark_volume_present(row)
     return ""
 
 
@@ -201,14 +201,14 @@ def _needed(allocation: Allocation, *, incoming: bool) -> Iterator[tuple[Volume,
     unnamed = Q(deployment_name=allocation.deployment.name, allocation_name=allocation.name)
     rows = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id, delete_wanted=False)
     for row in rows.filter(Q(name__in=names) | unnamed, incoming_at__isnull=not incoming):
-        name, key = name_parts(row.name) if allocation.deployment.site else (row.name, "")
+        name, key = split_person_key(row.name) if allocation.deployment.site else (row.name, "")
         if not row.deployment_name or row.name in names or key == allocation.deployment.person:
             yield row, name
 
 
 def volume_remove(row: Volume) -> None:
     """Delete the folder of a volume that was set aside, then its row."""
-    if not row.name.startswith(ASIDE):
+    if not row.name.startswith(DELETED_PREFIX):
         return  # the next turn sets it aside; it may be a whole copy that has yet to take the place of a volume
     folder = folder_of(settings.DMS_HOME.root, row.folder, row.name)
     left = remove_folder(folder)
@@ -217,7 +217,7 @@ def volume_remove(row: Volume) -> None:
     if left:
         logger.warning("deleting volume %s: %s; the next turn tries again", row.name, left)
         return
-    volume_gone(row)
+    delete_volume_row(row)
 
 
 def _removed_as_root(folder: Path) -> str:
@@ -260,4 +260,4 @@ def _settle_ended(node: Node) -> None:
     if names:
         alive = Allocation.objects.filter(pk__in=names).exclude(status__in=states.ALLOCATION_TERMINAL)
         if ended := names - set(alive.values_list("pk", flat=True)):
-            volumes_settle(ended, [node.pk])
+            settle_volume_charges(ended, [node.pk])

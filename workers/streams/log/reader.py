@@ -15,7 +15,7 @@ from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.cursor import MARK_NS, SECOND_NS, Cursor, Unread, place_of_tail
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece, notice, skipped
-from node.network.buckets import Bucket
+from node.network.buckets import TokenBucket
 from workers.executors.base import Cause, ExecutorError
 
 PAUSE_S = 0.5
@@ -145,7 +145,7 @@ def _live(
         behind = Behind(NUMBERS.log_behind_max_s)
         may_skip = query.follow and not query.whole
         # Limit the rate after the first second's worth, so that a very fast log does not occupy a core.
-        pace = Bucket(NUMBERS.log_follow_bytes_per_s, NUMBERS.log_follow_bytes_per_s)
+        pace = TokenBucket(NUMBERS.log_follow_bytes_per_s, NUMBERS.log_follow_bytes_per_s)
         left_ns = 0
         for batch in _behind(place, source.live(resumed(query, place), stopped)):
             yield batch

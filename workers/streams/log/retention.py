@@ -16,9 +16,9 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.times import NS
 from deployments.models import Deployment, Job
 from node.storage.rules import DEPLOYMENTS
-from node.storage.selectors import storage_in_use, stored_files
-from node.storage.services import files_drop, group_drop
-from node.workers.rules import on_worker_node
+from node.storage.selectors import is_storage_in_use, list_stored_files
+from node.storage.services import drop_stored_files, drop_stored_group
+from node.workers.rules import is_on_worker_node
 from workers.storage.site.attempts import group_of, path_of
 from workers.streams.log.storage import COPY, OVER, PREFIX, RESULTS, root
 
@@ -61,12 +61,12 @@ def too_much(kept: Iterable[Kept], *, now: float, most_s: float, most_bytes: int
 def folder_remove(deployment_id: str) -> None:
     """Remove a deployment's folder with all its logs. Harmless when it does not exist."""
     shutil.rmtree(root() / deployment_id, ignore_errors=True)
-    group_drop(group_of(deployment_id))
+    drop_stored_group(group_of(deployment_id))
 
 
 def sweep(now: datetime) -> int:
     """Remove logs of deleted deployments, too old ones, and the oldest if there are too many; return the number."""
-    if storage_in_use():
+    if is_storage_in_use():
         _storage_sweep(now)
     if not root().is_dir():
         return 0
@@ -86,7 +86,7 @@ def sweep(now: datetime) -> int:
         elif not (row := rows[name]).expected_to_run and name not in waiting:
             ended += (replace(one, ageless=row.is_array_task) for one in _attempts(path, row.owner_id))
             # These results are the only copy until the host node or the orchestrator has fetched them.
-            awaited = on_worker_node() or bool(row.site)
+            awaited = is_on_worker_node() or bool(row.site)
             due = (one for one in _results(path, row.owner_id) if not awaited or one.at < late)
             results += (replace(one, ageless=row.is_array_task) for one in due)
     limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
@@ -110,7 +110,7 @@ def _find_waiting_jobs(now: datetime) -> set[str]:
 
 def _storage_sweep(now: datetime) -> None:
     """Apply the same limits to the site's storage. The copy in the home goes too, or it would be stored again."""
-    files = {path_of(file): file for file in stored_files().filter(group__startswith=f"{DEPLOYMENTS}/")}
+    files = {path_of(file): file for file in list_stored_files().filter(group__startswith=f"{DEPLOYMENTS}/")}
     names = {path: path.relative_to(root()).parts[0] for path in files}
     rows = Deployment.objects.only("status", "owner", "site", "series", "asleep_at", "off_hours_at").in_bulk(
         set(names.values())
@@ -134,10 +134,10 @@ def _storage_sweep(now: datetime) -> None:
     limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
     for kept in too_much(results, **limits, most_bytes=NUMBERS.results_kept_max_bytes):
         _results_remove(kept.path)
-        files_drop(stored_files(files[kept.path].group).filter(name=files[kept.path].name))
+        drop_stored_files(list_stored_files(files[kept.path].group).filter(name=files[kept.path].name))
     for kept in too_much(logs, **limits, most_bytes=NUMBERS.log_kept_max_bytes):
         _log_remove(kept.path.parent)
-        files_drop(stored_files(files[kept.path].group).filter(name=files[kept.path].name))
+        drop_stored_files(list_stored_files(files[kept.path].group).filter(name=files[kept.path].name))
 
 
 def _results_remove(path: Path) -> None:

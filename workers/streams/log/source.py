@@ -27,7 +27,7 @@ from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.secrets import secrets_of
 from deployments.storage.secret.rules.masking import shown
 from deployments.storage.secret.services import covers_of
-from node.workers.selectors import away_reasons
+from node.workers.selectors import list_absence_reasons
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.remote import logs
 from workers.storage.site.attempts import LOG, has_copy, logs_fetch, stored
@@ -251,7 +251,7 @@ def _only_on_its_node(allocation: Allocation, query: LogQuery) -> bool:
         return False
     # The last attempt of a lost node has no copy. Without a number, an earlier one is better than a refusal.
     earlier = not query.attempt and any(attempt < number for attempt in stored(allocation, LOG))
-    return not (earlier and away_reasons(allocation.node_id, timezone.now()))
+    return not (earlier and list_absence_reasons(allocation.node_id, timezone.now()))
 
 
 def _fetch(allocation: Allocation, query: LogQuery) -> None:

@@ -21,8 +21,8 @@ from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import NOTICE, Piece, is_missing
 from deployments.models import Allocation
 from deployments.storage.secret.services import covers_of
-from node.workers.locks import locked
-from node.workers.stopping import leave_if_stopping
+from node.workers.locks import hold_file_lock
+from node.workers.stopping import raise_if_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process.shim import Log, times_of
 from workers.executors.registry import executors
@@ -110,7 +110,7 @@ def keep_logs(allocation: Allocation) -> None:
 def _locked(folder: Path) -> Iterator[Path]:
     """Lock the folder, so that a copy made before the attempt's end cannot replace the final copy."""
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    with locked(folder / ".lock"):
+    with hold_file_lock(folder / ".lock"):
         yield folder
 
 
@@ -184,7 +184,7 @@ def _write(batches: Iterable[list[Piece]], folder: Path) -> None:
     missing: list[bytes] = []
     try:
         for batch in batches:
-            leave_if_stopping()
+            raise_if_stopping()
             for at_ns, number, payload in batch:
                 if number == NOTICE and is_missing(payload):
                     missing.append(payload)

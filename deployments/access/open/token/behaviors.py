@@ -18,7 +18,7 @@ from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
-from node.site.selectors import apps_domain
+from node.site.selectors import get_apps_domain
 
 
 class ServiceTokenNewRequest(PortNamed):
@@ -93,7 +93,7 @@ def service_token_new(call: Call, request: ServiceTokenNewRequest) -> ServiceTok
         token=text,
         header=TOKEN_HEADER,
         web_name=address.name,
-        web_domain=apps_domain(),
+        web_domain=get_apps_domain(),
     )
 
 

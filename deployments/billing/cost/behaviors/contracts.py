@@ -25,7 +25,7 @@ from deployments.billing.cost.services.sites import Names, peer_named
 from deployments.models import Contract
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty
-from node.selectors import own_site_name
+from node.selectors import get_own_site_name
 
 CREATE, LIST, STATE, INFO, APPROVE, TERMINATE = (
     f"/dms/tokenomics/contract/{verb}"
@@ -61,7 +61,7 @@ def contract_create(call: Call, request: ContractRequest) -> ContractInfo:
     """Sign a contract and propose it to another site."""
     own, asked = contracts.own_did(), request.participants
     provider, requestor = (
-        own if name in ("", own, own_site_name()) else peer_named(name).did
+        own if name in ("", own, get_own_site_name()) else peer_named(name).did
         for name in (asked.provider, asked.requestor)
     )
     if reasons := tuple(request.unsupported((provider, requestor))):

@@ -27,8 +27,8 @@ from deployments.billing.cost.services import budgets
 from deployments.billing.cost.services.sites import Names, did_named, peer_named
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty
-from node.actors.rules.phrases import Either
-from node.capability.rules.money import Money, Unclear
+from node.actors.rules.phrases import ConditionalPhrase
+from node.capability.rules.money import InvalidSettingError, Money
 from node.models import Peer
 
 LIST: Final = "/dms/node/cost/list"
@@ -81,7 +81,7 @@ def line_of(share: selectors.Share, names: Names) -> CostLine:
     request=NamesRequest,
     response=Empty,
     changes=True,
-    audit=Either(
+    audit=ConditionalPhrase(
         "Tell", True, "tell {Site:site} the names of people", "keep the names of people from {Site:site}"
     ),
 )
@@ -120,8 +120,8 @@ def budget_set(call: Call, request: BudgetRequest) -> BudgetList:
     try:
         limit = Money.parse(request.limit.upper()) if request.limit.strip() else None
         if limit is not None and not limit.currency:
-            raise Unclear("a budget needs a currency")
-    except Unclear as fault:
+            raise InvalidSettingError("a budget needs a currency")
+    except InvalidSettingError as fault:
         reason = Reason(
             "budget", str(fault), "Amount", hint="write an amount with its currency, such as 200 EUR"
         )

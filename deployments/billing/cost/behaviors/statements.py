@@ -24,7 +24,7 @@ from deployments.billing.cost.services.sites import did_named, peer_named
 from deployments.models import Statement
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty
-from node.wake import NETWORK, wake
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 LOOK: Final = "workers.tasks.costs.look"
 LIST, INFO, CLOSE, PAID, CONFIRM = (
@@ -74,7 +74,7 @@ def statement_close(call: Call, request: CloseRequest) -> StatementInfo:
     row = statements.statement_close(peer_named(request.site), call.now)
     # The second look comes after the next sample of the instances that run.
     for after_s in (0, NUMBERS.allocation_sample_s + 2):
-        wake(LOOK, queue=NETWORK, after_s=after_s)
+        enqueue_on_commit(LOOK, queue=NETWORK_QUEUE, after_s=after_s)
     return info_of(row)
 
 

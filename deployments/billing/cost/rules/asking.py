@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Final
 
 from deployments.billing.cost.rules.terms import MEMBERS, NS, Model
-from node.machine.rules.quantities import cores_number, parse_bytes, parse_centicores
+from node.machine.rules.quantities import centicores_to_cores, parse_bytes, parse_centicores
 
 TITLES: Final = {
     Model.RESOURCES: "By resources and time",
@@ -56,7 +56,7 @@ class Asked:
             "payment_period_count": self.periods,
         }
         room = {
-            "cpu": {"cores": cores_number(parse_centicores(self.cores))} if self.cores else None,
+            "cpu": {"cores": centicores_to_cores(parse_centicores(self.cores))} if self.cores else None,
             "ram": {"size": parse_bytes(self.memory, "memory")} if self.memory else None,
             "disk": {"size": parse_bytes(self.disk, "disk")} if self.disk else None,
             "gpus": self.gpus,

@@ -10,7 +10,7 @@ from typing import Any
 
 from deployments.billing.cost.rules.amounts import EXACT, HOUR_S, LINE, total
 from deployments.billing.cost.rules.terms import RESOURCE_FEES, SECONDS, Model, Payment
-from node.capability.rules.money import Money, Rates, Total, Unclear, money_or_none
+from node.capability.rules.money import HourlyTotal, InvalidSettingError, Money, Rates, parse_money_or_none
 from node.machine.rules.quantities import GIB
 from node.machine.rules.resources import Resources
 
@@ -39,16 +39,18 @@ def rates_in(price: Mapping[str, str], rates: Mapping[str, str], needed: Resourc
 
     People and the placement see the price. So the price counts if the rates lead to more, or if there are none.
     """
-    shown = money_or_none(price) or Money(Decimal(0), "")
-    with suppress(Unclear):
-        if rates and not Total.of([(found := Rates.parse(rates)).hour(needed)]).above(shown):
+    shown = parse_money_or_none(price) or Money(Decimal(0), "")
+    with suppress(InvalidSettingError):
+        if rates and not HourlyTotal.from_prices(
+            [(found := Rates.parse(rates)).compute_hourly_price(needed)]
+        ).is_above_limit(shown):
             return found
     return Rates(currency=shown.currency, amount=shown.amount)
 
 
 def storage_words(rates: Mapping[str, str], machine: str) -> str:
     """Return what volumes cost by the rates of a bid, which its price for an hour does not show; empty if nothing."""
-    with suppress(Unclear):
+    with suppress(InvalidSettingError):
         if (found := Rates.parse(rates)).volume:
             rate = Rates(currency=found.currency, volume=found.volume)
             return f"volumes on {machine} cost {rate.words}, until they are deleted"
@@ -62,7 +64,7 @@ def tariff_of(rates: Rates, payment: Payment | None, needed: Resources, shares: 
     """
     if payment is None:
         fixed = EXACT.divide(rates.amount, shares).quantize(LINE, ROUND_DOWN, EXACT)
-        price, per_s, currency = EXACT.add(fixed, rates.of_resources(needed)), HOUR_S, rates.currency
+        price, per_s, currency = EXACT.add(fixed, rates.compute_resource_cost(needed)), HOUR_S, rates.currency
     else:
         (price, per_s), currency = _contracted(payment, needed), payment.pricing_currency
     volume = str(Money(rates.volume, rates.currency)) if rates.volume else ""

@@ -15,9 +15,9 @@ from deployments.billing.cost.rules.papers import TEXT, Did, Moment
 from deployments.billing.cost.rules.spans import DAY_S
 from node.actors.rules.message import Message
 from node.capability.rules.money import CURRENCY_PATTERN
-from node.machine.rules.quantities import show_bytes, show_cores
+from node.machine.rules.quantities import format_byte_size, format_cores
 from node.machine.rules.resources import Resources
-from node.pages.rules.formats import count
+from node.pages.rules.formats import format_count
 
 NS: Final = 10**9
 NOTICE_MAX_S: Final = 366 * DAY_S
@@ -101,7 +101,7 @@ class Payment(Message):
         period, times = (
             ("day", 30 * times) if self.payment_period == "month" else (self.payment_period or "", times)
         )
-        cycle = period if times == 1 else count(times, period)
+        cycle = period if times == 1 else format_count(times, period)
         match self.payment_model:
             case Model.ALLOCATION:
                 return f"{self.fees_per_allocation} {unit} for each service or task"
@@ -194,10 +194,10 @@ def _amounts(parts: Iterable[Resources]) -> dict[str, int]:
 
 def _shown(name: str, amount: int) -> str:
     if name == "cpu":
-        return show_cores(amount)
+        return format_cores(amount)
     if name == "gpus":
-        return count(amount, "GPU")
-    return f"{show_bytes(amount)} of {'memory' if name == 'ram' else 'disk'}"
+        return format_count(amount, "GPU")
+    return f"{format_byte_size(amount)} of {'memory' if name == 'ram' else 'disk'}"
 
 
 class Participants(Message):

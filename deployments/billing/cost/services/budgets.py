@@ -26,8 +26,8 @@ from deployments.models import Budget, Charge, Part
 from deployments.remote.messages import LEASE_MAX_S
 from node.capability.rules.money import Money
 from node.notice.rules.kinds import Kind
-from node.notice.services import notify
-from node.pages.live import changed
+from node.notice.services import notify_person
+from node.pages.live import publish_live_update
 
 USED_UP: Final = "budget_used_up"
 WARN_PERCENT: Final = 80
@@ -129,7 +129,7 @@ def budget_set(holder: Identity | Team, limit: Money | None) -> None:
         Budget.objects.filter(**whose).delete()
     else:
         Budget.objects.update_or_create(**whose, currency=limit.currency, defaults=limit.document())
-    changed(LIVE)
+    publish_live_update(LIVE)
 
 
 def demand_budget(
@@ -162,4 +162,4 @@ def budgets_warn(now: datetime) -> None:
         then = "Nothing new starts" if used_up else "At 100 %, nothing new starts"
         text = f"{one.words}. {then} on other sites. What runs goes on, and costs more."
         for person in members:
-            notify(person, Kind.BUDGET, key=key, title=title, text=text, path=PAGE)
+            notify_person(person, Kind.BUDGET, key=key, title=title, text=text, path=PAGE)

@@ -34,8 +34,8 @@ from deployments.services.timeline import announce, record
 from node.models import Peer
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_operators
-from node.pages.live import changed
-from node.peers.selectors.names import site_name
+from node.pages.live import publish_live_update
+from node.peers.selectors.names import get_site_name
 from node.selectors import host_node
 
 # Pages about costs listen to this live group.
@@ -81,7 +81,7 @@ def contract_propose(terms: Terms, now: datetime) -> Contract:
     paper = SignedContract(contract_did=did_for(terms), terms=terms).signed(node_key())
     row = _row_for(paper)
     peer = Peer.objects.get(did=row.site)
-    if peer.greeted_at and not peer.reaches(SINCE):
+    if peer.greeted_at and not peer.has_min_release(SINCE):
         detail = f"{peer} runs an earlier release, which has no contracts"
         raise Refusal("earlier_release", detail, status=409, hint=f"it needs release {SINCE}")
     with transaction.atomic():
@@ -96,7 +96,7 @@ def contract_accept(did: str, now: datetime) -> Contract:
         row = Contract.objects.select_for_update(no_key=True).get(pk=did)
         after(row.paper.state(now, row.settled_at), ContractEvent.ACCEPTED)
         if own_did() in row.paper.signers:
-            detail = f"this site has proposed the contract, so {site_name(row.site)} has to accept it"
+            detail = f"this site has proposed the contract, so {get_site_name(row.site)} has to accept it"
             raise Refusal("contract_state", detail, status=409)
         tell_soon(row, now)
         _keep(row, row.paper.signed(node_key()).with_act(node_key(), Deed.ACCEPT, now))
@@ -190,11 +190,11 @@ def _keep(row: Contract, paper: SignedContract) -> None:
     row.signed, row.leave_at, row.ends_at = paper.complete, paper.leave_at, paper.ends_at
     row.save()
     rent_follow(row)
-    changed(LIVE)
+    publish_live_update(LIVE)
 
 
 def _tell_operators(row: Contract) -> None:
-    paper, who = row.paper, site_name(row.site)
+    paper, who = row.paper, get_site_name(row.site)
     theirs = [one.deed for one in paper.acts if one.initiated_by == row.site]
     said = {
         Deed.ACCEPT: f"{who} has accepted {row}",
@@ -212,7 +212,7 @@ def _tell_operators(row: Contract) -> None:
 def _tell_work(row: Contract) -> None:
     """Tell the owners of what runs under a contract that it ends early."""
     live = Q(allocations__contract=row, allocations__desired__in=states.WANTED, status__in=states.UNFINISHED)
-    text = f"{row} with {site_name(row.site)} ends on {row.ends_at:%Y-%m-%d %H:%M} UTC: then its work moves or stops"
+    text = f"{row} with {get_site_name(row.site)} ends on {row.ends_at:%Y-%m-%d %H:%M} UTC: then its work moves or stops"
     for deployment in Deployment.objects.filter(pk__in=Deployment.objects.filter(live).values("pk")):
         with transaction.atomic():
             record(deployment, EventKind.NOTICE, text, news=News.EVICTED)
@@ -226,7 +226,7 @@ def contracts_settle(now: datetime) -> None:
     ):
         if row.paper.state(now) in (ContractState.TERMINATED, ContractState.COMPLETED) and _paid(row):
             Contract.objects.filter(pk=row.pk).update(settled_at=now)
-            changed(LIVE)
+            publish_live_update(LIVE)
 
 
 def _paid(row: Contract) -> bool:

@@ -17,7 +17,7 @@ from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.spec.ensemble.model import ContractSpec
 from node.machine.rules.resources import Resources
 from node.machine.rules.succession import NO_PREDECESSORS, Predecessors
-from node.peers.selectors.names import site_name
+from node.peers.selectors.names import get_site_name
 
 LISTED = f"{DMS} contract list shows the contracts of this site"
 
@@ -110,7 +110,7 @@ def _elsewhere(contracts: Iterable[Contract], now: datetime) -> Reason | None:
     """Return why work does not run on this site. It also waits for a contract that follows the one which it leaves."""
     for row in contracts:
         if not (_closed(row, now) and _closed(row, now + MOVING)):
-            why = f"the ensemble runs under {row}, on {site_name(row.site)}"
+            why = f"the ensemble runs under {row}, on {get_site_name(row.site)}"
             return _reason("elsewhere", why, hint="pin the node with `peer`, or leave `contracts` out")
     return None
 

@@ -12,8 +12,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Contract, Statement
 from node.models import Peer
 from node.peers.rules.delivery import RefusedThere
-from node.peers.services.sending import ask, of_peer
-from node.wake import NETWORK, wake
+from node.peers.services.sending import build_peer_destination, invoke_peer
+from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 # They lie below the capability that pooled sites have of each other.
 CONTRACT: Final = "/dms/deployment/contract"
@@ -31,14 +31,14 @@ Row = TypeVar("Row", Contract, Statement)
 def tell_soon(row: Row, now: datetime) -> None:
     """Note on a row, before it is saved, that the other site has to get its copy."""
     row.untold, row.tell_at, row.trouble = True, now, ""
-    wake(TELL, row.site, queue=NETWORK)
+    enqueue_on_commit(TELL, row.site, queue=NETWORK_QUEUE)
 
 
 def tell_again(row: Row, now: datetime) -> None:
     """Send a copy to a site that has shown an older one. Two sites that refuse each other do so only slowly."""
     later = Q(tell_at=None) | Q(tell_at__gt=now + AFTER_REFUSAL)
     if type(row).objects.filter(later, pk=row.pk).update(tell_at=now):
-        wake(TELL, row.site, queue=NETWORK)
+        enqueue_on_commit(TELL, row.site, queue=NETWORK_QUEUE)
 
 
 def sites_to_tell(now: datetime) -> set[str]:
@@ -63,7 +63,7 @@ def _tell(peer: Peer, row: Row, behavior: str, member: str, *, again: bool = Fal
     # A change of the row meanwhile has given it another time.
     unchanged = type(row).objects.filter(pk=row.pk, tell_at=row.tell_at)
     try:
-        ask(of_peer(peer), behavior, {member: row.document}, rounds=1)
+        invoke_peer(build_peer_destination(peer), behavior, {member: row.document}, rounds=1)
     except RefusedThere as refusal:
         pause = timedelta() if refusal.code == EARLY else AFTER_REFUSAL
         unchanged.update(trouble=refusal.detail[:500], tell_at=timezone.now() + pause)

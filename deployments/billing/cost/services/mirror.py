@@ -19,7 +19,7 @@ from deployments.models import Allocation, Charge, Part
 from deployments.remote.rules.offline import resolve_offline_limit_s
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL
-from node.volume.people import person_key
+from node.volume.person_keys import derive_person_key
 
 # An instance that has ended here for these causes may still run at its provider.
 UNHEARD: Final = (Cause.UNCONFIRMED, Cause.NODE_LOST)
@@ -123,5 +123,8 @@ def _changed(
 def _new(instance: Allocation, number: int, span: Span) -> Charge:
     charge = charge_for(instance, number, span)
     charge.owner, charge.person_name = instance.owner, str(instance.owner)
-    charge.person, charge.team_id = person_key(instance.owner.did, charge.site), instance.deployment.team_id
+    charge.person, charge.team_id = (
+        derive_person_key(instance.owner.did, charge.site),
+        instance.deployment.team_id,
+    )
     return charge

@@ -19,7 +19,7 @@ class Names(SiteNames):
         return dict(Identity.objects.filter(kind=Identity.Kind.PEER).values_list("did", "name"))
 
     def name(self, did: str) -> str:
-        return super().name(did) if self.peer(did) else self._former.get(did) or did
+        return super().name(did) if self.find_peer(did) else self._former.get(did) or did
 
 
 def peer_named(text: str) -> Peer:

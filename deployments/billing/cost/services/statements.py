@@ -36,9 +36,9 @@ from deployments.rules.states import PartState
 from node.models import Peer
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_operators
-from node.pages.live import changed
-from node.peers.selectors.names import site_name
-from node.selectors import own_site_name
+from node.pages.live import publish_live_update
+from node.peers.selectors.names import get_site_name
+from node.selectors import get_own_site_name
 
 # Each may be large, and is kept for ever.
 A_MONTH_MAX: Final = 100
@@ -66,7 +66,7 @@ def statements_look(now: datetime) -> None:
     providing = Exists(Charge.objects.filter(site=OuterRef("did"), given=True))
     for peer in Peer.objects.filter(in_touch(now), providing):
         row = _unsigned(peer.did).first()
-        if row is None and peer.reaches(SINCE) and (period := _ended(peer.did, now)):
+        if row is None and peer.has_min_release(SINCE) and (period := _ended(peer.did, now)):
             row = _due(peer.did, period)
         if row is not None and row.standing == StatementState.DUE:
             _draw(row, now)
@@ -74,7 +74,7 @@ def statements_look(now: datetime) -> None:
 
 def statement_close(peer: Peer, now: datetime) -> Statement:
     """End the present period with a site now. The next look draws up its statement."""
-    if not peer.reaches(SINCE):
+    if not peer.has_min_release(SINCE):
         detail = f"{peer} runs an earlier release, which signs no statements"
         raise Refusal("earlier_release", detail, status=409, hint=f"it needs release {SINCE}")
     if row := _unsigned(peer.did).first():
@@ -121,8 +121,8 @@ def _ended(site: str, now: datetime) -> Span | None:
 
 def _due(site: str, period: Span) -> Statement:
     key = id_for(own_did(), site, period)
-    values = {"id": key, "end": period.end, "site_name": site_name(site)}
-    changed(LIVE)
+    values = {"id": key, "end": period.end, "site_name": get_site_name(site)}
+    publish_live_update(LIVE)
     return Statement.objects.get_or_create(site=site, given=True, start=period.start, defaults=values)[0]
 
 
@@ -142,9 +142,9 @@ def _draw(row: Statement, now: datetime) -> None:
     grouping, lines = folded(counted(row.site, period, given=True), list(Grouping))
     claim = Body(
         provider=own_did(),
-        provider_name=own_site_name()[:NAME_MAX],
+        provider_name=get_own_site_name()[:NAME_MAX],
         requestor=row.site,
-        requestor_name=site_name(row.site)[:NAME_MAX],
+        requestor_name=get_site_name(row.site)[:NAME_MAX],
         start=moment(row.start),
         end=moment(row.end),
         grouping=grouping,
@@ -181,7 +181,7 @@ def statement_take(sender: str, paper: SignedStatement, now: datetime) -> None:
         row = row or Statement(
             id=paper.id, site=sender, given=given, start=body.period.start, end=body.period.end
         )
-        row.site_name, ours = site_name(sender), row.paper.joined(ours) if signed else ours
+        row.site_name, ours = get_site_name(sender), row.paper.joined(ours) if signed else ours
         if ours.digest != paper.digest or ours.has_more_than(paper):
             tell_soon(row, now)
         else:
@@ -254,7 +254,7 @@ def _keep(row: Statement, paper: SignedStatement) -> None:
         row.seconds, row.totals = body.settled.seconds, [one.wire() for one in body.totals]
         row.differences = sum(one.differs for one in body.lines)
     row.save()
-    changed(LIVE)
+    publish_live_update(LIVE)
     due = money_words(row.totals)
     if row.standing == StatementState.MARKED and paper.acts[0].initiated_by == row.site:
         title = f"{row.site_name} says that {due} is paid: please confirm"

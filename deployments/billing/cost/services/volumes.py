@@ -19,7 +19,7 @@ from deployments.spec.formats.bundle import COPIES_VOLUME
 from node.capability.rules.money import Money
 from node.machine.rules.quantities import GIB
 from node.models import Volume
-from node.volume.people import name_parts
+from node.volume.person_keys import split_person_key
 
 
 def volumes_meter(now: datetime) -> None:
@@ -57,7 +57,7 @@ def _priced() -> Iterator[Charge]:
         if not (rate := rate_on(site, row.node.peer_id)):
             continue
         stored_as = row.name if given else row.stored_as
-        name, person = name_parts(stored_as)
+        name, person = split_person_key(stored_as)
         charge = Charge(
             site=site,
             given=given,

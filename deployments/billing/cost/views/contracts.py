@@ -21,8 +21,8 @@ from deployments.billing.cost.services.contracts import contracts_visible_to
 from deployments.billing.cost.services.sites import Names
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.selectors import visible_to
-from node.pages.requests import demand, invoke, refusals_told
-from node.pages.stored import PAGE_ROWS
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.pages.storage_lists import PAGE_ROWS
 
 EVENTS: Final = {
     ContractEvent.PROPOSE: "Proposed",
@@ -51,7 +51,7 @@ def _shown(it: ContractInfo) -> dict[str, object]:
 @login_required
 def contract_list(request: HttpRequest) -> HttpResponse:
     """List the contracts that the person may see."""
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     page = Paginator(contracts_visible_to(get_caller_identity(request)), PAGE_ROWS).get_page(
         request.GET.get("page")
     )
@@ -64,14 +64,14 @@ def contract_list(request: HttpRequest) -> HttpResponse:
 @login_required
 def contract_new(request: HttpRequest) -> HttpResponse:
     """Show the form of a contract. A POST signs and proposes it."""
-    demand(request, CREATE)
+    require_page_capabilities(request, CREATE)
     form = ContractForm(request.POST or None, initial={"site": request.GET.get("site")})
     if form.is_valid():
         try:
-            made = invoke(request, CREATE, form.asked().request())
+            made = invoke_as_user(request, CREATE, form.asked().request())
             return redirect("contract", made["contract_did"].removeprefix(PREFIX))
         except Refusal as refusal:
-            form.refuse(refusal)
+            form.add_refusal_errors(refusal)
     return render(
         request, "deployments/cost/contract_new.html", {"form": form}, status=400 if form.errors else 200
     )
@@ -81,16 +81,16 @@ def contract_new(request: HttpRequest) -> HttpResponse:
 @login_required
 def contract(request: HttpRequest, contract: str) -> HttpResponse:
     """Show a contract. A POST accepts or ends it."""
-    demand(request, STATE)
+    require_page_capabilities(request, STATE)
     act = APPROVE if "accept" in request.POST else TERMINATE
     if request.method == "POST":
-        demand(request, act)
+        require_page_capabilities(request, act)
     viewer = get_caller_identity(request)
     if (row := contracts_visible_to(viewer).filter(pk=PREFIX + contract).first()) is None:
         raise Http404("This site has no such contract.")
     if request.method == "POST":
-        with refusals_told(request):
-            invoke(request, act, {"contract_did": row.did})
+        with flash_refusals(request):
+            invoke_as_user(request, act, {"contract_did": row.did})
         return redirect("contract", contract)
     it = info_of(row, timezone.now())
     live = row.instances.exclude(status__in=ALLOCATION_TERMINAL).values("deployment")

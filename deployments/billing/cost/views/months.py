@@ -51,9 +51,9 @@ from deployments.models import Statement
 from deployments.selectors import visible_to
 from node.actors import invocation
 from node.capability.rules.money import Money
-from node.pages.requests import demand, invoke, refusals_told
-from node.pages.rules.columns import Course, day_label, drawn
-from node.pages.stored import PAGE_ROWS
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
+from node.pages.rules.columns import ColumnChart, build_column_chart, format_day_label
+from node.pages.storage_lists import PAGE_ROWS
 
 GROUPS: Final = {
     LinesBy.PERSON: "People",
@@ -69,7 +69,7 @@ OFFSET_MAX: Final = 1_000_000
 @login_required
 def costs(request: HttpRequest) -> HttpResponseBase:
     """Show a month with all other sites, or with one. A POST closes a period, or chooses whether names are told."""
-    demand(request, LIST)
+    require_page_capabilities(request, LIST)
     if request.method == "POST":
         return _act(request)
     viewer, now, names = get_caller_identity(request), timezone.now(), Names()
@@ -91,12 +91,12 @@ def costs(request: HttpRequest) -> HttpResponseBase:
         return spreadsheet(month_rows(month_name(month), by, lines), f"costs-{month_name(month)}-{by}", LIST)
     number = Paginator(range(OFFSET_MAX), PAGE_ROWS).get_page(request.GET.get("page")).number
     asked = {"Month": month_name(month), "Site": site, "By": by, "Limit": PAGE_ROWS}
-    answer = invoke(request, LIST, asked | {"Offset": (number - 1) * PAGE_ROWS})
+    answer = invoke_as_user(request, LIST, asked | {"Offset": (number - 1) * PAGE_ROWS})
     charts = _charts(selectors.course(rows, month, now), month)
     charted = next((key for key in charts if key == request.GET.get("chart")), next(iter(charts), ""))
     linked = [line["ID"] for line in answer["Lines"] if by is LinesBy.DEPLOYMENT]
-    peer = names.peer(site) if answer["Whole"] else None
-    signs = peer is not None and peer.reaches(SINCE)
+    peer = names.find_peer(site) if answer["Whole"] else None
+    signs = peer is not None and peer.has_min_release(SINCE)
     context = {
         "month": moment(month.start).date(),
         "before": month_name(month_of(month.start - 1)),
@@ -135,12 +135,12 @@ def costs(request: HttpRequest) -> HttpResponseBase:
 def _act(request: HttpRequest) -> HttpResponse:
     site = request.POST.get("site", "")
     closes = "names" not in request.POST
-    demand(request, statements.CLOSE if closes else NAMES)
-    with refusals_told(request):
+    require_page_capabilities(request, statements.CLOSE if closes else NAMES)
+    with flash_refusals(request):
         if closes:
-            return redirect("statement", invoke(request, statements.CLOSE, {"Site": site})["ID"])
+            return redirect("statement", invoke_as_user(request, statements.CLOSE, {"Site": site})["ID"])
         tell = request.POST["names"] == "1"
-        invoke(request, NAMES, {"Site": site, "Tell": tell})
+        invoke_as_user(request, NAMES, {"Site": site, "Tell": tell})
         messages.success(
             request, f"The site is {'told' if tell else 'not told'} whose work starts there from now on."
         )
@@ -178,7 +178,7 @@ def _total(sites: Sequence[Mapping[str, Any]], side: str) -> dict[str, str]:
 
 def _statements(request: HttpRequest, month: Span, site: str) -> list[tuple[StatementInfo, dict[str, str]]]:
     """Return the statements of the month, after the earlier ones that wait for somebody."""
-    if not invocation.may(get_caller_identity(request), statements.LIST):
+    if not invocation.can_invoke(get_caller_identity(request), statements.LIST):
         return []
     rows = Statement.objects.filter(start__lt=month.end).defer("document").order_by("start", "pk")
     rows = rows.exclude(start__lt=month.start, standing__in=(StatementState.PAID, StatementState.NOTHING_DUE))
@@ -186,21 +186,25 @@ def _statements(request: HttpRequest, month: Span, site: str) -> list[tuple[Stat
     return [(one, _cell(one.due.wire())) for one in found]
 
 
-def _charts(days: Mapping[bool, Sequence[Sum]], month: Span) -> dict[str, tuple[str, Course]]:
+def _charts(days: Mapping[bool, Sequence[Sum]], month: Span) -> dict[str, tuple[str, ColumnChart]]:
     """Return a chart for each direction and currency, and for the hours, each with the words on its button."""
-    labels, found = [day_label(moment(day.start)) for day in days_of(month)], {}
+    labels, found = [format_day_label(moment(day.start)) for day in days_of(month)], {}
     for given in sorted(days, reverse=True):
         side, sums = SIDES[given], days[given]
         for currency in sorted({name for day in sums for name in day.amounts}):
             values = [float(day.amounts.get(currency, 0)) for day in sums]
-            chart = drawn(
-                f"{currency} {side} each day", [(side, values)], labels, partial(_money, currency), each="day"
+            chart = build_column_chart(
+                f"{currency} {side} each day",
+                [(side, values)],
+                labels,
+                partial(_money, currency),
+                period="day",
             )
             found[f"{side}-{currency}"] = f"{currency} {side}", chart
         if any(hours := [day.seconds / HOUR_S for day in sums]):
             found[side] = (
                 f"Hours {side}",
-                drawn(f"Hours {side} each day", [(side, hours)], labels, _hours, each="day"),
+                build_column_chart(f"Hours {side} each day", [(side, hours)], labels, _hours, period="day"),
             )
     return found
 
@@ -217,12 +221,12 @@ def _hours(value: float) -> str:
 @login_required
 def budgets(request: HttpRequest) -> HttpResponse:
     """Show the budgets with what is spent. A POST sets or removes one."""
-    demand(request, BUDGETS)
+    require_page_capabilities(request, BUDGETS)
     viewer, fault = get_caller_identity(request), ""
     if request.method == "POST":
-        demand(request, BUDGET_SET)
+        require_page_capabilities(request, BUDGET_SET)
         try:
-            invoke(
+            invoke_as_user(
                 request,
                 BUDGET_SET,
                 {"For": request.POST.get("holder", ""), "Amount": request.POST.get("amount", "")},
@@ -230,7 +234,7 @@ def budgets(request: HttpRequest) -> HttpResponse:
             return redirect("budgets")
         except Refusal as refusal:
             fault = refusal.detail_with_hint
-    may_set = invocation.may(viewer, BUDGET_SET)
+    may_set = invocation.can_invoke(viewer, BUDGET_SET)
     people = Identity.objects.filter(kind=Identity.Kind.USER).order_by("name")
     context = {
         "budgets": uses_listed(viewer, timezone.now()),

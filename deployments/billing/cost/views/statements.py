@@ -22,24 +22,26 @@ from deployments.billing.cost.rules.papers import REFERENCE_MAX, Deed
 from deployments.billing.cost.rules.statement import SIGNED, Body
 from deployments.billing.cost.views.tables import spreadsheet
 from deployments.models import Charge, Statement
-from node.pages.requests import demand, invoke, refusals_told
+from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
 @login_required
 def statement(request: HttpRequest, statement: str) -> HttpResponseBase:
     """Show a statement, or give it as a file. A POST marks it as paid, or confirms that."""
-    demand(request, INFO)
+    require_page_capabilities(request, INFO)
     if request.method == "POST":
-        demand(request, CONFIRM if "confirm" in request.POST else PAID)
+        require_page_capabilities(request, CONFIRM if "confirm" in request.POST else PAID)
     if (row := Statement.objects.filter(pk=statement).first()) is None:
         raise Http404("This site has no such statement.")
     if request.method == "POST":
-        with refusals_told(request):
+        with flash_refusals(request):
             if "confirm" in request.POST:
-                invoke(request, CONFIRM, {"ID": row.pk})
+                invoke_as_user(request, CONFIRM, {"ID": row.pk})
             else:
-                invoke(request, PAID, {"ID": row.pk, "Reference": request.POST.get("reference", "").strip()})
+                invoke_as_user(
+                    request, PAID, {"ID": row.pk, "Reference": request.POST.get("reference", "").strip()}
+                )
         return redirect("statement", row.pk)
     signed = row.standing in SIGNED
     if signed and request.GET.get("as") == "csv":

@@ -10,7 +10,7 @@ from typing import IO, Final
 from django.http import HttpResponseBase
 
 from deployments.access.sharing.checks import CheckedStream, capability_refused
-from node.pages.rules.spreadsheets import write_table
+from node.pages.rules.spreadsheets import write_csv
 
 CHUNK: Final = 1 << 16
 
@@ -18,7 +18,7 @@ CHUNK: Final = 1 << 16
 def spreadsheet(rows: Iterable[Mapping[str, str]], name: str, capability: str) -> HttpResponseBase:
     """Return rows as CSV, for as long as the caller has a capability."""
     file = SpooledTemporaryFile(CHUNK, "w+", encoding="utf-8", newline="")  # noqa: SIM115 - `chunks` closes it
-    write_table(file, rows)
+    write_csv(file, rows)
     check = partial(capability_refused, path=capability)
     answer = CheckedStream(chunks(file), check=check, content_type="text/csv; charset=utf-8")
     answer.headers["Content-Disposition"] = f'attachment; filename="{name}.csv"'

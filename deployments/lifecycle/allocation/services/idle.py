@@ -14,7 +14,7 @@ from deployments.rules.events import EventKind, News
 from deployments.services.timeline import announce, record
 from node.capability.rules.preferences import IDLE_GPUS
 from node.models import Node
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 
 KEY = "idle_gpus"  # the member of a notice's data
 
@@ -44,14 +44,14 @@ def _looked_at(row: Allocation, since: datetime, now: datetime) -> str:
     hours = 0.0 if row.node.site else float(row.node.preferences.get(IDLE_GPUS) or 0)
     due = step(seen, _told(row), now, idle_s=NUMBERS.gpu_idle_s, end_after_h=hours)
     if due is Step.END:
-        return f"it left its GPUs idle, and the notice of {span(hours * 3_600)} is over"
+        return f"it left its GPUs idle, and the notice of {format_time_span(hours * 3_600)} is over"
     if due is Step.IN_USE:
         _notice(row, f"{row} uses its GPUs again", in_use=True)
     elif due is Step.WARN:
         names = ", ".join(f"GPU {gpu.get('index')}" for gpu in looks[-1][1])
-        text = f"{row} holds {names} and has not used it for {span(NUMBERS.gpu_idle_s)}"
+        text = f"{row} holds {names} and has not used it for {format_time_span(NUMBERS.gpu_idle_s)}"
         advice = (
-            f"The owner of {row.node} lets it end in {span(hours * 3_600)} unless it computes by then"
+            f"The owner of {row.node} lets it end in {format_time_span(hours * 3_600)} unless it computes by then"
             if hours
             else f"If it is no longer needed, others can have it: {DMS} stop {row.deployment_id[:8]}"
         )

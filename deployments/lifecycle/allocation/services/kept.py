@@ -1,4 +1,4 @@
-"""Decides which containers stay after their end. `node.machine.services.kept` counts their bytes."""
+"""Decides which containers stay after their end. `node.machine.services.kept_containers` counts their bytes."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from deployments.rules import states
 from deployments.rules.failures import Cause
 from deployments.rules.limits import ceiling
 from deployments.spec.ensemble.workload.model import KEEP, KEEPING_SINCE
-from node.machine.rules.quantities import show_bytes
-from node.machine.services.kept import kept_bytes
+from node.machine.rules.quantities import format_byte_size
+from node.machine.services.kept_containers import sum_kept_container_bytes
 from node.models import Peer
-from node.selectors import onboarded
+from node.selectors import find_onboarded_resources
 
 TOO_LARGE = "kept_files_too_large"
 ASKED = Q(**{f"spec__execution__params__{KEEP}": True})
@@ -68,13 +68,13 @@ def require_kept_files_fit(instances: Iterable[Allocation]) -> None:
     for instance in instances:
         if instance.reason != Cause.DISK_LIMIT or not instance.workload.keep_container:
             continue
-        size = kept_bytes(instance.node, allocation_id=instance.pk)
-        offer = onboarded(instance.node) or instance.resources
+        size = sum_kept_container_bytes(instance.node, allocation_id=instance.pk)
+        offer = find_onboarded_resources(instance.node) or instance.resources
         limit = ceiling(instance.declared.resources.details, instance.resources, offer).disk_bytes
         if size > limit:
             raise Refusal(
                 TOO_LARGE,
-                f"the container of {instance} has {show_bytes(size)} of files, and may have {show_bytes(limit)}",
+                f"the container of {instance} has {format_byte_size(size)} of files, and may have {format_byte_size(limit)}",
                 status=409,
                 hint=f"`docker cp` on {instance.node.name} saves them; {DMS} deploy --replace starts without them",
             )

@@ -17,7 +17,7 @@ from deployments.models import DOCUMENTS, Allocation, AllocationAttempt
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from deployments.rules.states import Desired
-from node.machine.services.ledger import release
+from node.machine.services.ledger import release_reservations
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 
 # The database tries the cases of one UPDATE in turn for each row.
@@ -79,4 +79,4 @@ def allocations_write_off(rows: QuerySet[Allocation], cause: Cause, detail: str,
     attempts = AllocationAttempt.objects.filter(allocation__in=keys, ended_at=None)
     attempts.update(ended_at=now, cause=cause, detail=detail[:1000])
     meters_write_off(keys, now)
-    release(keys)
+    release_reservations(keys)

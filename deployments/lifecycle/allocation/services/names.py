@@ -15,8 +15,8 @@ from deployments.lifecycle.version.selectors import ensemble_in, readable, wante
 from deployments.models import STOPPING, Allocation
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.spec.ensemble.workload.model import KEEP
-from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_open
-from node.wake import node_queue, wake
+from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_within_hours
+from node.wake import enqueue_on_commit, format_node_queue
 
 ARRANGE = "workers.tasks.execute.arrange"
 WITH_NAMES = ("docker", "vm")
@@ -74,7 +74,7 @@ def deployments_changing(node_id: UUID) -> list[str]:
 def arrange_soon(deployment_id: str, node_id: UUID) -> None:
     """Wake the node's worker, because one of the instances has become current, healthy or unhealthy."""
     if changing(deployment_id, node_id):
-        wake(ARRANGE, deployment_id, queue=node_queue(node_id))
+        enqueue_on_commit(ARRANGE, deployment_id, queue=format_node_queue(node_id))
 
 
 def hands_over(allocation: Allocation) -> bool:
@@ -113,7 +113,9 @@ def draining(keys: Collection[str]) -> set[str]:
     return {
         key
         for key, preferences, did in rows.values_list("pk", "node__preferences", "deployment__owner__did")
-        if not (hours := preferences.get(GUEST_HOURS)) or is_open(hours, now) or not is_guest(hours, did)
+        if not (hours := preferences.get(GUEST_HOURS))
+        or is_within_hours(hours, now)
+        or not is_guest(hours, did)
     }
 
 

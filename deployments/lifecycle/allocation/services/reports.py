@@ -38,7 +38,7 @@ from deployments.rules.states import AllocationStatus as Status
 from deployments.rules.states import Desired
 from deployments.services.timeline import announce, lines_together, record, retract_start
 from deployments.spec.ensemble.model import AllocationType
-from node.machine.services.ledger import allocate_all, release
+from node.machine.services.ledger import allocate_reservations, release_reservations
 
 Kind = TypeVar("Kind", bound=Report)
 EXPOSED_MAX: Final = 30  # ports; some images name a whole range
@@ -126,7 +126,9 @@ def _prepared(row: Allocation, report: Prepared, now: datetime) -> None:
 
 def _started(starts: Sequence[tuple[Allocation, Started]], now: datetime) -> dict[str, str]:
     """Store the starts of the instances that still have their resources. Return why the others have none."""
-    refusals = {key: fault.detail for key, fault in allocate_all([row.pk for row, _ in starts], now).items()}
+    refusals = {
+        key: fault.detail for key, fault in allocate_reservations([row.pk for row, _ in starts], now).items()
+    }
     for row, report in starts:
         if row.pk in refusals:
             continue
@@ -182,7 +184,7 @@ def _ended(ends: Sequence[tuple[Allocation, Ended]], now: datetime) -> None:
         # They do not start again, even if they waited for a restart.
         keys = [row.pk for row in final]
         Allocation.objects.filter(pk__in=keys).update(desired_attempt=0, restart_at=None, desired=DONE)
-        release(keys)
+        release_reservations(keys)
     for deployment_id in {row.deployment_id for row in final if row.awaited_to_end}:
         group_goes_on(deployment_id)
 

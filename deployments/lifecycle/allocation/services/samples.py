@@ -11,7 +11,7 @@ from django.db.models import Q
 
 from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation, AllocationSample
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 
 logger = logging.getLogger(__name__)
 DELETE_AT_ONCE = 5_000
@@ -28,7 +28,7 @@ def samples_keep(samples: Iterable[AllocationSample]) -> int:
                 Allocation.objects.filter(pk__in=by_allocation).order_by().values_list("pk", "deployment_id")
             )
             AllocationSample.objects.bulk_create([by_allocation[key] for key in found])
-            changed(*{f"stats.{deployment}" for deployment in found.values()})
+            publish_live_update(*{f"stats.{deployment}" for deployment in found.values()})
     except IntegrityError:
         # An allocation was deleted at this moment. The next samples follow in a few seconds.
         logger.info("a round of samples was not stored: an allocation has just been deleted")

@@ -22,7 +22,7 @@ from deployments.rules.failures import OF_THE_MACHINE, explain, failed
 from deployments.rules.states import HealthState
 from deployments.services.timeline import announce
 from deployments.spec.ensemble.model import AllocationType
-from node.pages.rules.formats import count
+from node.pages.rules.formats import format_count
 
 Status = Allocation.Status
 
@@ -98,7 +98,7 @@ def trouble_of(deployment: Deployment) -> tuple[bool, str]:
 
 
 def _restless(deployment: Deployment, row: Allocation) -> str:
-    text = f"{row} has ended {count(row.early_ends, 'time')} in a row before it was up"
+    text = f"{row} has ended {format_count(row.early_ends, 'time')} in a row before it was up"
     if deployment.reason.startswith(f"{text}, most recently: "):
         return deployment.reason  # while the allocation runs, its row does not hold the cause of its last end
     ended = (

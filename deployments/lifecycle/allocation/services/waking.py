@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Final
 from uuid import UUID
 
-from node.wake import node_queue, wake
+from node.wake import enqueue_on_commit, format_node_queue
 
 SYNC: Final = "workers.tasks.execute.sync"
 
@@ -18,4 +18,4 @@ def wake_nodes(changed: Iterable[tuple[UUID, str]], task: str = SYNC) -> None:
     for node_id, deployment_id in changed:
         deployments[node_id].add(deployment_id)
     for node_id, keys in deployments.items():
-        wake(task, *sorted(keys), queue=node_queue(node_id))
+        enqueue_on_commit(task, *sorted(keys), queue=format_node_queue(node_id))

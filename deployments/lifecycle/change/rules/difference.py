@@ -13,7 +13,7 @@ from deployments.spec.ensemble.document import ensemble_document
 from deployments.spec.ensemble.model import START_FIRST, AllocationType, Ensemble, UpdateSpec
 from deployments.spec.ensemble.workload.build import BUILD
 from deployments.storage.image.rules import PULLED
-from node.machine.rules.binding import written
+from node.machine.rules.binding import format_port_binding
 
 
 class Fate(StrEnum):
@@ -143,7 +143,7 @@ def _own(ensemble: Ensemble, wanted: Wanted) -> dict[str, Any]:
     for inner in ("revision", "copy_of"):
         document.pop(inner, None)
     ports = [
-        f"{written(port.address, port.public)}:{port.private}/{port.protocol}"
+        f"{format_port_binding(port.address, port.public)}:{port.private}/{port.protocol}"
         for port in node.ports_by_allocation.get(spec.name, ())
     ]
     return {

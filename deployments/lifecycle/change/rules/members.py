@@ -15,8 +15,8 @@ from deployments.spec.ensemble.secrets import LOGIN, MEMBER, VARIABLES
 from deployments.spec.ensemble.text.placeholders import SECRET
 from deployments.spec.ensemble.workload.files import FILES, MODIFIED
 from node.logger.rules.lines import HIDDEN
-from node.machine.rules.quantities import show_bytes
-from node.pages.rules.formats import span
+from node.machine.rules.quantities import format_byte_size
+from node.pages.rules.formats import format_time_span
 
 Path = tuple[str, ...]
 VALUE_MAX: Final = 200
@@ -122,9 +122,9 @@ def _text(path: Path, value: Any) -> str:
     if not _CONTENTS.isdisjoint((path[0], path[-1])) or (_PRIVATE.search(path[-1]) and not names_a_secret):
         return HIDDEN
     if isinstance(value, int) and path[-1] in ("size", "shm_size"):
-        return show_bytes(value)
+        return format_byte_size(value)
     if isinstance(value, int) and _TIMES.fullmatch(".".join(path)):
-        return span(value / 1e9)
+        return format_time_span(value / 1e9)
     if isinstance(value, list) and all(isinstance(item, str) for item in value):
         value = (
             shlex.join(value) if path[-1] in ("cmd", "entrypoint", "exec", "command") else ", ".join(value)

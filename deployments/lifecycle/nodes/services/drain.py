@@ -21,7 +21,7 @@ def node_drain(
     """Begin to drain the node; with `stop`, shut down its deployments with services and return their number."""
     node = call.node
     until = None if notice_s is None else call.now + timedelta(seconds=notice_s)
-    drain.drain(
+    drain.mark_node_draining(
         node, reason=reason, actor=call.invoker.did, now=call.now, move=move or until is not None, until=until
     )
     if not stop:

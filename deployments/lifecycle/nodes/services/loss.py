@@ -25,15 +25,15 @@ from deployments.services.stop import ADVANCE
 from deployments.services.timeline import announce, record
 from deployments.services.unconfirmed_ends import confirm_ends_on
 from node.models import Node
-from node.wake import wake
+from node.wake import enqueue_on_commit
 from node.workers.downtime import record_downtime
-from node.workers.selectors import PATIENCE
-from node.workers.services import beat, newly_lost
+from node.workers.selectors import NODE_LOST_TIMEOUT
+from node.workers.services import mark_lost_nodes, record_heartbeat
 
 
 def note_lost_nodes(now: datetime) -> list[Node]:
     """Return the nodes that are newly lost, after noting that on the timelines of their deployments."""
-    found = newly_lost(now)
+    found = mark_lost_nodes(now)
     for node in found:
         note_node_lost(node)
     return found
@@ -41,11 +41,11 @@ def note_lost_nodes(now: datetime) -> list[Node]:
 
 def node_beat(node: Node, now: datetime, *, starting: bool = False) -> bool:
     """Note a report of the node's worker; return whether the node was lost before, which timelines then show."""
-    if node.last_seen_at is not None and now - node.last_seen_at > PATIENCE:
+    if node.last_seen_at is not None and now - node.last_seen_at > NODE_LOST_TIMEOUT:
         if not starting:  # containers outlive a worker that is only stopped
             exclude_suspend(node, node.last_seen_at, now)
         record_downtime(node, node.last_seen_at, now)
-    back = beat(node, now, starting=starting)
+    back = record_heartbeat(node, now, starting=starting)
     node.last_seen_at = now
     if back:
         note_node_back(node)
@@ -82,7 +82,7 @@ def review_work_on(node: Node) -> None:
     live = Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)
     # The caller may hold the lock of one of them, so this takes no locks.
     if keys := set(live.values_list("deployment", flat=True)):
-        wake(ADVANCE, *sorted(keys), queue="orchestrator")
+        enqueue_on_commit(ADVANCE, *sorted(keys), queue="orchestrator")
 
 
 def not_redeployed(node: Node) -> set[str]:

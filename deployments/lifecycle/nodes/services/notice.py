@@ -18,7 +18,7 @@ from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.services.timeline import announce, record
 from deployments.spec.ensemble.model import AllocationType
-from node.capability.rules.preferences import GUEST_HOURS, closes_at
+from node.capability.rules.preferences import GUEST_HOURS, find_next_closing
 from node.models import Node
 
 
@@ -41,7 +41,7 @@ def _notices(node: Node, now: datetime) -> list[Notice]:
             Notice(whom, f"{node.name} is being drained, and its work has to leave{until}", node.vacate_by)
         )
     setting = node.preferences.get(GUEST_HOURS)
-    ends_at = closes_at(setting, now) if setting else None
+    ends_at = find_next_closing(setting, now) if setting else None
     if ends_at is not None and (ends_at - now).total_seconds() <= setting["notice_s"]:
         when = f"from {ends_at:%a %H:%M %Z}" if ends_at > now else "now"
         found.append(

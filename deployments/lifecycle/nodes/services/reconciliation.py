@@ -11,7 +11,7 @@ from deployments.models import Allocation
 from deployments.placement.bids.services.locks import PREFIX
 from deployments.rules import states
 from node.machine.services import ledger
-from node.machine.services.hardware import node_event
+from node.machine.services.hardware import record_node_event
 from node.models import Node, PortReservation, Reservation
 
 
@@ -31,7 +31,7 @@ def leftovers_mend(node: Node, now: datetime) -> list[str]:
         gone = gone.exclude(allocation_id__in=kept.values("allocation_id"))
         stray |= set(gone.values_list("allocation_id", flat=True))
     if stray:
-        ledger.release(stray)
+        ledger.release_reservations(stray)
     repairs = [f"{key} has ended or is gone: its resources are freed" for key in sorted(stray)]
     counted = Reservation.objects.filter(node=node).values("allocation_id")
     uncounted = alive.filter(status=Allocation.Status.RUNNING, started_at__lt=old).exclude(pk__in=counted)
@@ -39,7 +39,7 @@ def leftovers_mend(node: Node, now: datetime) -> list[str]:
         _count(node, allocation)
         repairs.append(f"{allocation.pk} runs without a line in the ledger: it is counted again")
     for text in repairs:
-        node_event(node, "ledger", text)
+        record_node_event(node, "ledger", text)
     return repairs
 
 

@@ -21,14 +21,14 @@ from deployments.services.stop import ADVANCE, fail_ask
 from deployments.services.timeline import record
 from deployments.services.unconfirmed_ends import confirm_ends_on
 from node.actors.registry import Call
-from node.hosts.selectors import leader_node
-from node.hosts.services import host_remove
-from node.machine.services.hardware import node_event
-from node.machine.services.kept import kept_drop
+from node.hosts.selectors import get_leader_node
+from node.hosts.services import remove_host
+from node.machine.services.hardware import record_node_event
+from node.machine.services.kept_containers import remove_kept_containers
 from node.models import Node, Onboarding
-from node.wake import wake
-from node.workers.selectors import away_since
-from node.workers.services import leave
+from node.wake import enqueue_on_commit
+from node.workers.selectors import find_absence_start
+from node.workers.services import mark_node_offline
 
 
 def node_give_up(call: Call, *, force: bool) -> int:
@@ -53,15 +53,15 @@ def node_give_up(call: Call, *, force: bool) -> int:
         _allocation_end(row, call, fails=row.pk in staying)
     confirm_ends_on(node, f"it counts as stopped, because {node.name} was given up")
     with transaction.atomic():
-        host_remove(node)
-        leave(node, call.now)
+        remove_host(node)
+        mark_node_offline(node, call.now)
         Node.objects.filter(pk=node.pk).update(removed_at=call.now)
         Onboarding.objects.filter(node=node).delete()
-        kept_drop(node=node)
-        node_event(node, "presence", "given up: it is not expected back", actor=call.invoker.did)
+        remove_kept_containers(node=node)
+        record_node_event(node, "presence", "given up: it is not expected back", actor=call.invoker.did)
     # Only now may backups take the place of its volumes.
     for key in {row.deployment_id for row in left}:
-        wake(ADVANCE, key, queue="orchestrator")
+        enqueue_on_commit(ADVANCE, key, queue="orchestrator")
     return len(left)
 
 
@@ -89,14 +89,14 @@ def _allocation_end(row: Allocation, call: Call, *, fails: bool) -> None:
 
 
 def _refuse(node: Node, call: Call) -> None:
-    if node.pk == leader_node().pk:
+    if node.pk == get_leader_node().pk:
         raise Refusal(
             "own_site",
             f"{node.name} is the host node of the site",
             status=409,
             hint="name a worker node; with several hosts, hand the lead over first",
         )
-    if node.last_seen_at is not None and away_since(node, call.now) is None:
+    if node.last_seen_at is not None and find_absence_start(node, call.now) is None:
         raise Refusal(
             "node_is_there",
             f"the worker of {node.name} runs",

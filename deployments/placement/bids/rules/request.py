@@ -29,11 +29,11 @@ from deployments.spec.ensemble.secrets import secrets_of
 from deployments.spec.ensemble.workload.machine import KVM, UEFI
 from deployments.spec.ensemble.workload.model import CONTAINER_OPTIONS, FEATURES_SINCE
 from deployments.storage.image.rules import FETCH
-from node.allowance.rules import UNNAMED, WITH_PATH, name_of
-from node.capability.rules.money import Money, Unclear
+from node.allowance.rules import UNNAMED, WITH_PATH, parse_allowance_name
+from node.capability.rules.money import InvalidSettingError, Money
 from node.machine.rules.engines import LINKS, SUBPATHS
 from node.machine.rules.gpus import NVIDIA
-from node.machine.rules.resources import Resources, sum_of
+from node.machine.rules.resources import Resources, sum_resource_amounts
 from node.machine.rules.succession import ANYBODY, Claimant
 
 # Sites before this release cannot change a part.
@@ -132,7 +132,7 @@ class RequestedNode:
         return {
             "NodeID": self.name,
             "Executors": sorted({name for name, _ in self.executors}),
-            "Resources": sum_of(self.parts).document(),
+            "Resources": sum_resource_amounts(self.parts).document(),
             "Location": dict(self.location),
             "PublicPorts": {"Static": list(self.static_ports), "Dynamic": self.dynamic_ports},
             "GeneralRequirements": {"PrivilegedDocker": self.privileged},
@@ -143,7 +143,8 @@ class RequestedNode:
 
     def _allowance_names(self) -> list[str]:
         return sorted(
-            {name_of(item) for item, _ in (*self.allowances, *self.unmounted)} | self.later_features
+            {parse_allowance_name(item) for item, _ in (*self.allowances, *self.unmounted)}
+            | self.later_features
         )
 
     @classmethod
@@ -346,7 +347,7 @@ def derive_bid_resources(spec: AllocationSpec) -> Resources:
 
 def needed_by_node(spec: NodeSpec, ensemble: Ensemble) -> Resources:
     """Return the resources that all allocations of an ensemble node need together."""
-    return sum_of([needed(ensemble.allocations[name].resources) for name in spec.allocations])
+    return sum_resource_amounts([needed(ensemble.allocations[name].resources) for name in spec.allocations])
 
 
 def named_ports(spec: NodeSpec, allocation: str) -> tuple[int, ...]:
@@ -417,7 +418,7 @@ def price_of(metadata: Mapping[str, str]) -> Money | None:
     """Return the offered price per hour (`price`, such as `0.50 EUR`); None if it is missing or invalid."""
     try:
         return Money.parse(str(metadata.get("price", "")))
-    except Unclear:
+    except InvalidSettingError:
         return None
 
 

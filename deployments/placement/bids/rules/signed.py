@@ -18,8 +18,8 @@ from typing import Any, Final, NamedTuple
 from capabilities.key.rules.keys import PrivateKey, PublicKey
 from capabilities.rules import gojson
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.handle import Handle, HandleFault
-from node.capability.rules.location import Coordinates, coordinates_read
+from node.actors.rules.handle import Handle, HandleError
+from node.capability.rules.location import Coordinates, parse_coordinates
 
 BID_PREFIX: Final = b"dms-bid-"
 TERMS_PREFIX: Final = b"dms-bid-terms-"
@@ -132,7 +132,7 @@ class Terms:
             valid_until=datetime.fromisoformat(until) if until else None,
             free=_amounts(body.get("Free")),
             beside=_reasons(body.get("Beside")),
-            coordinates=coordinates_read(body["Coordinates"]) if body.get("Coordinates") else None,
+            coordinates=parse_coordinates(body["Coordinates"]) if body.get("Coordinates") else None,
             guests=str(body.get("Guests") or "")[:40],
             default_rights=body.get("DefaultRights") is True,
             router=str(body.get("Router") or "").replace("\x00", "")[:64],
@@ -174,7 +174,7 @@ def bid_sign(
         "Peer": peer,
         "PubAddress": terms.host,
         "Location": {str(name): str(value) for name, value in location.items()},
-        "Handle": Handle.of_did(did).document(),
+        "Handle": Handle.from_did(did).document(),
         "PromiseBid": False,
         "Signature": "",
     }
@@ -202,7 +202,7 @@ def refusal_sign(
         "Nonce": nonce,
         "Peer": peer,
         "Location": {str(name): str(value) for name, value in location.items()},
-        "Handle": Handle.of_did(did).document(),
+        "Handle": Handle.from_did(did).document(),
         "Reasons": reasons,
         "Signature": "",
     }
@@ -235,7 +235,7 @@ def answer_read(document: Any, *, ensemble_id: str, nonce: int, keys: Mapping[st
         )
         _round(more, nonce)
         return _answer(body, document, Terms.parse(more), ())
-    except (KeyError, TypeError, ValueError, AttributeError, HandleFault) as fault:
+    except (KeyError, TypeError, ValueError, AttributeError, HandleError) as fault:
         raise _bad(f"{type(fault).__name__}: {fault}"[:200]) from None
 
 

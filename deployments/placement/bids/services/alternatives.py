@@ -16,8 +16,8 @@ from deployments.placement.bids.services.preferences import OwnerPreferences
 from deployments.rules.reasons import Line
 from node.machine.rules.hardware import UsageDocument
 from node.machine.rules.resources import Resources
-from node.machine.services.capacity import Fitting
-from node.machine.services.ledger import NOBODY_AHEAD, Ahead
+from node.machine.services.capacity import CapacityChecker
+from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
 from node.models import Node
 
 # Checks on amounts that a bid states as free.
@@ -43,7 +43,7 @@ def alternatives(
     found: Mapping[str, Sequence[Line]],
     *,
     owner: Identity,
-    ahead: Ahead = NOBODY_AHEAD,
+    ahead: QueueAhead = NOBODY_AHEAD,
 ) -> Alternatives:
     """Return those ensemble nodes refused in `found` (from `bidding.offers`) that the node could run instead.
 
@@ -56,13 +56,13 @@ def alternatives(
     alike = len({_gpus(asked) for asked in requested.nodes if any(_gpus(asked))}) == 1
     told = TOGETHER | GPUS if alike else TOGETHER
     names, short = set(), False
-    fitting = Fitting(node, usage, ahead=ahead, claimant=requested.claimant)
+    fitting = CapacityChecker(node, usage, ahead=ahead, claimant=requested.claimant)
     preferences = OwnerPreferences(node, owner, requested)
     for asked in requested.on(node.pk).nodes:
         if refused := {one["check"] for one in found[asked.name]}:
             if not refused <= told:
                 continue
-            if preferences.reasons(asked) or fitting.lacks(
+            if preferences.reasons(asked) or fitting.list_shortages(
                 asked.parts, asked.static_ports, asked.dynamic_ports, own=asked.own, asker=owner
             ):
                 continue
@@ -70,7 +70,7 @@ def alternatives(
             short |= bool(refused & GPUS)
         preferences.take(asked)
         if not alike:
-            fitting.take([Resources(gpus=part.gpus) for part in asked.parts if part.gpus])
+            fitting.deduct_demands([Resources(gpus=part.gpus) for part in asked.parts if part.gpus])
     fits = sum(1 for asked in requested.nodes if not found[asked.name] and any(_gpus(asked)))
     return Alternatives(frozenset(names), fits if short else None)
 

@@ -25,17 +25,17 @@ from deployments.rules.reasons import Line
 from deployments.spec.ensemble.workload.machine import KVM
 from node.capability.rules.money import Rates
 from node.capability.rules.preferences import is_interruptible
-from node.capability.services import coordinates_of, place_of, rates_of
-from node.hosts.rules.lease import own_term
+from node.capability.services import find_node_coordinates, find_node_rates, place_of
+from node.hosts.rules.lease import get_own_leader_term
 from node.machine.rules.gpu_state import GpuState, GpuStatus
 from node.machine.rules.gpus import GpuTraits
 from node.machine.rules.ledger import UNITS
-from node.machine.rules.resources import Resources, sum_of
-from node.machine.services.capacity import Spare
+from node.machine.rules.resources import Resources, sum_resource_amounts
+from node.machine.services.capacity import SpareCapacity
 from node.models import BenchmarkRun, Node
 from node.peers.rules.multiaddr import is_multiaddr
-from node.peers.services.peers import told_addresses
-from node.selectors import busy_fraction, host_node
+from node.peers.services.peers import list_advertised_addresses
+from node.selectors import compute_cpu_busy_fraction, host_node
 
 # Units of `Terms.free` besides cores, memory and disk.
 PORTS = "ports"
@@ -53,7 +53,7 @@ class Bidder:
         ensemble_id: str,
         nonce: int,
         now: datetime,
-        spare: Spare,
+        spare: SpareCapacity,
         host: str,
         rights: Rights = Rights.TIGHT,
         contract: Contract | None = None,
@@ -69,7 +69,7 @@ class Bidder:
         self._until = now + timedelta(
             seconds=min(NUMBERS.bid_lifetime_s, lock_s(node) or NUMBERS.bid_lifetime_s)
         )
-        self._rates, self._contract = rates_of(node), contract
+        self._rates, self._contract = find_node_rates(node), contract
         if contract and (rates := self._rates):
             self._rates = Rates(currency=rates.currency, volume=rates.volume) if rates.volume else None
         self._load = _load(node)
@@ -93,8 +93,8 @@ class Bidder:
         free = self._spare | port_units(asked.static_ports)
         if gpu_nodes is not None:
             free[GPU_NODES] = gpu_nodes
-        needed = sum_of(asked.parts)
-        price = self._rates.hour(needed) if self._rates else None
+        needed = sum_resource_amounts(asked.parts)
+        price = self._rates.compute_hourly_price(needed) if self._rates else None
         if self._contract:
             price = hour_under(self._contract.paper.terms.payment_details, asked.parts)
         return Terms(
@@ -108,7 +108,7 @@ class Bidder:
             valid_until=self._until,
             free=free,
             beside=tuple(beside),
-            coordinates=coordinates_of(self.node),
+            coordinates=find_node_coordinates(self.node),
             guests=_guests(self.node) if "vm" in dict(asked.executors) else "",
             default_rights=self._rights.are_default,
             router=self.node.router_engine,
@@ -192,15 +192,17 @@ def hosts_of(nodes: Iterable[Node], host: Node | None = None) -> dict[UUID, str]
     """
     host = host or host_node()
     found = {node.pk: str(node.hardware.get("address") or "") for node in nodes}
-    if host.pk in found and not own_term():  # the address of a site with several hosts is not one machine's
-        told = next((address for address in told_addresses() if not is_multiaddr(address)), "")
+    if (
+        host.pk in found and not get_own_leader_term()
+    ):  # the address of a site with several hosts is not one machine's
+        told = next((address for address in list_advertised_addresses() if not is_multiaddr(address)), "")
         found[host.pk] = urlsplit(told).hostname or found[host.pk]
     return found
 
 
 @read_once
 def _load(node: Node) -> float | None:
-    return busy_fraction(node, timezone.now())
+    return compute_cpu_busy_fraction(node, timezone.now())
 
 
 @read_once

@@ -29,14 +29,14 @@ from deployments.spec.ensemble.effects import UNMOUNTED
 from deployments.spec.ensemble.model import EGRESS, Ensemble
 from deployments.spec.ensemble.workload.machine import ALONE, KVM, UEFI
 from deployments.spec.ensemble.workload.options import architecture_of
-from node.allowance.services import allowed_to, way_to
-from node.capability.rules.location import continent_of
-from node.capability.services import place_of, source_of
-from node.firewall.declining import firewall_reasons
-from node.machine.rules.engines import INABILITIES
+from node.allowance.services import build_allowance_hint, load_allowance_names
+from node.capability.rules.location import normalize_continent
+from node.capability.services import describe_location_source, place_of
+from node.firewall.decline_reasons import list_firewall_decline_reasons
+from node.machine.rules.engines import ENGINE_LIMITATIONS
 from node.machine.rules.hardware import UsageDocument
-from node.machine.services.capacity import Fitting
-from node.machine.services.ledger import NOBODY_AHEAD, Ahead
+from node.machine.services.capacity import CapacityChecker
+from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
 from node.models import Node
 
 __all__ = ["demand_of", "location_reasons", "needed", "needed_by_node", "offers"]
@@ -70,19 +70,19 @@ def offers(
     usage: UsageDocument | None,
     *,
     owner: Identity,
-    ahead: Ahead = NOBODY_AHEAD,
+    ahead: QueueAhead = NOBODY_AHEAD,
     empty: bool = False,
-    fitting: Fitting | None = None,
+    fitting: CapacityChecker | None = None,
 ) -> dict[str, list[Line]]:
     """Return for each ensemble node every reason why this node cannot run it; without a reason, the node bids.
 
-    `usage`, `ahead` and `empty` are those of `Fitting`; `fitting` is an unused one of this node, if the caller has one.
+    `usage`, `ahead` and `empty` are those of `CapacityChecker`; `fitting` is an unused one of this node, if the caller has one.
     A reason is marked as passing if an empty node would not give it.
     """
-    fitting = fitting or Fitting(node, usage, ahead=ahead, empty=empty, claimant=requested.claimant)
+    fitting = fitting or CapacityChecker(node, usage, ahead=ahead, empty=empty, claimant=requested.claimant)
     found = _offers(node, requested, fitting, owner=owner, empty=empty)
     if any(found.values()) and not empty:
-        lasting = _offers(node, requested, Fitting(node, empty=True), owner=owner, empty=True)
+        lasting = _offers(node, requested, CapacityChecker(node, empty=True), owner=owner, empty=True)
         for name, lines in found.items():
             stays = {(one["check"], one["path"]) for one in lasting[name]}
             for one in lines:
@@ -93,7 +93,7 @@ def offers(
 def _offers(
     node: Node,
     requested: Requested,
-    fitting: Fitting,
+    fitting: CapacityChecker,
     *,
     owner: Identity,
     empty: bool,
@@ -103,7 +103,7 @@ def _offers(
     for asked in requested.on(node.pk).nodes:
         reasons = _refusals(node, asked, requested.excluded, owner)
         reasons += preferences.reasons(asked)
-        reasons += fitting.lacks(
+        reasons += fitting.list_shortages(
             asked.parts, asked.static_ports, asked.dynamic_ports, own=asked.own, asker=owner
         )
         if (
@@ -114,7 +114,7 @@ def _offers(
             reasons += (replace(asked.volume_reason, check=VOLUME_HERE),)
         found[asked.name] = [line(item, subject=asked.name, peer=node.name) for item in reasons]
         if not reasons:
-            fitting.take(asked.parts, asked.static_ports, asked.dynamic_ports)
+            fitting.deduct_demands(asked.parts, asked.static_ports, asked.dynamic_ports)
             preferences.take(asked)
     return found
 
@@ -152,8 +152,12 @@ def _refusals(
     if not asked.peer or asked.volume_reason:
         reasons += location_reasons(node, asked.name, asked.location)
     if asked.allowances:
-        reasons += lacking(asked.allowances, allowed_to(node, owner), way_to(node, owner))
-    reasons += firewall_reasons(node, owner, asked.executors, sealed=EGRESS in asked.later_features)
+        reasons += lacking(
+            asked.allowances, load_allowance_names(node, owner), build_allowance_hint(node, owner)
+        )
+    reasons += list_firewall_decline_reasons(
+        node, owner, asked.executors, sealed=EGRESS in asked.later_features
+    )
     for kind, path in asked.unmounted:
         why, instead = UNMOUNTED[kind]
         reasons.append(Reason("volume", why, path, needed=kind, available="local", hint=instead))
@@ -178,7 +182,7 @@ def _refusals(
             reasons.append(Reason("executor", message, path, needed=executor, hint=hint))
     for ability, path in asked.abilities:
         if ability in node.executors.get("docker", {}).get("cannot", ()):
-            lack = INABILITIES[ability]
+            lack = ENGINE_LIMITATIONS[ability]
             reasons.append(Reason("engine", lack.what, path, needed=ability, hint=lack.hint))
     return (*reasons, *_platforms(node, asked))
 
@@ -222,7 +226,7 @@ def _platforms(node: Node, asked: RequestedNode) -> Iterator[Reason]:
 
 
 def _place(key: str, value: object) -> str:
-    return continent_of(str(value)) if key == "continent" else str(value)
+    return normalize_continent(str(value)) if key == "continent" else str(value)
 
 
 def location_reasons(node: Node, name: str, constraint: Mapping[str, Any]) -> Sequence[Reason]:
@@ -237,7 +241,8 @@ def location_reasons(node: Node, name: str, constraint: Mapping[str, Any]) -> Se
         )
 
     here = (
-        ", ".join(str(value) for value in place.values() if value) or f"unknown: {source_of(node)['detail']}"
+        ", ".join(str(value) for value in place.values() if value)
+        or f"unknown: {describe_location_source(node)['detail']}"
     )
     accept, reject = constraint.get("accept") or [], constraint.get("reject") or []
     if accept and not any(satisfies(item) for item in accept):

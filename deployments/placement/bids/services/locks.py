@@ -14,9 +14,9 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Reason
 from deployments.models import BidRequest
 from deployments.placement.bids.rules.request import RequestedNode
-from node.machine.rules.resources import Shortage
+from node.machine.rules.resources import ShortageError
 from node.machine.rules.succession import NO_PREDECESSORS, Predecessors
-from node.machine.services.ledger import LedgerItem, commit, lock_all, release
+from node.machine.services.ledger import LedgerItem, commit, lock_all_ledgers, release_reservations
 from node.models import Node, Reservation
 
 # The id of an allocation begins with its ensemble's id, so it never begins like this.
@@ -56,7 +56,7 @@ def bid_lock(
             expires_at=now + timedelta(seconds=locked_s),
             predecessors=predecessors,
         )
-    except Shortage as shortage:
+    except ShortageError as shortage:
         return shortage.reasons
     return ()
 
@@ -67,6 +67,6 @@ def bid_unlock(owner: Identity, ensemble_id: str) -> None:
         owner=owner, deployment_id=ensemble_id, allocation_id__startswith=PREFIX
     )
     if rows.exists() or Node.objects.filter(preferences__has_key="lock_bids").exists():
-        lock_all()  # before their lines, or this could deadlock with a commit
+        lock_all_ledgers()  # before their lines, or this could deadlock with a commit
     if ids := list(rows.values_list("allocation_id", flat=True)):
-        release(ids)
+        release_reservations(ids)

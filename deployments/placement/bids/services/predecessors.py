@@ -13,9 +13,9 @@ from deployments.models import Allocation, AllocationSample, BidRequest, Deploym
 from deployments.placement.bids.rules.request import PREDECESSORS_MAX, OutdatedThere, Requested
 from deployments.rules import states
 from node.machine.rules.resources import Gpu, Resources
-from node.machine.rules.succession import Claimant, Holder, Predecessors
+from node.machine.rules.succession import Claimant, LedgerHolder, Predecessors
 from node.models import Peer
-from node.volume.people import person_key
+from node.volume.person_keys import derive_person_key
 
 # The first release whose bid request has the members `Predecessors`, `Person` and `Outdated`.
 PREDECESSORS_SINCE: Final = "0.3.0"
@@ -48,7 +48,7 @@ def claimant_for(
 ) -> Claimant:
     """Return the claimant with these predecessors and outdated instances, and the newest samples of what they use."""
     if not predecessors and not outdated:
-        return Claimant(Holder(owner_id, deployment_id))
+        return Claimant(LedgerHolder(owner_id, deployment_id))
     newest = AllocationSample.objects.filter(allocation=OuterRef("pk"), attempt=OuterRef("attempt")).order_by(
         "-at"
     )
@@ -61,7 +61,9 @@ def claimant_for(
             "allocation_id", "ram_used_bytes", "gpus", "allocation__granted__gpus"
         )
     }
-    return Claimant(Holder(owner_id, deployment_id), Predecessors(frozenset(predecessors), in_use, outdated))
+    return Claimant(
+        LedgerHolder(owner_id, deployment_id), Predecessors(frozenset(predecessors), in_use, outdated)
+    )
 
 
 def beside_own(
@@ -95,17 +97,21 @@ def _vram_in_use(granted: Sequence[Mapping[str, Any]], sampled: Sequence[Mapping
 
 def predecessors_at(owner: Identity, predecessors: Collection[str], peer: Peer) -> dict[str, Any]:
     """Return the members of a bid request that name the predecessors on one site; empty if it has or knows none."""
-    if not predecessors or not peer.reaches(PREDECESSORS_SINCE):
+    if not predecessors or not peer.has_min_release(PREDECESSORS_SINCE):
         return {}
     rows = Allocation.objects.filter(deployment__in=predecessors, owner=owner, node__site=peer.did)
     there = rows.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("deployment_id", flat=True)
     ids = sorted(set(there))[:PREDECESSORS_MAX]
-    return {"Predecessors": ids, "Person": person_key(owner.did, peer.did)} if ids else {}
+    return {"Predecessors": ids, "Person": derive_person_key(owner.did, peer.did)} if ids else {}
 
 
 def outdated_at(outdated: Mapping[str, OutdatedThere], peer: Peer) -> dict[str, OutdatedThere]:
     """Return the member of a bid request that names the outdated instances on a site, if that has and knows any."""
-    return {OUTDATED: outdated[peer.did]} if peer.did in outdated and peer.reaches(PREDECESSORS_SINCE) else {}
+    return (
+        {OUTDATED: outdated[peer.did]}
+        if peer.did in outdated and peer.has_min_release(PREDECESSORS_SINCE)
+        else {}
+    )
 
 
 def predecessors_named(request: BidRequest, peer: Peer) -> dict[str, Any]:

@@ -11,13 +11,13 @@ from capabilities.rules.refusal import Reason
 from deployments.billing.cost.services.cover import Cover
 from deployments.placement.bids.rules.request import Requested, RequestedNode
 from deployments.remote.lending.pauses import find_refusal_reason, list_pauses_for
-from node.capability.rules.preferences import Facts, compare
-from node.machine.rules.resources import Resources, sum_of
-from node.machine.services.balance import account_of
-from node.machine.services.kept import kept_bytes
+from node.capability.rules.preferences import WorkRequestFacts, compare
+from node.machine.rules.resources import Resources, sum_resource_amounts
+from node.machine.services.balance import build_ledger_account
+from node.machine.services.kept_containers import sum_kept_container_bytes
 from node.models import Node, Reservation
-from node.selectors import onboarded
-from node.volume.services import volumes_bytes
+from node.selectors import find_onboarded_resources
+from node.volume.services import sum_settled_volume_bytes
 
 
 class OwnerPreferences:
@@ -32,15 +32,22 @@ class OwnerPreferences:
         if node.preferences:
             used = []
             if not empty:
-                account = account_of(Reservation.objects.filter(node=node, owner=owner), timezone.now())
-                used.append(account.beside(requested.claimant).held())
-                used.append(Resources(disk_bytes=volumes_bytes(node, owner) + kept_bytes(node, owner=owner)))
-            self._facts = Facts(
+                account = build_ledger_account(
+                    Reservation.objects.filter(node=node, owner=owner), timezone.now()
+                )
+                used.append(account.filter_concurrent(requested.claimant).compute_peak_held())
+                used.append(
+                    Resources(
+                        disk_bytes=sum_settled_volume_bytes(node, owner)
+                        + sum_kept_container_bytes(node, owner=owner)
+                    )
+                )
+            self._facts = WorkRequestFacts(
                 owner=owner.did,
                 executors=frozenset(),
                 needed=Resources(),
-                held=sum_of(used),
-                onboarded=onboarded(node) or Resources(),
+                held=sum_resource_amounts(used),
+                onboarded=find_onboarded_resources(node) or Resources(),
                 offered=requested.price,
                 foreign=owner.kind == Identity.Kind.PEER,
                 under_contract=bool(self._cover.contract or self._cover.against),
@@ -59,11 +66,13 @@ class OwnerPreferences:
         if not self._node.preferences:
             return found
         executors = frozenset(name for name, _ in asked.executors)
-        facts = replace(self._facts, needed=sum_of([self._taken, *asked.parts]), executors=executors)
-        return (*found, *compare(self._node.preferences, facts, passing=not self._empty))
+        facts = replace(
+            self._facts, needed=sum_resource_amounts([self._taken, *asked.parts]), executors=executors
+        )
+        return (*found, *compare(self._node.preferences, facts, include_temporary=not self._empty))
 
     def take(self, asked: RequestedNode) -> None:
         """Count an ensemble node as taken, for the checks that follow."""
         self._cover.take(asked.parts)
         if self._node.preferences:
-            self._taken = sum_of([self._taken, *asked.parts])
+            self._taken = sum_resource_amounts([self._taken, *asked.parts])

@@ -35,18 +35,18 @@ from deployments.remote.rules.offline import OFFLINE_SINCE
 from deployments.rules import states
 from deployments.rules.paths import COMMIT, PART
 from deployments.rules.reasons import Line, complete, line
-from node.capability.rules.money import money_or_none
+from node.capability.rules.money import parse_money_or_none
 from node.capability.rules.preferences import get_offline_limit_s
 from node.machine.rules.hardware import UsageDocument
-from node.machine.services.capacity import Fitting
+from node.machine.services.capacity import CapacityChecker
 from node.machine.services.hardware import usage_of
-from node.machine.services.ledger import NOBODY_AHEAD, Ahead
+from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
 from node.models import Node, Peer
 from node.outside import OUTSIDE
-from node.peers.selectors.agreements import allowed_at, may_ask
-from node.peers.selectors.names import SiteNames, site_name
-from node.peers.services.host import host_up
-from node.peers.services.remote_nodes import node_learn, peer_keys
+from node.peers.selectors.agreements import has_portable_delegation, list_sites_allowing
+from node.peers.selectors.names import SiteNames, get_site_name
+from node.peers.services.host import is_p2p_host_up
+from node.peers.services.remote_nodes import map_peer_signing_keys, upsert_remote_node
 
 REQUEST = "/dms/deployment/request"
 COLLECT = "workers.tasks.rounds.collect"
@@ -62,7 +62,7 @@ def round_open(
     requested: Requested,
     usage: UsageDocument | None,
     now: datetime,
-    ahead: Ahead = NOBODY_AHEAD,
+    ahead: QueueAhead = NOBODY_AHEAD,
     *,
     standby: str = "",
 ) -> tuple[BidRequest, list[Bid]]:
@@ -77,7 +77,7 @@ def round_open(
     asked, silent = sites_to_ask(requested, (_without_parts() if standby else {}) | without)
     if standby:
         silent = {did: why for did, why in silent.items() if why != EXCLUDED}  # it is there already
-    others = asked or (silent and OUTSIDE.network is not None and host_up())
+    others = asked or (silent and OUTSIDE.network is not None and is_p2p_host_up())
     own_only = allowed_sites_of(deployment).own_only if asked or silent else ""
     if own_only:
         asked, silent, others = [], dict.fromkeys((*asked, *silent), own_only), False
@@ -117,21 +117,21 @@ def own_answers(
     *,
     owner: Identity,
     now: datetime,
-    ahead: Ahead = NOBODY_AHEAD,
+    ahead: QueueAhead = NOBODY_AHEAD,
 ) -> list[Bid]:
     """Return the signed bids and refusals of this site's nodes, not yet stored."""
     oldest = first_nodes()
     bids, enough = list[Bid](), bids_enough(requested, oldest)
     contract = Cover.of(owner, requested.contracts, now).contract
     asking_site = Peer.objects.filter(did=request.site).only("version").first() if request.site else None
-    knows_limit = asking_site is not None and asking_site.reaches(OFFLINE_SINCE)
+    knows_limit = asking_site is not None and asking_site.has_min_release(OFFLINE_SINCE)
     for node in answering(requested, oldest):
         host = oldest[0]
         # `usage` was measured on the host node; for the others the last sample counts.
         measured = (usage or usage_of(node)) if node == host else None
-        first = ahead if node == host else ahead.on(node)
-        fitting = Fitting(node, measured, ahead=first, claimant=requested.claimant)
-        spare = fitting.spare(own=not request.site)
+        first = ahead if node == host else ahead.get_for_node(node)
+        fitting = CapacityChecker(node, measured, ahead=first, claimant=requested.claimant)
+        spare = fitting.compute_spare_capacity(own=not request.site)
         bidder = Bidder(
             node,
             request.ensemble_id,
@@ -199,15 +199,15 @@ def sites_to_ask(
     if not (peers := _peers()):
         return [], {}
     now_ns = time.time_ns()
-    allowed = allowed_at(REQUEST, now_ns)
+    allowed = list_sites_allowing(REQUEST, now_ns)
     # Two sites without an agreement may work for each other if a third site let both into its network.
-    by_others = may_ask(REQUEST, now_ns)
+    by_others = has_portable_delegation(REQUEST, now_ns)
     later = sorted(requested.later_features)
     asked, silent = [], {}
     pins = {node.peer for node in requested.nodes}
     providers = Providers(requested.contracts)
     for peer in peers:
-        ids = set(peer_keys(peer))
+        ids = set(map_peer_signing_keys(peer))
         if "" not in pins and not pins & ids:
             continue
         if ids <= requested.excluded:
@@ -218,7 +218,9 @@ def sites_to_ask(
             silent[peer.did] = without[peer.did]
         elif why := providers.bars(peer.did, pinned=bool(pins & ids)):
             silent[peer.did] = why
-        elif peer.greeted_at and (unknown := [one for one in later if not peer.reaches(LATER_FEATURES[one])]):
+        elif peer.greeted_at and (
+            unknown := [one for one in later if not peer.has_min_release(LATER_FEATURES[one])]
+        ):
             runs = f"release {peer.version}" if peer.version else "an earlier release"
             needed = ", ".join(f"{one} needs release {LATER_FEATURES[one]}" for one in unknown)
             silent[peer.did] = f"it runs {runs}, and {needed}"
@@ -255,25 +257,25 @@ def _lately(part: Part) -> bool:
 def changes_parts(site: str) -> bool:
     """Say whether a site runs a release that can change a part, and this site's tokens let it ask for that."""
     peer = Peer.objects.filter(did=site).only("version").first()
-    if peer is None or not peer.reaches(PARTS_SINCE):
+    if peer is None or not peer.has_min_release(PARTS_SINCE):
         return False
     now_ns = time.time_ns()
     # A token may name only the messages of earlier releases.
-    return site in allowed_at(PART, now_ns) or (
-        site not in allowed_at(COMMIT, now_ns) and may_ask(PART, now_ns)
+    return site in list_sites_allowing(PART, now_ns) or (
+        site not in list_sites_allowing(COMMIT, now_ns) and has_portable_delegation(PART, now_ns)
     )
 
 
 def _without_parts() -> dict[str, str]:
     """Return the sites that prepare nothing, as their tokens name only the messages of earlier releases."""
     now_ns = time.time_ns()
-    sites = set(allowed_at(COMMIT, now_ns)).difference(allowed_at(PART, now_ns))
+    sites = set(list_sites_allowing(COMMIT, now_ns)).difference(list_sites_allowing(PART, now_ns))
     return dict.fromkeys(sites, f"this site has no token that allows it to call {PART} there")
 
 
 def request_for(request: BidRequest, peer: Peer) -> dict[str, Any] | None:
     """Return the bid request for one site, without ensemble nodes pinned to others; None if none remains."""
-    ids = peer_keys(peer)
+    ids = map_peer_signing_keys(peer)
     listed = [item for item in request.request["Request"] if item["V1"].get("Peer", "") in {"", *ids}]
     return request.request | {"Request": listed} | predecessors_named(request, peer) if listed else None
 
@@ -286,7 +288,7 @@ def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
     allowed = allowed_sites_of(request.deployment) if request.deployment else AllowedSites()
     faults: list[str] = []
     names = {item["V1"]["NodeID"]: item["V1"].get("Peer", "") for item in request.request["Request"]}
-    keys, providers = peer_keys(peer), Providers(contracts_of(request.request))
+    keys, providers = map_peer_signing_keys(peer), Providers(contracts_of(request.request))
     nodes = ensemble_in(request.deployment.version_id).nodes if request.deployment else {}
     restoring = {name for name, spec in nodes.items() if spec.restores}
     listed = document.get("Bids") if isinstance(document, dict) else None
@@ -315,7 +317,7 @@ def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
         if not answer.reasons and (why := providers.bars_bid(peer.did, answer.terms.contract, pinned=pinned)):
             faults.append(why)
             continue
-        node = node_learn(peer, answer.peer, answer.handle, answer.location)
+        node = upsert_remote_node(peer, answer.peer, answer.handle, answer.location)
         if not answer.reasons and node.router_engine != answer.terms.router:
             node.router_engine = answer.terms.router
             Node.known.filter(pk=node.pk).update(router_engine=node.router_engine)
@@ -323,8 +325,10 @@ def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
         reasons = [complete({"subject": answer.ensemble_node, **one, "peer": str(node)}) for one in told]
         barred = not (answer.reasons or allowed.allows(peer.did))
         if barred:
-            offer = Offered(answer.ensemble_node, peer.did, str(node), money_or_none(answer.terms.price))
-            reasons = [allowed.against(offer, site_name(peer.did))]
+            offer = Offered(
+                answer.ensemble_node, peer.did, str(node), parse_money_or_none(answer.terms.price)
+            )
+            reasons = [allowed.against(offer, get_site_name(peer.did))]
         Bid.objects.get_or_create(
             request=request,
             node=node,

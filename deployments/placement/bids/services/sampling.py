@@ -16,12 +16,12 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Bid, BidRequest
 from deployments.placement.bids.rules.sampling import Tally, Wave, entitled
 from deployments.placement.bids.services.rounds import REQUEST
-from node.actors.actor import local_actor
+from node.actors.actor import get_local_actor
 from node.actors.rules.handle import EMPTY
 from node.models import Peer
 from node.network.admission import DEPLOYMENT
 from node.outside import OUTSIDE
-from node.peers.services.host import host_up
+from node.peers.services.host import is_p2p_host_up
 
 # Other sites drop messages of an author who publishes more than this.
 _OWN = SharedBuckets("bid-waves", NUMBERS.gossip_author_per_s, NUMBERS.gossip_author_burst)
@@ -45,14 +45,14 @@ def open_names(request: BidRequest) -> list[str]:
 def wave_publish(request: BidRequest, wave: Wave, now: datetime) -> bool:
     """Publish a wave of a bid request by gossip; return False if that is not possible now."""
     names = set(open_names(request))
-    if not names or OUTSIDE.network is None or not host_up() or _OWN.spend(needs=1) is None:
+    if not names or OUTSIDE.network is None or not is_p2p_host_up() or _OWN.spend(needs=1) is None:
         return False
     listed = [item for item in request.request["Request"] if item["V1"]["NodeID"] in names]
     payload = request.request | {"Request": listed, "Sample": wave.document()}
     left_s = (request.closes_at - now).total_seconds() if request.closes_at else NUMBERS.bid_window_s
     if left_s <= 0:
         return False
-    message = local_actor().compose(EMPTY, REQUEST, payload, topic=DEPLOYMENT, timeout_s=left_s)
+    message = get_local_actor().compose(EMPTY, REQUEST, payload, topic=DEPLOYMENT, timeout_s=left_s)
     # Store the wave first: an answer may arrive before `publish` returns.
     request.gossip = wave.document()
     BidRequest.objects.filter(pk=request.pk).update(gossip=request.gossip)

@@ -13,7 +13,7 @@ from deployments.placement.queue.rules.backfill import Ending
 from deployments.placement.queue.services.holdings import Holdings
 from deployments.rules import states
 from deployments.rules.demand import LASTS
-from node.machine.rules.succession import Entry
+from node.machine.rules.succession import LedgerEntry
 
 
 def endings(holdings: Mapping[UUID, Holdings], now: datetime) -> dict[UUID, list[Ending]]:
@@ -27,15 +27,15 @@ def endings(holdings: Mapping[UUID, Holdings], now: datetime) -> dict[UUID, list
 
 
 def _endings_of(held: Holdings, ends: Mapping[str, datetime | None], soon: datetime) -> Iterator[Ending]:
-    def end_of(entry: Entry) -> float:
+    def end_of(entry: LedgerEntry) -> float:
         # A line without an allocation is kept for a bid, until it expires.
         at = ends.get(entry.allocation_id, held.expiries[entry.allocation_id])
         return math.inf if at is None else max(at, soon).timestamp()
 
     account = held.account
     sharing = set(account.lenders).union(*account.lenders.values())
-    sharing |= {entry.holder for entry in account.of(account.entries) if entry.lenders}
-    for entry in account.of(account.entries.keys() - sharing):
+    sharing |= {entry.holder for entry in account.list_entries(account.entries) if entry.lenders}
+    for entry in account.list_entries(account.entries.keys() - sharing):
         if (at := end_of(entry)) < math.inf:
             yield Ending(at, entry.amount, frozenset(held.ports.get(entry.allocation_id, ())))
     # In a succession, an end frees only what no other needs.

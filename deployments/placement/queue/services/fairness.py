@@ -31,7 +31,7 @@ from deployments.rules import states
 from deployments.rules.hours import HOUR, MIB, hour_of
 from deployments.selectors import in_queue
 from node.models import Node, Onboarding
-from node.selectors import amount_of
+from node.selectors import read_row_resources
 
 # The keys of a team and of a person.
 Key = tuple[int | None, int | None]
@@ -113,7 +113,7 @@ def order_of(node_id: UUID, also: Deployment | None = None) -> Order:
 
 def capacity() -> Held:
     """Return what all nodes of this site offer together."""
-    whole = [amount_of(row) for row in Onboarding.objects.filter(node__in=Node.objects.all())]
+    whole = [read_row_resources(row) for row in Onboarding.objects.filter(node__in=Node.objects.all())]
     return Held(
         float(sum(one.cpu_centicores for one in whole)),
         float(sum(one.ram_bytes for one in whole)),

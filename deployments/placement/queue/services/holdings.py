@@ -8,8 +8,8 @@ from datetime import datetime
 from uuid import UUID
 
 from node.machine.rules.resources import Resources
-from node.machine.rules.succession import Account, Claimant, Holder, excess
-from node.machine.services.balance import account_of
+from node.machine.rules.succession import Claimant, LedgerAccount, LedgerHolder, compute_resource_excess
+from node.machine.services.balance import build_ledger_account
 from node.models import Node, PortReservation, Reservation
 
 
@@ -17,27 +17,29 @@ from node.models import Node, PortReservation, Reservation
 class Holdings:
     """The lines of one node. `ports` and `expiries` are by allocation."""
 
-    account: Account
+    account: LedgerAccount
     ports: Mapping[str, set[int]]
     expiries: Mapping[str, datetime | None]
 
-    def without(self, holders: Collection[Holder]) -> Holdings:
+    def without(self, holders: Collection[LedgerHolder]) -> Holdings:
         """Return the holdings once these deployments have ended."""
-        return replace(self, account=self.account.without(holders))
+        return replace(self, account=self.account.without_holders(holders))
 
-    def freed_by(self, holders: Collection[Holder]) -> tuple[Resources, frozenset[int]]:
+    def freed_by(self, holders: Collection[LedgerHolder]) -> tuple[Resources, frozenset[int]]:
         """Return the amount and the ports that become free when these deployments end: not what others inherit."""
         rest = self.without(holders)
-        return excess(self.account.held(), rest.account.held()), self.taken() - rest.taken()
+        return compute_resource_excess(
+            self.account.compute_peak_held(), rest.account.compute_peak_held()
+        ), self.taken() - rest.taken()
 
     def lent_to(self, claimant: Claimant) -> tuple[Resources, frozenset[int]] | None:
         """Return the amount and the ports that are free only for the claimant; None if there are none."""
-        apart = self.account.apart_from(claimant)
+        apart = self.account.list_never_concurrent(claimant)
         return self.freed_by(apart) if apart else None
 
     def taken(self) -> frozenset[int]:
         """Return the ports that have a holder or an heir."""
-        entries = self.account.of(self.account.entries)
+        entries = self.account.list_entries(self.account.entries)
         return frozenset(port for entry in entries for port in self.ports.get(entry.allocation_id, ()))
 
 
@@ -50,7 +52,7 @@ def holdings_on(nodes: Sequence[Node], now: datetime) -> dict[UUID, Holdings]:
     expiries = {line.allocation_id: line.expires_at for line in lines}
     return {
         node.pk: Holdings(
-            account_of((line for line in lines if line.node_id == node.pk), now), ports, expiries
+            build_ledger_account((line for line in lines if line.node_id == node.pk), now), ports, expiries
         )
         for node in nodes
     }

@@ -32,11 +32,11 @@ from deployments.services.timeline import announce, record
 from deployments.spec.ensemble.model import Ensemble
 from deployments.storage.volume.places import request_of
 from node.machine.rules.hardware import UsageDocument
-from node.machine.rules.ledger import kept_gaps
-from node.machine.services.ledger import NOBODY_AHEAD, Ahead
+from node.machine.rules.ledger import annotate_queue_gaps
+from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
 from node.models import Node, Peer
-from node.pages.live import changed
-from node.pages.rules.formats import span
+from node.pages.live import publish_live_update
+from node.pages.rules.formats import format_time_span
 
 DEMANDS_ASKING = 4
 PLACES = Supply(
@@ -60,7 +60,7 @@ def anybody_waits() -> bool:
 
 def ahead_of(
     node: Node, demand: Demand, *, owner: Identity | None, deployment: Deployment | None = None
-) -> Ahead:
+) -> QueueAhead:
     """Return the queued deployments that come before one with this demand, and what is kept for them.
 
     These are all in the queue, or those before `deployment` if it queues too. `owner`: who reads about them, None for
@@ -266,10 +266,13 @@ def leave(deployment: Deployment) -> None:
         queue_until=deployment.queue_until,
     )
     record(
-        deployment, EventKind.QUEUE, f"left the queue after {span(waited.total_seconds())}", news=News.TURN
+        deployment,
+        EventKind.QUEUE,
+        f"left the queue after {format_time_span(waited.total_seconds())}",
+        news=News.TURN,
     )
     behind = waiting(deployment.orchestrator).values_list("pk", flat=True)[: NUMBERS.queue_told_max]
-    changed(*(f"deployment.{pk}" for pk in behind))  # they have another place now
+    publish_live_update(*(f"deployment.{pk}" for pk in behind))  # they have another place now
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,14 +309,16 @@ def _tell(node: Node, turns: Turns) -> None:
         turn = turns.found.get(row.pk)
         if turn is None or not turn.lacks:
             continue
-        gaps = kept_gaps(turn.lacks, turn.missing, turns.whom(turn.behind, row.owner, row.team_id), BEHIND)
+        gaps = annotate_queue_gaps(
+            turn.lacks, turn.missing, turns.whom(turn.behind, row.owner, row.team_id), BEHIND
+        )
         lines = [line(reason, subject=reason.path, peer=turns.nodes[row.pk].name) for reason in gaps]
         text = queued_for(lines)
         # Other reasons of a node still count.
         lines += [reason for reason in row.reasons if not reason["check"].startswith(SHORTAGES)]
         if row.reason != text:
             waiting(node).filter(pk=row.pk).update(reason=text, reasons=lines)
-            changed(f"deployment.{row.pk}")
+            publish_live_update(f"deployment.{row.pk}")
 
 
 @dataclass(frozen=True, slots=True)

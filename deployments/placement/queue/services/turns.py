@@ -21,10 +21,10 @@ from deployments.rules.demand import Demand, FreeCapacity, impossible
 from deployments.rules.reasons import VOLUME_HERE
 from node.machine.rules.hardware import UsageDocument
 from node.machine.rules.resources import Resources
-from node.machine.rules.succession import Claimant, Holder, Predecessors
-from node.machine.services.ledger import NOBODY_AHEAD, Ahead, free_now
+from node.machine.rules.succession import Claimant, LedgerHolder, Predecessors
+from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead, find_free_capacity
 from node.models import Node
-from node.pages.rules.formats import span
+from node.pages.rules.formats import format_time_span
 
 # Reasons with these checks are a lack of resources. Nobody knows when others pass, such as opening hours.
 SHORTAGES: Final = ("cpu", "ram", "disk", "gpus", "ports", "machine.")
@@ -86,7 +86,7 @@ class Turns:
                 if node.name in refusing or nodes[node.pk].awaits_unavailable_gpu(demand)
             }
             waited_s = (now - (row.queued_at or now)).total_seconds()
-            claimant = Claimant(Holder(row.owner_id, row.pk), Predecessors(frozenset(replaced_by(row))))
+            claimant = Claimant(LedgerHolder(row.owner_id, row.pk), Predecessors(frozenset(replaced_by(row))))
             less = {
                 number: nodes[node.pk].still_needed(demand, *lent)
                 for number, node in enumerate(open_nodes)
@@ -122,7 +122,7 @@ class Turns:
         rows = Deployment.objects.filter(pk__in=first).select_related("owner").only(*fields)
         found = {row.pk: row for row in rows}
         site = [node, *(one for one in own_nodes() if one.pk != node.pk)]
-        free = {one.pk: free_now(one, usage if one.pk == node.pk else None) for one in site}
+        free = {one.pk: find_free_capacity(one, usage if one.pk == node.pk else None) for one in site}
         capacities = {key: FreeCapacity(*parts) for key, parts in free.items() if parts is not None}
         if not found or not capacities:
             return None
@@ -158,9 +158,11 @@ class Turns:
         most_s = outlook.passes_s()
         if most_s < 60 or (demand.lasts_s or most_s + 1) <= most_s or outlook.room(most_s).lacks(demand):
             return BEHIND
-        return f"let it end within {span(most_s)} (max_runtime) to start now, or {BEHIND}"
+        return f"let it end within {format_time_span(most_s)} (max_runtime) to start now, or {BEHIND}"
 
-    def ahead(self, node_id: UUID, demand: Demand, reader: Identity | None, team_id: int | None) -> Ahead:
+    def ahead(
+        self, node_id: UUID, demand: Demand, reader: Identity | None, team_id: int | None
+    ) -> QueueAhead:
         """Return who comes before a deployment with this demand on a node, and what is kept for them there."""
         outlook = self.of_node.get(node_id)
         if outlook is None:
@@ -170,7 +172,9 @@ class Turns:
         kept, ports = free.beyond(left), left.taken - free.taken
         if kept == Resources() and not ports:
             return NOBODY_AHEAD
-        return Ahead(len(first), kept, ports, self.whom(first, reader, team_id), self.hint(outlook, demand))
+        return QueueAhead(
+            len(first), kept, ports, self.whom(first, reader, team_id), self.hint(outlook, demand)
+        )
 
 
 def executors_of(node: Node) -> frozenset[str]:

@@ -15,8 +15,8 @@ from deployments.spec.ensemble.members.fields import Fields
 from deployments.spec.ensemble.members.records import Form, Spec, member
 from deployments.spec.ensemble.problems import join
 from deployments.spec.ensemble.text.tree import Scalar
-from node.periodic.hours import Hours
-from node.periodic.rules import Recurrence, zone_named
+from node.periodic.hours import WeeklyHours
+from node.periodic.rules import Recurrence, parse_time_zone
 
 Choice = TypeVar("Choice", bound=StrEnum)
 MAX_RESTARTS: Final = 1_000_000
@@ -143,10 +143,10 @@ class Timing(Spec):
         'deploy it anew at these times: a cron line, or an interval such as "every 1h"',
     )
     hours: str = member(
-        _parsed_by(Hours.parse), 'run its services only in these hours, such as "mon-fri 08:00-18:00"'
+        _parsed_by(WeeklyHours.parse), 'run its services only in these hours, such as "mon-fri 08:00-18:00"'
     )
     time_zone: str = member(
-        _parsed_by(zone_named), "of schedule and hours, such as Europe/Berlin; default: UTC"
+        _parsed_by(parse_time_zone), "of schedule and hours, such as Europe/Berlin; default: UTC"
     )
     if_running: IfRunning = member(_one_of(IfRunning.SKIP), "a run is due while the last one runs")
     if_missed: IfMissed = member(_one_of(IfMissed.ONCE), "runs were due while the site was down")

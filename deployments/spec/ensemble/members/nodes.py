@@ -15,7 +15,7 @@ from deployments.spec.ensemble.members.records import Spec, member
 from deployments.spec.ensemble.names import NODE_NAME
 from deployments.spec.ensemble.problems import Mark, join
 from deployments.spec.ensemble.text import tree
-from node.capability.rules.location import CODES, CONTINENTS, continent_of
+from node.capability.rules.location import CONTINENT_BY_CODE, CONTINENTS, normalize_continent
 from node.machine.rules import binding
 
 REDEPLOY: Final = "redeploy"
@@ -35,7 +35,7 @@ _PUBLIC: Final[fragments.Schema] = {
 
 
 def _stored_public(value: object) -> tuple[str, int]:
-    return binding.read_binding(value) if isinstance(value, str) else ("", forms.stored_as(int)(value))
+    return binding.parse_port_binding(value) if isinstance(value, str) else ("", forms.stored_as(int)(value))
 
 
 @dataclass(frozen=True)
@@ -84,7 +84,7 @@ class PortSpec(Spec):
         )
 
     def document(self) -> dict[str, Any]:
-        return super().document() | {"public": binding.written(self.address, self.public)}
+        return super().document() | {"public": binding.format_port_binding(self.address, self.public)}
 
 
 def _public(port: Fields) -> tuple[str, int]:
@@ -92,7 +92,7 @@ def _public(port: Fields) -> tuple[str, int]:
     if not (isinstance(node, tree.Scalar) and isinstance(node.value, str) and binding.is_binding(node.text)):
         return "", port.integer("public", 0, MAX_PORT, required=_PUBLIC_HINT)
     try:
-        address, public = binding.read_binding(node.text)
+        address, public = binding.parse_port_binding(node.text)
     except ValueError as fault:
         port.error("public", str(fault), f"such as {binding.EXAMPLE}; port 0 is any free one")
         return "", 0
@@ -109,7 +109,7 @@ class LocationRule(Spec):
     OLDER: ClassVar = {"region": "continent"}
 
     continent: str = member(
-        forms.word((*CONTINENTS, *CODES), required=f"one of: {', '.join(CONTINENTS)}"),
+        forms.word((*CONTINENTS, *CONTINENT_BY_CODE), required=f"one of: {', '.join(CONTINENTS)}"),
         "continent, by its name or code",
     )
     country: str = member(forms.text(), "ISO code")
@@ -120,7 +120,7 @@ class LocationRule(Spec):
     def checked(self, written: Fields) -> Self:
         if self.city and not self.country:
             written.error("city", "a city needs its `country`", "write `country: US` beside it")
-        return replace(self, continent=continent_of(self.continent))
+        return replace(self, continent=normalize_continent(self.continent))
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,13 @@ from deployments.spec.ensemble.model import Ensemble, VolumeSpec
 from deployments.spec.formats.bundle import MANAGED_VOLUMES
 from deployments.storage.volume.remote.messages import FILES
 from node.models import Node, Peer, Volume
-from node.volume.people import PEOPLE_SINCE, folder_name, name_parts, name_with_key, person_key
+from node.volume.person_keys import (
+    PEOPLE_SINCE,
+    append_person_key,
+    derive_keeper_folder,
+    derive_person_key,
+    split_person_key,
+)
 
 # The code with which a provider refuses a commit that counts on a volume which it does not have.
 MISSING = "volume_missing"
@@ -43,7 +49,7 @@ def demand_stored(site: Identity, expected: Mapping[str, Collection[str]]) -> No
     for peer_id, names in expected.items():
         there = stored_for(site).filter(node__peer_id=peer_id, missing_at=None)
         if gone := set(names) - set(there.values_list("name", flat=True)):
-            name = name_parts(min(gone))[0]
+            name = split_person_key(min(gone))[0]
             raise Refusal(
                 MISSING,
                 f"the files of the volume {name} are gone there; have them restored, "
@@ -55,7 +61,7 @@ def demand_stored(site: Identity, expected: Mapping[str, Collection[str]]) -> No
 def only_listed(node: Node) -> str:
     """Return why the site of a node can neither show nor delete volumes; empty if it can, or is no partner any more."""
     peer = Peer.objects.filter(did=node.site).first() if node.site else None
-    if peer is None or peer.reaches(PEOPLE_SINCE) or peer.did in get_site_context().ended:
+    if peer is None or peer.has_min_release(PEOPLE_SINCE) or peer.did in get_site_context().ended:
         return ""
     runs = f"release {peer.version}" if peer.version else "an earlier release"
     return f"{peer} runs {runs}, which can neither show nor delete volumes: {PEOPLE_SINCE} can"
@@ -80,7 +86,7 @@ def as_stored(
         if there := known.get((node.pk, name)):
             expected.setdefault(node.peer_id, []).append(there)
         return replace(
-            volume, src=there or name_with_key(name, person_key(owner.did, node.site)), formerly=()
+            volume, src=there or append_person_key(name, derive_person_key(owner.did, node.site)), formerly=()
         )
 
     allocations = dict(part.allocations)
@@ -104,5 +110,5 @@ def name_of(volume: VolumeSpec) -> str:
     A provider takes a path into this site's folder as a name. That must not lead to the volume of another person.
     """
     path = PurePosixPath(volume.src)
-    named = "/" not in volume.src or path.parent.name == folder_name(get_site_identity().did)
+    named = "/" not in volume.src or path.parent.name == derive_keeper_folder(get_site_identity().did)
     return path.name if volume.type == "local" and named else ""

@@ -16,18 +16,18 @@ from deployments.models import Allocation, AllocationTombstone, Deployment, Part
 from deployments.rules import states
 from deployments.storage.volume.remote.messages import StoredVolume
 from deployments.storage.volume.services import is_named
-from node.machine.signals import freed
+from node.machine.signals import capacity_freed
 from node.models import Node, Volume
-from node.pages.live import changed
+from node.pages.live import publish_live_update
 from node.selectors import host_node
-from node.volume.people import name_parts, name_with_key, person_key
+from node.volume.person_keys import append_person_key, derive_person_key, split_person_key
 
 
 def volumes_mounted_there(allocations: Collection[Allocation], now: datetime) -> None:
     """Note the named volumes of allocations that have just started on another site."""
     rows = Allocation.objects.filter(pk__in=[row.pk for row in allocations]).select_related("owner", "node")
     for row in rows:
-        key = person_key(row.owner.did, row.node.site)
+        key = derive_person_key(row.owner.did, row.node.site)
         for name in _names(row):
             mounted = {"mounted_at": now, "last_allocation": row.pk}
             Volume.objects.update_or_create(
@@ -35,9 +35,9 @@ def volumes_mounted_there(allocations: Collection[Allocation], now: datetime) ->
                 folder=key,
                 name=name,
                 defaults=mounted,
-                create_defaults=mounted | {"owner": row.owner, "stored_as": name_with_key(name, key)},
+                create_defaults=mounted | {"owner": row.owner, "stored_as": append_person_key(name, key)},
             )
-            changed(f"identity.{row.owner_id}")
+            publish_live_update(f"identity.{row.owner_id}")
 
 
 def _names(allocation: Allocation) -> set[str]:
@@ -63,7 +63,7 @@ def volumes_compare(site: str, listed: Iterable[StoredVolume], asked_at: datetim
 
 def _people(site: str) -> dict[str, Identity]:
     """Return this site's people by their keys at a site. If only one has ever run there, no key means them, too."""
-    people = {person_key(one.did, site): one for one in Identity.objects.all()}
+    people = {derive_person_key(one.did, site): one for one in Identity.objects.all()}
     names = Node.known.filter(site=site).values("name")
     ran = {
         *AllocationTombstone.objects.filter(node_name__in=names)
@@ -72,13 +72,13 @@ def _people(site: str) -> dict[str, Identity]:
         .distinct(),
         *Part.objects.filter(site=site).values_list("deployment__owner__did", flat=True).distinct(),
     }
-    only = people.get(person_key(ran.pop(), site)) if len(ran) == 1 else None
+    only = people.get(derive_person_key(ran.pop(), site)) if len(ran) == 1 else None
     return people | {"": only} if only else people
 
 
 def _found(site: str, node_id: UUID, told: StoredVolume, people: Mapping[str, Identity]) -> Volume | None:
     """Store a volume that this site did not know; None if its person has another one of that name there."""
-    name, key = name_parts(told.name)
+    name, key = split_person_key(told.name)
     owner = people.get(key)
     if not key and (
         told.deployment_name or Volume.objects.filter(node=node_id, owner=owner, name=name).exists()
@@ -86,7 +86,7 @@ def _found(site: str, node_id: UUID, told: StoredVolume, people: Mapping[str, Id
         owner = None  # the provider would not mount it for them, or they have begun a new one meanwhile
     row, new = Volume.objects.get_or_create(
         node_id=node_id,
-        folder=person_key(owner.did, site) if owner else "",
+        folder=derive_person_key(owner.did, site) if owner else "",
         name=name if owner else told.name,
         defaults={
             "owner": owner,
@@ -115,7 +115,7 @@ def _take(row: Volume, told: StoredVolume, now: datetime) -> None:
             row.save(update_fields=["last_allocation", "deployment_key", "mounted_at"])
     row.save(update_fields=["used_bytes", "measured_at", "missing_at"])
     if before != (row.used_bytes, row.missing_at):
-        changed(f"identity.{row.owner_id}")
+        publish_live_update(f"identity.{row.owner_id}")
 
 
 def _not_there(row: Volume, now: datetime) -> None:
@@ -125,7 +125,7 @@ def _not_there(row: Volume, now: datetime) -> None:
         row.delete()
     elif row.missing_at is None:
         Volume.objects.filter(pk=row.pk).update(missing_at=now, used_bytes=0)
-        changed(f"identity.{row.owner_id}")
+        publish_live_update(f"identity.{row.owner_id}")
 
 
 def volume_assign(node: Node, stored_as: str, owner: Identity, name: str) -> Volume:
@@ -149,13 +149,13 @@ def volume_assign(node: Node, stored_as: str, owner: Identity, name: str) -> Vol
             kept.last_allocation = ""  # the team of the former owner must not keep it
         kept.owner, kept.folder, kept.name, kept.disputed = (
             owner,
-            person_key(owner.did, node.site),
+            derive_person_key(owner.did, node.site),
             name,
             False,
         )
         kept.save()
-        changed(f"identity.{owner.pk}")
-        freed.send(sender=None, node_id=host_node().pk)  # deployments may wait for this decision
+        publish_live_update(f"identity.{owner.pk}")
+        capacity_freed.send(sender=None, node_id=host_node().pk)  # deployments may wait for this decision
     return kept
 
 

@@ -10,7 +10,7 @@ import re
 from collections.abc import Container
 from typing import Final
 
-from node.pages.rules.states import word_of
+from node.pages.rules.states import get_state_label
 
 _QUOTED: Final = re.compile(r"""(`[^`]*`|"[^"]*"|(?<!\w)'[^']*'(?!\w))""")
 # A term stands alone: it is no part of a name, an image, a path or a key.
@@ -105,4 +105,4 @@ def in_page_words(text: str) -> str:
 def _rewritten(text: str) -> str:
     for pattern, words in _RULES:
         text = pattern.sub(words, text)
-    return _STATUS.sub(lambda found: f"{found[1]} {word_of(found[2]).lower()}", text)
+    return _STATUS.sub(lambda found: f"{found[1]} {get_state_label(found[2]).lower()}", text)

@@ -20,7 +20,7 @@ from deployments.engine.rules.wording import waited_for
 from deployments.models import Allocation, Bid, Deployment
 from deployments.pages.detail import _notes
 from deployments.rules import states
-from node.machine.rules.hardware import Usage
+from node.machine.rules.hardware import MachineUsage
 from node.models import PortReservation, Reservation
 from node.outside import OUTSIDE
 from tests.support.examples import examples
@@ -59,7 +59,7 @@ def test_a_placement_on_this_site_sends_no_task_but_the_start(
     monkeypatch: pytest.MonkeyPatch, django_capture_on_commit_callbacks: Any
 ) -> None:
     sent: list[str] = []
-    monkeypatch.setattr("node.wake.send", lambda task, *_, **__: sent.append(task))
+    monkeypatch.setattr("node.wake.enqueue_now", lambda task, *_, **__: sent.append(task))
     deployment = world.submit(
         world.make_node(), world.make_owner(), world.ensemble({"one": world.allocation()})
     )
@@ -377,7 +377,7 @@ def test_the_machine_is_measured_outside_of_the_transaction(monkeypatch: pytest.
 
     def usage() -> dict[str, Any]:
         in_transaction.append(connection.in_atomic_block)
-        return Usage(
+        return MachineUsage(
             cpu_centicores=200, ram_bytes=1 << 40, disk_bytes=1 << 40, disk_free_bytes=1 << 40
         ).document()
 

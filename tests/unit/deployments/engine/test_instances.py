@@ -20,7 +20,7 @@ from deployments.removal import deployments_delete, take_away
 from deployments.rules import states
 from deployments.services.stop import stop_ask
 from deployments.storage.volume.selectors import mounted_by, mounts_of
-from node.machine.services.drain import drain
+from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
 from tests.unit.deployments import world
 from tests.unit.deployments.engine.test_lost_machines import long_gone, running, three, vanish
@@ -141,7 +141,7 @@ def test_a_node_that_is_lost_during_a_drain_is_like_any_lost_node(
     three: Three, recovery: str, moves: bool
 ) -> None:
     deployment, row = running(three[0], failure_recovery=recovery)
-    drain(row.node, reason="a new disk", actor="", now=timezone.now())
+    mark_node_draining(row.node, reason="a new disk", actor="", now=timezone.now())
     assert deployment_advance(deployment.pk) == states.RUNNING
     lose(row.node)
     assert deployment_advance(deployment.pk) == (states.UPDATING if moves else states.RUNNING)
@@ -150,7 +150,7 @@ def test_a_node_that_is_lost_during_a_drain_is_like_any_lost_node(
 
 def test_what_a_drain_stops_does_not_move_when_its_node_is_lost(three: Three) -> None:
     deployment, row = running(three[0])
-    drain(row.node, reason="a new disk", actor="", now=timezone.now())
+    mark_node_draining(row.node, reason="a new disk", actor="", now=timezone.now())
     stop_ask(deployment, "the node is being drained")
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     lose(row.node)

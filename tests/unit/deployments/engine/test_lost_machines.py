@@ -19,7 +19,7 @@ from deployments.placement.quota.services import quota_set
 from deployments.rules import states
 from deployments.services.stop import stop_ask
 from node.models import Node, Reservation
-from node.workers.services import leave
+from node.workers.services import mark_node_offline
 from tests.unit.deployments import updating, world
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -151,7 +151,7 @@ def test_a_shutdown_does_not_wait_for_a_lost_machine(three: tuple[Node, Node, No
 
 def test_a_shutdown_does_not_wait_for_a_machine_that_was_stopped(three: tuple[Node, Node, Node]) -> None:
     deployment, row = running(three[0])
-    leave(row.node, timezone.now())
+    mark_node_offline(row.node, timezone.now())
     assert deployment_advance(deployment.pk) == states.RUNNING
     stop_ask(deployment, "shutdown")
     assert deployment_advance(deployment.pk) == states.COMPLETED
@@ -162,7 +162,7 @@ def test_a_shutdown_does_not_wait_for_a_machine_that_was_stopped(three: tuple[No
 def test_the_host_that_begins_stops_what_it_has_itself(three: tuple[Node, Node, Node]) -> None:
     deployment, row = running(three[0])
     Allocation.objects.update(node=three[0])
-    leave(three[0], timezone.now())
+    mark_node_offline(three[0], timezone.now())
     stop_ask(deployment, "shutdown")
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     row.refresh_from_db()

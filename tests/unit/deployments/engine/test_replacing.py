@@ -17,7 +17,7 @@ from deployments.remote.services.leases import lease_of
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.models import Node, Onboarding
-from node.peers.exclusions import ended_note
+from node.peers.exclusions import record_agreement_end
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (
     Provider,
@@ -99,7 +99,7 @@ def test_what_ran_on_a_site_that_was_ended_or_has_ended_this_one_is_not_waited_f
     lost(deployment)
     assert again(deployment).status == states.RUNNING
     if by == "here":
-        ended_note(there.other.did)
+        record_agreement_end(there.other.did)
     else:
         there.refuses["state"] = Refusal("peer_ended", "that site has ended it", status=403)
         asks(deployment)

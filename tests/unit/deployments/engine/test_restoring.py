@@ -16,7 +16,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest, Deployment, Part
 from deployments.rules import states
 from deployments.services import deadlines
-from node.machine.services.hardware import WORKER_STARTED, node_event
+from node.machine.services.hardware import WORKER_STARTED, record_node_event
 from node.models import NodeEvent
 from node.peers.rules.delivery import Unreachable
 from tests.unit.deployments import world
@@ -46,7 +46,7 @@ def limits(monkeypatch: pytest.MonkeyPatch, **changes: Any) -> None:
 def restarted(here: House, deployment: Deployment, seconds: float) -> None:
     """Let the worker have been started so long ago, when the deployment was where it is."""
     at = timezone.now() - timedelta(seconds=seconds)
-    node_event(here.node, WORKER_STARTED, "worker started")
+    record_node_event(here.node, WORKER_STARTED, "worker started")
     NodeEvent.objects.filter(kind=WORKER_STARTED).update(at=at)
     Deployment.objects.filter(pk=deployment.pk).update(updated_at=at - timedelta(seconds=1))
 

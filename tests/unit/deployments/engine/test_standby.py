@@ -27,7 +27,7 @@ from deployments.rules import states
 from deployments.selectors import warnings_of
 from deployments.services.stop import stop_ask
 from node.capability.rules.money import Rates
-from node.machine.services.drain import drain
+from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
 from tests.unit.deployments import world
 from tests.unit.deployments.engine.test_instances import Three, lose
@@ -128,7 +128,7 @@ def test_it_takes_over_without_bids_once_the_primary_must_have_ended(three: Thre
 
 
 def test_a_primary_that_is_lost_without_a_standby_does_not_wait_for_its_peer(three: Three) -> None:
-    drain(three[2], reason="a new disk", actor="", now=timezone.now())
+    mark_node_draining(three[2], reason="a new disk", actor="", now=timezone.now())
     deployment = running(three[0], peer=three[1].peer_id)
     Node.objects.update(draining_at=None)
     lose(three[1])
@@ -231,7 +231,7 @@ def test_a_standby_leaves_a_machine_that_is_drained(three: Three) -> None:
     deployment = running(three[0])
     drained, further = spares(deployment)[0].node, world.make_node()
     node_beat(further, timezone.now(), starting=True)
-    drain(drained, reason="a new disk", actor="", now=timezone.now())
+    mark_node_draining(drained, reason="a new disk", actor="", now=timezone.now())
     assert under_way(three[0], timezone.now()) == [deployment.pk]
     played(deployment)
     after_the_pause(deployment)

@@ -224,5 +224,5 @@ def test_an_instance_on_trial_restarts_without_its_neighbours() -> None:
 def test_an_instance_that_stands_by_keeps_its_room() -> None:
     row = running(web=service(1))
     standing_by(row, web=service(2))
-    assert ledger.expire(timezone.now() + timedelta(days=1)) == 0
+    assert ledger.delete_expired_reservations(timezone.now() + timedelta(days=1)) == 0
     finished(row)

@@ -21,7 +21,7 @@ from deployments.spec.ensemble.manifest import allocation_manifest
 from deployments.spec.ensemble.parts import addresses_of
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.translate import translate
-from node.machine.rules.binding import read_binding, written
+from node.machine.rules.binding import format_port_binding, parse_port_binding
 from node.models import PortReservation, Reservation
 from tests.unit.deployments import world
 from workers.executors.docker.rules.container import Surroundings, container
@@ -65,7 +65,7 @@ def test_a_port_on_what_is_no_address_is_not_opened() -> None:
 
 @given(st.ip_addresses().filter(lambda found: not found.is_unspecified), st.integers(0, 65_535))
 def test_a_binding_is_read_as_it_was_written(address: Any, port: int) -> None:
-    assert read_binding(str(written(str(address), port))) == (str(address), port)
+    assert parse_port_binding(str(format_port_binding(str(address), port))) == (str(address), port)
 
 
 @pytest.mark.parametrize("public", ["127.0.0.1", "localhost:20432", "::1:20432", "127.0.0.1:99999", "1:2:3"])

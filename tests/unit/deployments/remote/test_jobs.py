@@ -42,7 +42,7 @@ from deployments.storage.files.behaviors import allocation_results
 from deployments.storage.files.messages import ResultsRequest
 from node.actors.registry import Call
 from node.models import Node, PortReservation, Reservation
-from node.peers.exclusions import ended_note
+from node.peers.exclusions import record_agreement_end
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import ID, allocate, commit
 from tests.unit.deployments.world import parse_or_refuse
@@ -106,7 +106,9 @@ def test_of_later_waves_only_who_can_take_it_says_anything(
     node: Node, other: Identity, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent: list[int] = []
-    monkeypatch.setattr(behaviors_remote, "wake", lambda task, did, key, nonce, *, queue: sent.append(nonce))
+    monkeypatch.setattr(
+        behaviors_remote, "enqueue_on_commit", lambda task, did, key, nonce, *, queue: sent.append(nonce)
+    )
     impossible = tree()
     impossible["allocations"]["one"]["resources"]["cpu"]["cores"] = 10_000
     call = Call(other, node, timezone.now(), source="peer", no_reply=True)
@@ -462,7 +464,7 @@ def test_the_job_of_a_site_that_was_ended_ends_and_is_told_to_nobody(node: Node,
     commit(other, node, tree())
     later = timezone.now() + timedelta(seconds=NUMBERS.job_report_s + 1)
     assert (left_alone_for(0), jobs_due(later)) == (0, [ID])
-    ended_note(other.did)
+    record_agreement_end(other.did)
     assert (left_alone_for(0), jobs_due(later)) == (1, [])
     deployment = Deployment.objects.get()
     assert deployment.status == states.FAILED

@@ -148,13 +148,13 @@ def test_a_site_that_is_away_keeps_no_round_and_nobody_else_waiting(
     here: House, there: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     allowed_s: list[float] = []
-    carry = there.other.carry
+    carry = there.other.send_envelope
 
     def away(envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float) -> bytes:
         allowed_s.append(timeout_s)
         return carry(envelope, address, verb, timeout_s, connect_s)
 
-    monkeypatch.setattr(there.other, "carry", away)
+    monkeypatch.setattr(there.other, "send_envelope", away)
     submitted(here)
     request = BidRequest.objects.get()
     Peer.objects.update(last_error_at=timezone.now(), last_error="no connection")

@@ -24,8 +24,13 @@ from deployments.storage.volume.removal import volume_delete
 from node.actors.invocation import invoke
 from node.models import Peer, Volume
 from node.peers.rules.delivery import Unreachable
-from node.volume.people import folder_name, name_parts, name_with_key, person_key
-from node.volume.services import volume_mounted
+from node.volume.person_keys import (
+    append_person_key,
+    derive_keeper_folder,
+    derive_person_key,
+    split_person_key,
+)
+from node.volume.services import record_volume_mount
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (
     Provider,
@@ -56,15 +61,15 @@ def sent(there: Provider) -> str:
 def stored(here: House, there: Provider) -> str:
     """The name of the root's volume `data` at the provider, which runs this release."""
     Peer.objects.update(version="0.3.0")
-    return name_with_key("data", person_key(here.root.did, there.other.did))
+    return append_person_key("data", derive_person_key(here.root.did, there.other.did))
 
 
 @given(st.from_regex(VOLUME_NAME, fullmatch=True), st.from_regex(VOLUME_NAME, fullmatch=True))
 def test_names_with_a_key_are_valid_and_stay_apart(one: str, other: str) -> None:
-    key = person_key("did:key:ann", "did:key:site")
-    assert VOLUME_NAME.fullmatch(name_with_key(one.ljust(128, "x"), key))
-    assert name_parts(name_with_key(one, key))[1] == key
-    assert (name_with_key(one, key) == name_with_key(other, key)) is (one == other)
+    key = derive_person_key("did:key:ann", "did:key:site")
+    assert VOLUME_NAME.fullmatch(append_person_key(one.ljust(128, "x"), key))
+    assert split_person_key(append_person_key(one, key))[1] == key
+    assert (append_person_key(one, key) == append_person_key(other, key)) is (one == other)
 
 
 @across
@@ -78,7 +83,9 @@ def test_an_earlier_release_gets_the_key_in_the_name_alone(here: House, there: P
 def test_a_path_into_the_folder_of_the_site_leads_to_ones_own(
     here: House, there: Provider, stored: str
 ) -> None:
-    running(here, there, **mounting(f"/srv/dms/work/volumes/{folder_name(here.node.identity.did)}/data"))
+    running(
+        here, there, **mounting(f"/srv/dms/work/volumes/{derive_keeper_folder(here.node.identity.did)}/data")
+    )
     assert sent(there) == stored
 
 
@@ -87,10 +94,10 @@ def test_a_path_into_the_folder_of_the_site_leads_to_ones_own(
 def test_the_stored_name_of_another_person_leads_to_ones_own(
     here: House, there: Provider, stored: str, in_folder: bool
 ) -> None:
-    theirs = name_with_key("data", person_key(here.person.did, there.other.did))
-    folder = f"/srv/dms/work/volumes/{folder_name(here.node.identity.did)}/./" if in_folder else ""
+    theirs = append_person_key("data", derive_person_key(here.person.did, there.other.did))
+    folder = f"/srv/dms/work/volumes/{derive_keeper_folder(here.node.identity.did)}/./" if in_folder else ""
     running(here, there, **mounting(folder + theirs))
-    assert name_parts(sent(there)) == (theirs, name_parts(stored)[1])
+    assert split_person_key(sent(there)) == (theirs, split_person_key(stored)[1])
 
 
 @across
@@ -100,7 +107,7 @@ def test_a_path_does_not_mount_a_volume_that_several_people_used(
     running(here, there, **mounting())
     take_work(here)
     Volume.objects.update(stored_as="data", disputed=True)
-    path = f"/srv/dms/work/volumes/{folder_name(here.node.identity.did)}/data"
+    path = f"/srv/dms/work/volumes/{derive_keeper_folder(here.node.identity.did)}/data"
     for spec in ({}, {"peer": there.peer_id}):
         with pytest.raises(Refusal, match="is a path of the host"):
             submitted(here, **mounting(path), metadata={"name": "refused"}, spec=spec)
@@ -205,7 +212,9 @@ def test_an_assigned_volume_keeps_its_name_there(here: House, there: Provider, s
 @pytest.mark.django_db
 def test_a_provider_refuses_a_commit_without_the_volume_of_that_site() -> None:
     node, site, other = world.make_node(), world.make_owner("site"), world.make_owner("other")
-    volume_mounted(node, owner=site, folder=folder_name(site.did), name="data", now=timezone.now())
+    record_volume_mount(
+        node, owner=site, folder=derive_keeper_folder(site.did), name="data", now=timezone.now()
+    )
     demand_stored(site, {node.peer_id: ["data"]})
     with pytest.raises(Refusal, match="volume delete data"):
         demand_stored(other, {node.peer_id: ["data"]})
@@ -216,8 +225,12 @@ def test_a_site_lists_browses_and_deletes_only_its_own_volumes(here: House) -> N
     site, other = (ensure_peer_identity(Sender().did) for _ in range(2))
     for owner in (site, other, here.person):
         grant_capabilities(here.node.identity, owner.did, ["/dms/deployment"], timedelta(days=1))
-        volume_mounted(
-            here.node, owner=owner, folder=folder_name(owner.did), name=f"v{owner.pk}", now=timezone.now()
+        record_volume_mount(
+            here.node,
+            owner=owner,
+            folder=derive_keeper_folder(owner.did),
+            name=f"v{owner.pk}",
+            now=timezone.now(),
         )
 
     def ask(path: str, **payload: Any) -> dict[str, Any]:

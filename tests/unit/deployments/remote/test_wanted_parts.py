@@ -26,7 +26,7 @@ from deployments.remote.services.routing import to_allocation
 from deployments.rules import states
 from deployments.rules.paths import path_at
 from node.actors.registry import Call
-from node.capability.rules.preferences import GUEST_HOURS, read
+from node.capability.rules.preferences import GUEST_HOURS, parse_preferences
 from node.models import Node, Peer, Reservation
 from tests.support.reports import allocation_prepared
 from tests.unit.deployments import world
@@ -206,7 +206,7 @@ def test_the_end_of_guest_hours_takes_only_that_node_from_the_job(site: Orchestr
     today = timezone.now()
     later = {"from": f"{today + timedelta(hours=2):%H:%M}", "to": f"{today + timedelta(hours=3):%H:%M}"}
     Node.objects.filter(pk=second.pk).update(
-        preferences=read({GUEST_HOURS: {"zone": "UTC", "open": [later]}})[0]
+        preferences=parse_preferences({GUEST_HOURS: {"zone": "UTC", "open": [later]}})[0]
     )
     deployment_advance(ID)
     assert second.name in site.report()["one", 2].given_back

@@ -27,8 +27,8 @@ from dmsweb.accounts.services import user_switch
 from dmsweb.accounts.token.services import token_create, token_find
 from node.actors import invocation
 from node.models import Peer, ShownToken
-from node.peers.exclusions import forget
-from node.peers.services.peers import peer_learn
+from node.peers.exclusions import clear_blocked_cache
+from node.peers.services.peers import upsert_peer
 from tests.unit.dmsweb.conftest import Dms
 from tests.unit.node.cap.test_cap_check import ORG, STRANGER, WHO, check, given, lets_in
 from tests.unit.node.doorway import House, Sender, house
@@ -42,7 +42,7 @@ THIRD = encode_did_key(ORG.public)
 def here() -> Iterator[House]:
     with house() as made:
         yield made
-    forget()
+    clear_blocked_cache()
 
 
 def call(here: House, path: str, **payload: Any) -> dict[str, Any]:
@@ -58,7 +58,7 @@ def granted(here: House, did: str, *paths: str, anchored: bool = False) -> tuple
 
 def joined(here: House) -> tuple[Sender, int]:
     sender = Sender()
-    peer_learn(Other(key=sender.key).record(), Peer.Via.JOINED)
+    upsert_peer(Other(key=sender.key).record(), Peer.Via.JOINED)
     return sender, granted(here, sender.did, anchored=True)[1]
 
 
@@ -147,10 +147,10 @@ def test_a_block_names_the_keys_that_the_site_lets_in(here: House, command: Dms)
 
 def test_a_block_on_the_page_of_a_site_names_the_ways_that_stay_open(people) -> None:
     other = Other()
-    peer_learn(other.record(), Peer.Via.JOINED)
+    upsert_peer(other.record(), Peer.Via.JOINED)
     grant_capabilities(people.node.identity, other.did, ["/test"], timedelta(days=1))
     page = people.client("alice").post(f"/peers/{Peer.objects.get().pk}/block/", follow=True).content.decode()
-    forget()
+    clear_blocked_cache()
     assert "it gets none. Still open: 1 way" in page and f'data-copy="./dms peers end {other.did}"' in page
 
 

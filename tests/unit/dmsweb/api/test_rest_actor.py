@@ -87,7 +87,7 @@ def test_an_answer_that_comes_too_late_is_408(here, client, monkeypatch):
     def late(*args, **kwargs):
         assert released.wait(20)
 
-    monkeypatch.setattr("node.actors.actor.run", late)
+    monkeypatch.setattr("node.actors.actor.dispatch_invocation", late)
     sender = Sender().trusted()
     envelope = sender.message(here.handle, "/test/echo", {"Text": "x"}, expires_ns=time.time_ns() + 2 * NS)
     answer = post(client, "invoke", envelope)
@@ -111,4 +111,4 @@ def test_broadcasts_gather_replies(here, client):
 def stranger_handle():
     from node.actors.rules.handle import Handle
 
-    return Handle.of_key(Sender().key.public)
+    return Handle.from_key(Sender().key.public)

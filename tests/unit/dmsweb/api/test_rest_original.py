@@ -10,9 +10,9 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample, Deployment
-from node.actors.dispatch import find
+from node.actors.dispatch import get_behavior
 from node.actors.invocation import invoke
-from node.actors.rules.parsing import parse
+from node.actors.rules.parsing import parse_request
 from tests.unit.dmsweb.conftest import People
 
 RESOURCES = {
@@ -74,7 +74,7 @@ REQUESTS: dict[str, dict[str, Any]] = {
 
 def refused(path: str, payload: dict[str, Any]) -> tuple[str, str, str]:
     with pytest.raises(Refusal) as raised:
-        parse(find(path).request, payload, path)
+        parse_request(get_behavior(path).request, payload, path)
     (reason,) = raised.value.reasons
     return reason.path, reason.hint, reason.message
 
@@ -86,8 +86,8 @@ def ask(people: People, verb: str, **payload: Any) -> dict[str, Any]:
 
 @pytest.mark.parametrize("path", REQUESTS)
 def test_a_request_of_the_original_is_taken(path: str) -> None:
-    kind = find(path).request
-    assert isinstance(parse(kind, REQUESTS[path], path), kind)
+    kind = get_behavior(path).request
+    assert isinstance(parse_request(kind, REQUESTS[path], path), kind)
 
 
 @pytest.mark.parametrize("verb", ["info", "status"])

@@ -15,7 +15,7 @@ from deployments.models import Allocation, Deployment, Secret
 from dmsweb.accounts.services import user_create
 from dmsweb.accounts.token.services import token_create
 from node.models import Volume
-from node.volume.services import volume_mounted
+from node.volume.services import record_volume_mount
 from tests.unit.deployments import world
 from tests.unit.dmsweb.conftest import People
 
@@ -149,7 +149,7 @@ def test_an_administrator_does_not_lose_their_own_secret_for_another_of_its_name
 
 def test_a_volume_is_deleted_by_its_id_among_several_of_its_name(people: People) -> None:
     own, other = (
-        volume_mounted(
+        record_volume_mount(
             people.node,
             owner=people.identity(who),
             folder=who,

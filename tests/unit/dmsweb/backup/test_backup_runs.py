@@ -11,11 +11,17 @@ from dmsweb.backup import tasks
 from dmsweb.launch.doctor.backups import standing
 from node.actors.invocation import invoke
 from node.backup.models import BackupRepository, BackupRun, Snapshot
-from node.backup.rules.snapshots import Stored
-from node.backup.rules.tags import Tags
-from node.backup.runs import run_begin, run_end, run_leave, run_request, runs_look
-from node.backup.services import site_did, volume_tags
-from node.backup.snapshots import snapshots_compare, snapshots_expire
+from node.backup.rules.snapshots import ListedSnapshot
+from node.backup.rules.tags import SnapshotTags
+from node.backup.runs import (
+    finish_backup_run,
+    request_backup_run,
+    request_due_backup_runs,
+    requeue_backup_run,
+    start_next_backup_run,
+)
+from node.backup.services import build_volume_snapshot_tags, read_site_did_column
+from node.backup.snapshots import expire_snapshots, sync_snapshot_rows
 from node.models import Volume
 from node.notice.models import Notice
 
@@ -37,40 +43,40 @@ def told():
 
 
 def test_a_backup_is_asked_for_once_for_its_time(row):
-    runs_look(DUE - timedelta(seconds=1))
+    request_due_backup_runs(DUE - timedelta(seconds=1))
     assert kinds() == []
-    runs_look(DUE)
-    run_end(run_begin(), "saved")
-    runs_look(DUE + timedelta(minutes=1))
+    request_due_backup_runs(DUE)
+    finish_backup_run(start_next_backup_run(), "saved")
+    request_due_backup_runs(DUE + timedelta(minutes=1))
     assert kinds() == ["backup"]
 
 
 def test_a_site_that_was_down_makes_one_backup_for_all_missed_times(row):
-    runs_look(DUE + 30.5 * DAY)
+    request_due_backup_runs(DUE + 30.5 * DAY)
     row.refresh_from_db()
     assert (kinds(), row.backup_at) == (["backup"], DUE + 31 * DAY)
 
 
 def test_a_clock_that_was_years_ahead_does_not_stop_backups_and_proofs(row):
     BackupRepository.objects.update(backup_at=DUE + 999 * DAY, proof_at=DUE + 999 * DAY)
-    runs_look(DUE)
+    request_due_backup_runs(DUE)
     row.refresh_from_db()
     assert (kinds(), row.backup_at, row.proof_at) == ([], DUE + DAY, DUE + 7 * DAY)
 
 
 def test_failures_in_a_row_are_one_notice_for_operators_without_the_faults(row):
     for faults in (["hidden"], ["hidden"], [], ["hidden"]):
-        run_end(run_request("backup"), "1 volume could not be saved", faults)
+        finish_backup_run(request_backup_run("backup"), "1 volume could not be saved", faults)
     assert told() == [("alice", "The backup failed")] * 2
     assert set(Notice.objects.values_list("text", "path")) == {("1 volume could not be saved.", "/backups/")}
 
 
 def test_a_backup_that_hangs_is_overdue_in_a_notice_and_for_the_doctor(row, people):
     BackupRepository.objects.update(backup_at=None)
-    run_request("backup")
+    request_backup_run("backup")
     BackupRun.objects.update(created_at=timezone.now() - DAY)
-    runs_look(timezone.now())
-    runs_look(timezone.now())
+    request_due_backup_runs(timezone.now())
+    request_due_backup_runs(timezone.now())
     assert told() == [("alice", "The backup is overdue")]
     answer = invoke(
         identity=people.identity("alice"), path="/dms/backup/status", payload={}, source="web"
@@ -79,10 +85,10 @@ def test_a_backup_that_hangs_is_overdue_in_a_notice_and_for_the_doctor(row, peop
 
 
 def test_a_run_that_kills_its_worker_is_given_up_but_restarts_do_not_count(row):
-    run = run_request("backup")
+    run = request_backup_run("backup")
     for _ in range(5):
-        run_leave(run_begin())
-    assert [run_begin().tries for _ in range(3)] == [1, 2, 3]
+        requeue_backup_run(start_next_backup_run())
+    assert [start_next_backup_run().tries for _ in range(3)] == [1, 2, 3]
     tasks.work()
     run.refresh_from_db()
     assert run.state == "failed" and "killed 3 times" in run.faults
@@ -94,18 +100,18 @@ def test_rows_are_learnt_from_the_tags_of_this_sites_finished_snapshots(row, peo
         node=people.node, owner=bob, folder="f", name="data", created_at=now - 5 * DAY
     )
     listed = [
-        Stored("a" * 64, "data", now - 9 * DAY, volume_tags(volume, reason="request")),
-        Stored("b" * 64, "data", now - 3 * DAY, volume_tags(volume, reason="request")),
-        Stored("c" * 64, "data", now - 3 * DAY, volume_tags(volume, reason="draft")),
-        Stored("d" * 64, "site", now - 3 * DAY, Tags("did:key:another", "schedule")),
-        Stored("e" * 64, "site", now - 3 * DAY, Tags(site_did(), "schedule")),
+        ListedSnapshot("a" * 64, "data", now - 9 * DAY, build_volume_snapshot_tags(volume, reason="request")),
+        ListedSnapshot("b" * 64, "data", now - 3 * DAY, build_volume_snapshot_tags(volume, reason="request")),
+        ListedSnapshot("c" * 64, "data", now - 3 * DAY, build_volume_snapshot_tags(volume, reason="draft")),
+        ListedSnapshot("d" * 64, "site", now - 3 * DAY, SnapshotTags("did:key:another", "schedule")),
+        ListedSnapshot("e" * 64, "site", now - 3 * DAY, SnapshotTags(read_site_did_column(), "schedule")),
     ]
     for name, at in (("e", now - DAY), ("0", now - DAY), ("1", now)):
         Snapshot.objects.create(restic_id=name * 8, created_at=at)
-    assert snapshots_compare(listed, listed_at=now) == 1
+    assert sync_snapshot_rows(listed, listed_at=now) == 1
     rows = {one.restic_id[0]: (one.volume, one.owner) for one in Snapshot.objects.all()}
     assert rows == {"a": (None, bob), "b": (volume, bob), "e": (None, None), "1": (None, None)}
-    assert snapshots_expire(row, listed, now=now) == ["c" * 64]
+    assert expire_snapshots(row, listed, now=now) == ["c" * 64]
 
 
 def test_a_failure_for_another_cause_is_another_notice(row):
@@ -114,5 +120,5 @@ def test_a_failure_for_another_cause_is_another_notice(row):
         "db of ann: exit code 2",
         "the repository's server cannot be reached",
     ):
-        run_end(run_request("backup"), "it has failed", [fault])
+        finish_backup_run(request_backup_run("backup"), "it has failed", [fault])
     assert told() == [("alice", "The backup failed")] * 2

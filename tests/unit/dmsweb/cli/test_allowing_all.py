@@ -17,7 +17,13 @@ from deployments.spec.translate import translate
 from deployments.spec.translate.allowed import with_one_command
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
-from node.allowance.rules import ALLOWANCES, Way, covers, from_words, read
+from node.allowance.rules import (
+    ALLOWANCES,
+    AllowanceHint,
+    has_allowance,
+    parse_allowance,
+    parse_allowance_arguments,
+)
 from node.models import Allowance, Node
 from tests.unit.deployments import world
 from tests.unit.dmsweb.cli.test_allowances import GIVE, ask, unmeasured  # noqa: F401
@@ -75,8 +81,8 @@ def test_one_invalid_allowance_keeps_the_others_from_being_given(people):
 
 
 def test_an_empty_word_after_a_path_does_not_allow_all_paths():
-    _, (name, path) = from_words(["host_paths", "/srv", ""])
-    assert read(name, path)[1]
+    _, (name, path) = parse_allowance_arguments(["host_paths", "/srv", ""])
+    assert parse_allowance(name, path)[1]
 
 
 PATHS = st.text("ab '$", min_size=1, max_size=3).map(lambda text: f"/dev/{text}x")
@@ -91,10 +97,10 @@ PATHS = st.text("ab '$", min_size=1, max_size=3).map(lambda text: f"/dev/{text}x
     )
 )
 def test_a_command_gives_what_is_needed_and_no_more(needed):
-    words = shlex.split(Way(whom="").command(needed))[2:]
-    found = {read(name, path)[0] for name, path in from_words(words)}
+    words = shlex.split(AllowanceHint(whom="").format_command(needed))[2:]
+    found = {parse_allowance(name, path)[0] for name, path in parse_allowance_arguments(words)}
     assert found <= set(needed)
-    assert all(covers(found, one) for one in needed)
+    assert all(has_allowance(found, one) for one in needed)
 
 
 def test_the_differences_of_a_file_name_one_command_for_what_is_still_missing():

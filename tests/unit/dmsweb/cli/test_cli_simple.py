@@ -13,7 +13,7 @@ from devtools.answer_types import STUB
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import address_lines
 from dmsweb.cli.main import run
-from node.actors.dispatch import find
+from node.actors.dispatch import get_behavior
 from tests.support.require import ROOT
 
 DECLARED = [
@@ -42,7 +42,7 @@ def site(monkeypatch):
 def test_a_declaration_fits_its_behavior(function, call):
     """mypy sees neither the request of a declaration, nor whether it names the type of its behavior's answer."""
     path, *rows = map(ast.literal_eval, call.args)
-    members = {field.alias or name for name, field in find(path).request.model_fields.items()}
+    members = {field.alias or name for name, field in get_behavior(path).request.model_fields.items()}
     assert {keyword.arg for keyword in call.keywords} - {"empty", "paged"} <= members
     stub = STUB.read_text(encoding="utf-8")
     kind = re.search(rf'"{path}".* -> (\w+):', stub)[1]

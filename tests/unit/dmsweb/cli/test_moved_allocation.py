@@ -27,7 +27,7 @@ from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment import control, lists, show, stats, waiting
 from dmsweb.cli.log import logs
 from node.models import Node
-from node.volume.services import volume_mounted
+from node.volume.services import record_volume_mount
 from tests.support.rows import instance_row
 from tests.unit.deployments import world
 from tests.unit.dmsweb.elsewhere import Spread
@@ -70,7 +70,9 @@ def moved(people: Any, monkeypatch: pytest.MonkeyPatch) -> Moved:
     monkeypatch.setattr(OUTSIDE, "logs", source.AllocationLogs())
     made = move(people)
     owner, now = people.identity("bob"), timezone.now()
-    volume_mounted(made.new.node, owner=owner, folder="f", name="data", now=now, allocation_id=made.new.pk)
+    record_volume_mount(
+        made.new.node, owner=owner, folder="f", name="data", now=now, allocation_id=made.new.pk
+    )
     return made
 
 

@@ -28,7 +28,7 @@ from node.actors.rules.envelope import Envelope
 from node.models import Node
 from node.outside import OUTSIDE
 from node.workers import rules
-from node.workers.services import worker_invite
+from node.workers.services import invite_worker_node
 
 GIVEN = {"database_url": "postgresql://u:p@db/dms", "redis_url": "redis://:p@broker/0"}
 
@@ -39,7 +39,7 @@ def listening(key: PrivateKey, tls: Path) -> Iterator[str]:
 
     async def answer(scope: Any, receive: Any, send: Any) -> None:
         question = Envelope.parse(await body_of(receive) or b"")
-        sealed = rules.seal(GIVEN, question.payload()["Key"], question.sender.id_did)
+        sealed = rules.seal_worker_credentials(GIVEN, question.payload()["Key"], question.sender.id_did)
         await send({"type": "http.response.start", "status": 200, "headers": []})
         reply = question.reply(sealed, nonce=time.time_ns()).sign(key)
         await send({"type": "http.response.body", "body": reply.to_json()})
@@ -79,7 +79,7 @@ def test_the_link_of_a_machine_holds_for_a_certificate_of_the_site_s_own(
     try:
         with listening(key, settings.DMS_HOME.path("tls")) as address:
             monkeypatch.setenv("DMS_ADVERTISE", address)
-            _, link, _ = worker_invite(call, name="two", lifetime=timedelta(hours=1))
+            _, link, _ = invite_worker_node(call, name="two", lifetime=timedelta(hours=1))
             assert redeem(link.text(), print, settings.DMS_HOME) == Shared(**GIVEN, host_did=host.did)
     finally:
         custody.clear_key_cache()

@@ -14,7 +14,7 @@ from dmsweb.launch.hosts.election import Election, Outcome
 from dmsweb.launch.hosts.elector import Elector
 from dmsweb.launch.roles import WorkerRole
 from dmsweb.launch.supervisor import Asked, Supervisor
-from node.hosts.rules.lease import now_s
+from node.hosts.rules.lease import read_boot_clock_s
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def tell(supervisor, outcome):
 
 
 def test_a_host_that_hears_of_its_successor_after_its_role_has_ended_resigns(supervisor):
-    elector = tell(supervisor, Outcome(term=3, until_s=now_s() + 60, hands_over=True))
+    elector = tell(supervisor, Outcome(term=3, until_s=read_boot_clock_s() + 60, hands_over=True))
     assert supervisor._next_role() is None
     elector.terminate.assert_called_once()
 

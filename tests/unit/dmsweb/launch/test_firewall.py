@@ -11,13 +11,13 @@ from dmsweb.cli.main import run
 from dmsweb.launch.doctor.firewall import proved
 from node.actors import invocation
 from node.firewall.behaviors import ACCEPT, SET, STATUS
-from node.firewall.rules.egress import Proof
-from node.firewall.services import record
+from node.firewall.rules.egress import FirewallVerification
+from node.firewall.services import record_firewall_verification
 from node.models import FirewallRule, Peer
 from tests.unit.deployments.access.firewall.guests import site
 
 pytestmark = pytest.mark.django_db
-BROKEN = Proof(False, "nft is missing", "apt install nftables")
+BROKEN = FirewallVerification(False, "nft is missing", "apt install nftables")
 
 
 @pytest.fixture(autouse=True)
@@ -87,11 +87,11 @@ def test_changes_are_in_the_audit_log(people):
 
 
 def test_doctor_says_why_it_fails_and_what_it_does_not_cover(people):
-    record(people.node, Proof(True))
+    record_firewall_verification(people.node, FirewallVerification(True))
     assert proved(ask(people, STATUS)).ok
-    record(people.node, Proof(True, uncovered=("ab" * 32,)))
+    record_firewall_verification(people.node, FirewallVerification(True, uncovered=("ab" * 32,)))
     assert proved(ask(people, STATUS)).detail == "it does not cover abababab"
-    record(people.node, BROKEN)
+    record_firewall_verification(people.node, BROKEN)
     check = proved(ask(people, STATUS))
     assert (check.ok, check.detail) == (False, "the firewall does not hold: nft is missing")
     assert check.hint.startswith("apt install nftables; or accept the risk: ./dms firewall accept")
@@ -114,14 +114,14 @@ def test_the_page_changes_rules_for_admins_only(people):
 
 def test_the_page_accepts_a_failure_only_with_the_sentence_ticked(people):
     path, alice = f"/nodes/{people.node.pk}/firewall/", people.client("alice")
-    record(people.node, BROKEN)
+    record_firewall_verification(people.node, BROKEN)
     assert b"declines containers" in alice.post(path, {"accept": "1"}, follow=True).content
     assert b"alice accepts" in alice.post(path, {"accept": "1", "understood": "1"}, follow=True).content
     assert b"declines containers" in alice.post(path, {"accept": "0"}, follow=True).content
 
 
 def test_the_pages_of_the_machine_tell_of_uncovered_guests(people):
-    record(people.node, Proof(True, uncovered=("ab" * 32,)))
+    record_firewall_verification(people.node, FirewallVerification(True, uncovered=("ab" * 32,)))
     alice = people.client("alice")
     assert b"does not cover 1 deployment." in alice.get(f"/nodes/{people.node.pk}/").content
     assert f'href="/deployments/{"ab" * 32}/"' in alice.get(f"/nodes/{people.node.pk}/firewall/").text
@@ -136,18 +136,18 @@ def test_the_page_for_inviting_says_what_guests_really_reach(people, settings):
     assert "reach the internet and their own deployment. A firewall keeps them from your machines" in said()
     ask(people, SET, Reach="nothing", Allow=["10.0.0.5"])
     assert "reach their own deployment, and the addresses that you allow" in said()
-    record(people.node, BROKEN)
+    record_firewall_verification(people.node, BROKEN)
     ask(people, ACCEPT, GuestsReachEverything=True)
     assert f"can reach {people.node.name} and the network around it" in said()
     ask(people, ACCEPT, GuestsReachEverything=False)
     settings.FIREWALL = False
-    record(people.node, BROKEN)
+    record_firewall_verification(people.node, BROKEN)
     assert "no firewall guards them" in said()
 
 
 def test_the_commands_change_the_rules_and_accept_only_in_so_many_words(people, monkeypatch, capsys):
     monkeypatch.setattr(Session, "call", lambda _, path, payload: ask(people, path, **payload))
-    record(people.node, BROKEN)
+    record_firewall_verification(people.node, BROKEN)
     assert run(["firewall", "allow", "10.0.0.5", "10.0.0.6"]) == 0
     assert run(["firewall", "withdraw", "10.0.0.6"]) == 0
     assert run(["firewall", "reach", "nothing", "--for", "own"]) == 0

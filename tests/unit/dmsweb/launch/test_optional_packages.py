@@ -12,8 +12,8 @@ from dmsweb.launch import optional
 from dmsweb.launch.doctor import network
 from dmsweb.launch.environment import SetUpFault
 from dmsweb.launch.roles import SiteRole
-from node.peers.rules.hosting import ASKING
-from node.peers.services.host import host_need
+from node.peers.rules.hosting import P2P_VARIABLES
+from node.peers.services.host import request_p2p_host
 
 
 @pytest.fixture
@@ -130,7 +130,7 @@ def test_update_needs_no_compiler_once_fastecdsa_is_built(tries, checkout, monke
 def test_running_site_uses_packages_that_are_installed_later(
     tmp_path, monkeypatch, settings, peer_comes_first
 ):
-    for name in ASKING:
+    for name in P2P_VARIABLES:
         monkeypatch.delenv(name, raising=False)
     settings.DMS_HOME = home = Home(tmp_path)
     home.create()
@@ -139,13 +139,13 @@ def test_running_site_uses_packages_that_are_installed_later(
     with socket.socket() as listener:
         role.recipes({}, {"node_id": "1", "knows_sites": False}, listener)
     if peer_comes_first:
-        host_need()
+        request_p2p_host()
     assert role.needed_now() is None
     assert "not installed" in role.network_words
 
     monkeypatch.setattr(optional, "missing", lambda _: "")
     if not peer_comes_first:
         assert role.needed_now() is None
-        host_need()
+        request_p2p_host()
     assert role.needed_now().name == "network"
     assert role.network_words == ""

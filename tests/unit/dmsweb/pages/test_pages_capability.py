@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from django.utils import timezone
 
-from node.capability.rules.benchmark import VERSION, hardware_hash
+from node.capability.rules.benchmark import VERSION, compute_hardware_hash
 from node.models import BenchmarkRun, Node
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -39,7 +39,7 @@ def test_figures_are_shown_to_all_and_wishes_to_who_may_set_them(people):
         status="done",
         results=results,
         version=VERSION,
-        hardware=hardware_hash(node.hardware),
+        hardware=compute_hardware_hash(node.hardware),
         ended_at=timezone.now(),
     )
     path = f"/nodes/{node.pk}/"

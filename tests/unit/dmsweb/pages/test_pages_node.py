@@ -12,7 +12,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import AuditEntry
 from capabilities.services import grant_capabilities
 from dmsweb.accounts.token.services import token_create
-from node.machine.services.hardware import external_containers_record
+from node.machine.services.hardware import record_external_containers
 from node.models import (
     ForeignContainer,
     Node,
@@ -23,7 +23,7 @@ from node.models import (
     UsageSample,
 )
 from node.outside import OUTSIDE
-from node.workers.selectors import node_state
+from node.workers.selectors import compute_node_state
 from tests.unit.deployments.world import GIB
 from tests.unit.node.machines import make_node
 
@@ -44,7 +44,7 @@ class Machine:
             "gpus": [],
         }
 
-    def port_busy(self, port):
+    def is_port_busy(self, port):
         return False
 
 
@@ -85,12 +85,12 @@ def test_a_page_before_the_first_measurement_teaches(people):
 def test_states_of_a_node(people):
     now = timezone.now()
     people.node.last_seen_at = now
-    assert node_state(people.node, now) == "ready"
-    assert node_state(people.node, now + timedelta(hours=1)) == "node lost"
-    assert node_state(None) == "unknown"
+    assert compute_node_state(people.node, now) == "ready"
+    assert compute_node_state(people.node, now + timedelta(hours=1)) == "node lost"
+    assert compute_node_state(None) == "unknown"
     Onboarding.objects.all().delete()
     people.node.refresh_from_db()
-    assert node_state(people.node, now) == "not onboarded"
+    assert compute_node_state(people.node, now) == "not onboarded"
 
 
 def test_samples_are_series_in_percent(people):
@@ -185,7 +185,7 @@ def test_what_else_runs_is_shown_to_administrators_and_counted_for_everybody(peo
         container_id="c" * 64, name="their-database", state="running", ram_used_bytes=1 << 30
     )
     stopped = ForeignContainer(container_id="d" * 64, name="their-old-one", state="exited")
-    external_containers_record(people.node, "docker", [row, stopped], timezone.now())
+    record_external_containers(people.node, "docker", [row, stopped], timezone.now())
     UsageSample.objects.create(
         node=people.node, cpu_percent=1.0, ram_used_bytes=3 << 30, disk_used_bytes=0, at=timezone.now()
     )

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from node.models import Outgoing, Peer, PeerEvent
 from node.outside import OUTSIDE
-from node.peers.services.peers import peer_learn
+from node.peers.services.peers import upsert_peer
 from tests.unit.node.other_site import Other
 
 pytestmark = pytest.mark.slow
@@ -87,7 +87,7 @@ def test_the_table_asks_as_many_queries_for_hundreds_as_for_ten(people):
 
 def test_the_page_of_a_site_tells_its_history_and_what_waits(people):
     other = Other(name="<b>lab</b>")
-    peer = peer_learn(other.record(tls="a" * 64), Peer.Via.JOINED)
+    peer = upsert_peer(other.record(tls="a" * 64), Peer.Via.JOINED)
     now = timezone.now()
     for n in range(30):
         kind = PeerEvent.Kind.FAILED if n % 10 == 9 else PeerEvent.Kind.HELLO
@@ -137,7 +137,7 @@ def test_the_page_of_a_site_tells_its_history_and_what_waits(people):
 
 
 def test_a_site_is_blocked_with_a_reason_and_unblocked(people):
-    peer = peer_learn(Other(name="lab").record(), Peer.Via.JOINED)
+    peer = upsert_peer(Other(name="lab").record(), Peer.Via.JOINED)
     client, path = people.client("alice"), f"/peers/{peer.pk}/"
     assert people.client("bob").post(f"{path}block/").status_code == 404
     client.post(f"{path}block/", {"reason": "it floods us"})

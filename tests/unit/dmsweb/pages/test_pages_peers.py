@@ -11,8 +11,8 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from node.models import Invitation, Peer
 from node.outside import OUTSIDE
-from node.peers.rules.invitations import Link
-from node.peers.services.peers import peer_learn
+from node.peers.rules.invitations import InvitationLink
+from node.peers.services.peers import upsert_peer
 from tests.unit.node.other_site import Other
 
 pytestmark = pytest.mark.slow
@@ -45,7 +45,7 @@ def test_an_invitation_is_made_shown_once_and_taken_back(people):
     row = Invitation.objects.get()
     assert (row.note, row.state) == ("lab", "open")
     link = page.split('id="invitation-link"')[1].split(">")[1].split("<")[0]
-    assert Link.parse(link).holder == row.did
+    assert InvitationLink.parse(link).holder == row.did
     assert "invitation-link" not in said(client.get("/peers/invite/"))
     again = said(client.get("/peers/"))
     assert "invitation-link" not in again
@@ -74,7 +74,7 @@ def test_the_page_of_a_link_is_open_and_holds_no_secret(people):
 
 def test_a_known_site_is_shown_and_ended(people):
     other = Other(name="<b>lab</b>")
-    peer_learn(other.record(), Peer.Via.JOINED)
+    upsert_peer(other.record(), Peer.Via.JOINED)
     Peer.objects.update(clock_offset_ms=15_000, last_error="no connection", last_error_at="2026-01-01T00:00Z")
     client = people.client("alice")
     page = said(client.get("/peers/"))

@@ -109,7 +109,8 @@ def test_a_request_that_is_answered_is_told_to_open_pages(
 ) -> None:
     told: list[str] = []
     monkeypatch.setattr(
-        "deployments.remote.services.received_requests.changed", lambda *groups: told.extend(groups)
+        "deployments.remote.services.received_requests.publish_live_update",
+        lambda *groups: told.extend(groups),
     )
     ask(lab, "ab" * 32)
     assert told == [RECEIVED]

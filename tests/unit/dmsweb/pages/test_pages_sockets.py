@@ -110,7 +110,7 @@ async def test_groups_are_given_only_for_what_the_person_may_see(people, clients
 async def test_a_change_is_passed_on_to_who_subscribed(people, clients):
     deployment = await sync_to_async(people.deploy)("bob")
     # That it was made is told by another thread, perhaps only after we have subscribed.
-    await asyncio.to_thread(live.settle, PATIENCE_S)
+    await asyncio.to_thread(live.flush_live_updates, PATIENCE_S)
     group = f"deployment.{deployment.pk}"
     mine, strange = socket(clients["bob"]), socket(clients["charlie"])
     await subscribe(mine, group)

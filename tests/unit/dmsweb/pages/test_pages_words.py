@@ -12,9 +12,21 @@ from deployments.models import Allocation, Bid, Deployment
 from dmsweb.pages.templatetags.dms import middle, sentence, short_ids
 from node.machine.rules.quantities import GIB
 from node.models import Reservation
-from node.pages.rules.formats import cores, gib, short, since, span
+from node.pages.rules.formats import (
+    format_core_number,
+    format_gib,
+    format_relative_time,
+    format_time_span,
+    shorten_id,
+)
 from node.pages.rules.meters import Meter
-from node.pages.rules.states import ACTIONS, STATES, deployment_word, state_of, word_of
+from node.pages.rules.states import (
+    ACTIONS,
+    STATES,
+    get_deployment_state_label,
+    get_state_display,
+    get_state_label,
+)
 from tests.support.require import ROOT
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -37,7 +49,7 @@ NOW = datetime(2026, 1, 1, tzinfo=UTC)
     ],
 )
 def test_span(seconds, text):
-    assert span(seconds) == text
+    assert format_time_span(seconds) == text
 
 
 @pytest.mark.parametrize(
@@ -52,7 +64,7 @@ def test_span(seconds, text):
     ],
 )
 def test_since(seconds, text):
-    assert since(NOW - timedelta(seconds=seconds), NOW) == text
+    assert format_relative_time(NOW - timedelta(seconds=seconds), NOW) == text
 
 
 @pytest.mark.parametrize(
@@ -68,17 +80,17 @@ def test_since(seconds, text):
     ],
 )
 def test_gib(value, text):
-    assert gib(value) == text
+    assert format_gib(value) == text
 
 
 def test_cores():
-    assert [cores(value) for value in (0, 5, 100, 720, 1000)] == ["0", "0.05", "1", "7.2", "10"]
+    assert [format_core_number(value) for value in (0, 5, 100, 720, 1000)] == ["0", "0.05", "1", "7.2", "10"]
 
 
 def test_ids_are_shortened_in_the_middle():
-    assert short("did:key:z6MkabcdefghijG2jQ") == "did:key:z6Mk…G2jQ"
-    assert short("81c0aaaaaaaaaaaa77f2") == "81c0…77f2"
-    assert short("short") == "short"
+    assert shorten_id("did:key:z6MkabcdefghijG2jQ") == "did:key:z6Mk…G2jQ"
+    assert shorten_id("81c0aaaaaaaaaaaa77f2") == "81c0…77f2"
+    assert shorten_id("short") == "short"
 
 
 def test_every_stored_state_has_a_look():
@@ -89,13 +101,15 @@ def test_every_stored_state_has_a_look():
 
 def test_the_rules_colours():
     moving = {"Preparing", "Committing", "Provisioning", "Updating", "ShuttingDown"}
-    assert {(state_of(name).colour, state_of(name).moving) for name in moving} == {("blue", True)}
-    assert {state_of(name).colour for name in ("Running", "Completed")} == {"green"}
-    assert {state_of(name).colour for name in ("restarting", "draining", "suspected", "node lost")} == {
-        "orange"
+    assert {(get_state_display(name).colour, get_state_display(name).moving) for name in moving} == {
+        ("blue", True)
     }
-    assert {state_of(name).colour for name in ("Failed", "refused")} == {"red"}
-    assert {state_of(name).colour for name in ("waiting", "queued", "something new")} == {"grey"}
+    assert {get_state_display(name).colour for name in ("Running", "Completed")} == {"green"}
+    assert {
+        get_state_display(name).colour for name in ("restarting", "draining", "suspected", "node lost")
+    } == {"orange"}
+    assert {get_state_display(name).colour for name in ("Failed", "refused")} == {"red"}
+    assert {get_state_display(name).colour for name in ("waiting", "queued", "something new")} == {"grey"}
 
 
 @pytest.mark.parametrize(
@@ -113,12 +127,12 @@ def test_the_rules_colours():
     ],
 )
 def test_a_deployment_has_one_word(status, outcome, queued, word):
-    assert deployment_word(status, outcome, queued=queued) == word
+    assert get_deployment_state_label(status, outcome, queued=queued) == word
 
 
 def test_a_service_has_the_words_of_its_deployment():
     names = ("pending", "running", "completed", "terminated", "failed")
-    assert list(map(word_of, names)) == ["Starting", "Running", "Finished", "Stopped", "Failed"]
+    assert list(map(get_state_label, names)) == ["Starting", "Running", "Finished", "Stopped", "Failed"]
 
 
 def test_every_icon_of_the_table_is_in_the_sprite():

@@ -57,7 +57,7 @@ def test_the_pages_of_both_people_hear_of_a_change_of_sharing_once(
 ):
     for level in ("see", None):
         groups = []
-        monkeypatch.setattr(live, "_publisher", partial(SimpleNamespace, announce=groups.extend))
+        monkeypatch.setattr(live, "_get_publisher", partial(SimpleNamespace, announce=groups.extend))
         with django_capture_on_commit_callbacks(execute=True):
             deployment = shared(level)
         told = (f"deployment.{deployment.pk}", f"identity.{people.identity('charlie').pk}")

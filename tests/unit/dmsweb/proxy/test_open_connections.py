@@ -39,7 +39,7 @@ from node.actors.invocation import invoke
 from node.models import Peer
 from node.pages import live
 from node.peers import exclusions
-from node.volume.services import volume_mounted
+from node.volume.services import record_volume_mount
 from tests.support.require import ROOT
 from tests.unit.dmsweb import test_streams_door as of_sites
 from tests.unit.dmsweb.open_connections import HTTP_PORT, SOCKET_PORT, Behind, Connection, Headers, serving
@@ -161,7 +161,7 @@ async def played(monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> AsyncIterato
             await asyncio.Event().wait()
 
     monkeypatch.setattr(tables, "chunks", endless)
-    monkeypatch.setattr(live, "_publisher", lambda: SimpleNamespace(announce=announce))
+    monkeypatch.setattr(live, "_get_publisher", lambda: SimpleNamespace(announce=announce))
     monkeypatch.setattr(front, "GATE", gate.Gate())
     monkeypatch.setattr(watch, "SHORT_S", 0.0)
     check_every(monkeypatch, 10 * PATIENCE_S)  # only an announcement ends a connection in time
@@ -309,7 +309,7 @@ async def test_a_revoked_service_token_ends_its_connections(people: Any) -> None
 def volume_ticket(people: Any, site: Identity) -> str:
     """Return the path of the socket for the files of a volume that another site has here."""
     grant_capabilities(people.node.identity, site.did, [stored.FILES], timedelta(days=1))
-    volume_mounted(people.node, owner=site, folder="f", name="data", now=timezone.now())
+    record_volume_mount(people.node, owner=site, folder="f", name="data", now=timezone.now())
     asked = {"Peer": people.node.peer_id, "Name": "data", "Files": "read", "Command": ["/a"]}
     caller = Identity.objects.get(pk=site.pk)
     return str(invoke(identity=caller, path=stored.FILES, payload=asked, source="peer").path)
@@ -330,7 +330,7 @@ async def test_another_site_loses_its_connections_with_its_right(people: Any, of
     def end() -> None:
         if how == "blocked":
             Peer.objects.create(did=site.did, blocked_at=timezone.now())
-            exclusions.forget()
+            exclusions.clear_blocked_cache()
         else:
             ensemble_ungrant(site.did, row.deployment_id)
             invoke(

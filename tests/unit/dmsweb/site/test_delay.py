@@ -11,14 +11,14 @@ from django.utils import timezone
 
 from dmsweb.home import Home
 from dmsweb.launch import control
-from node.alarm.services import delay_tell
+from node.alarm.services import notify_if_site_late
 from node.models import Node
 from node.notice.models import Notice
-from node.status.metrics import exposition
+from node.status.metrics import render_prometheus_metrics
 from node.workers import delay
-from node.workers.locks import lock_take
-from node.workers.selectors import LOST, node_state
-from node.workers.services import newly_lost
+from node.workers.locks import try_lock_file
+from node.workers.selectors import LOST, compute_node_state
+from node.workers.services import mark_lost_nodes
 
 
 @pytest.fixture
@@ -29,18 +29,18 @@ def run(people, settings, tmp_path, monkeypatch):
     settings.DMS_HOME = Home(tmp_path)
     Node.objects.update(last_seen_at=timezone.now() - timedelta(minutes=5))
     monkeypatch.setenv("DMS_NODE_ID", str(Node.objects.get().pk))
-    delay.next_due(tmp_path / "run", "monitor", time.time() - 301)
+    delay.record_next_due(tmp_path / "run", "monitor", time.time() - 301)
     return tmp_path / "run"
 
 
 def test_pages_status_metrics_and_notices_say_how_late_a_living_worker_is(run, admin_client, settings):
-    with lock_take(run / delay.NODE_LOCK):
+    with try_lock_file(run / delay.NODE_LOCK):
         page = admin_client.get("/").text
         assert "The site is 5 min" in page and "No worker runs" not in page
-        assert node_state(Node.objects.get()) != LOST and newly_lost(timezone.now()) == []
+        assert compute_node_state(Node.objects.get()) != LOST and mark_lost_nodes(timezone.now()) == []
         assert control.status(settings.DMS_HOME)["late_s"] > 300
-        assert "\ndms_late_seconds 3" in exposition()
-        delay_tell()
+        assert "\ndms_late_seconds 3" in render_prometheus_metrics()
+        notify_if_site_late()
         assert Notice.objects.filter(kind="site_late").exists()
     page = admin_client.get("/").text
     assert "No worker runs" in page and "The site is 5 min" not in page
@@ -48,10 +48,10 @@ def test_pages_status_metrics_and_notices_say_how_late_a_living_worker_is(run, a
 
 def test_no_other_node_counts_as_lost_right_after_a_stall_of_the_host_node(run, monkeypatch):
     monkeypatch.setenv("DMS_NODE_ID", "another")
-    with lock_take(run / delay.NODE_LOCK):
-        delay.pulse(run)
+    with try_lock_file(run / delay.NODE_LOCK):
+        delay.record_worker_pulse(run)
         os.utime(run / delay.PULSE, (0, time.time() - 300))
-        assert newly_lost(timezone.now()) == []
-        delay.pulse(run)
-        assert newly_lost(timezone.now()) == []
-        assert len(newly_lost(timezone.now() + timedelta(seconds=21))) == 1
+        assert mark_lost_nodes(timezone.now()) == []
+        delay.record_worker_pulse(run)
+        assert mark_lost_nodes(timezone.now()) == []
+        assert len(mark_lost_nodes(timezone.now() + timedelta(seconds=21))) == 1

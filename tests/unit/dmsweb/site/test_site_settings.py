@@ -24,10 +24,10 @@ from dmsweb.site.rules import CHECKS, checked
 from dmsweb.site.values import SETTINGS, Values
 from node.actors.invocation import invoke
 from node.models import Onboarding, SiteSettings
-from node.peers.services.peers import told_addresses
-from node.selectors import own_site_name
-from node.site.rules import only_here
-from node.site.selectors import apps_domain, public_names
+from node.peers.services.peers import list_advertised_addresses
+from node.selectors import get_own_site_name
+from node.site.rules import find_loopback_only_host
+from node.site.selectors import get_apps_domain, load_public_names
 from tests.support.services import free_port
 from tests.unit.dmsweb.accounts.test_oidc_login import identity_provider, log_in
 
@@ -80,9 +80,9 @@ def smtp(settings):
 
 def test_the_stored_address_and_domain_count_at_once(people):
     ask(people, address="HTTPS://DMS.example.org:443/", apps_domain="*.Apps.example.org", name="physics-lab")
-    assert told_addresses() == ["https://dms.example.org"]
+    assert list_advertised_addresses() == ["https://dms.example.org"]
     assert ask(people, "/dms/user/invite")["Link"].startswith("https://dms.example.org/invited/")
-    assert (apps_domain(), own_site_name()) == ("apps.example.org", "physics-lab")
+    assert (get_apps_domain(), get_own_site_name()) == ("apps.example.org", "physics-lab")
 
 
 @pytest.mark.parametrize(
@@ -132,7 +132,7 @@ def test_the_environment_wins_and_is_read_only(people, settings, monkeypatch):
     ):
         monkeypatch.setenv(variable, value)
         setattr(settings, name, value)
-    assert public_names().hosts == ["given.example.org"]
+    assert load_public_names().hosts == ["given.example.org"]
     assert (Values()["mail_host"], Values()["mail_password"]) == ("given.example.org", "")
     with pytest.raises(Refusal, match="the environment decides") as refused:
         ask(people, mail_port=25)
@@ -147,9 +147,9 @@ def test_the_address_from_which_a_change_comes_stays_open(people):
     ask(people, address="https://right.example.org")
     for wrong in ("one", "two"):
         ask(people, address=f"https://{wrong}.example.org", through="right.example.org:443")
-        assert public_names().hosts == [f"{wrong}.example.org", "right.example.org"]
+        assert load_public_names().hosts == [f"{wrong}.example.org", "right.example.org"]
     ask(people, address="https://two.example.org", through="two.example.org")
-    assert public_names().hosts == ["two.example.org"]
+    assert load_public_names().hosts == ["two.example.org"]
 
 
 def test_a_domain_cannot_make_a_service_of_the_dashboard(people):
@@ -251,7 +251,7 @@ def test_the_first_run_is_offered_until_the_site_works_and_never_forced(people):
     assert (
         "Saved." in client.post("/welcome/", {"section": "first", "name": "physics-lab", "address": ""}).text
     )
-    assert own_site_name() == "physics-lab"
+    assert get_own_site_name() == "physics-lab"
     whole = {"section": "first", "name": "physics-lab", "offers": "1", "cpu": 0, "ram": 4, "disk": 10}
     assert client.post("/welcome/", whole).status_code == 422
     assert 'name="offers" value="1" checked' in client.get("/welcome/").text
@@ -270,7 +270,7 @@ def test_the_first_run_is_offered_until_the_site_works_and_never_forced(people):
     ],
 )
 def test_addresses_are_only_here_if_all_are_loopback(addresses, host):
-    assert only_here(addresses) == host
+    assert find_loopback_only_host(addresses) == host
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from dmsweb.accounts.token.services import token_create, token_revoke
 from dmsweb.asgi import application
 from dmsweb.sockets.watch import ACCESS_ENDED
 from node.pages import live
-from node.pages.live import account_group
+from node.pages.live import format_account_group
 from tests.unit.dmsweb.conftest import PASSWORD
 from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
 
@@ -29,7 +29,7 @@ ORIGIN = (b"origin", b"http://localhost")
 def announced(monkeypatch):
     """Publish into this loop's layer: the publisher of the site has a loop, and a broker, of its own."""
     groups: list[str] = []
-    monkeypatch.setattr("dmsweb.accounts.live.changed", lambda *names: groups.extend(names))
+    monkeypatch.setattr("dmsweb.accounts.live.publish_live_update", lambda *names: groups.extend(names))
     return groups
 
 
@@ -66,7 +66,7 @@ async def test_a_login_that_ends_ends_its_sockets(people, announced, how):
         await sync_to_async(password_set)(people.bob, "another horse battery")
     else:
         await sync_to_async(client.post)("/logout/")
-    assert account_group(people.bob.pk) in announced
+    assert format_account_group(people.bob.pk) in announced
     await tell(announced)
     assert await closed(socket)
     await stranger.send({"subscribe": []})
@@ -80,7 +80,9 @@ def test_an_ended_login_is_gone_when_that_is_announced(people, monkeypatch, path
     for one in (client, other):
         one.post("/login/", {"username": "bob", "password": PASSWORD})
     found = []
-    monkeypatch.setattr("dmsweb.accounts.live.changed", lambda *_: found.append(Session.objects.count()))
+    monkeypatch.setattr(
+        "dmsweb.accounts.live.publish_live_update", lambda *_: found.append(Session.objects.count())
+    )
     before = Session.objects.count()
     client.post(path)
     assert found and max(found) < before
@@ -142,12 +144,12 @@ def test_settling_waits_until_all_is_published():
         gate.wait(PATIENCE_S)
         sent.append(group)
 
-    publisher = live.Publisher(send, interval_s=0.0)
+    publisher = live.LivePublisher(send, interval_s=0.0)
     threading.Thread(target=publisher.run, daemon=True).start()
     publisher.announce(("a", "b"))
-    assert publisher.settle(0.05) is False
+    assert publisher.flush(0.05) is False
     gate.set()
-    assert publisher.settle(PATIENCE_S)
+    assert publisher.flush(PATIENCE_S)
     assert sorted(sent) == ["a", "b"]
 
 

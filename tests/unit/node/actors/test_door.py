@@ -10,8 +10,8 @@ from capabilities.models import AuditEntry, Token
 from capabilities.rules.refusal import Refusal
 from capabilities.services import grant_capabilities, remove_root_anchor, revoke_issued_token
 from node.actors.dispatch import LIMITER
-from node.actors.invocation import invoke, may
-from node.actors.rules.limits import Limits
+from node.actors.invocation import can_invoke, invoke
+from node.actors.rules.limits import ConcurrencyLimits
 from tests.unit.node.doorway import house
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
@@ -47,7 +47,7 @@ def test_others_need_a_token_and_are_told_which(here):
     assert refusal.to_problem()["capability"] == "/test/echo"
     assert "/test/echo" in refusal.detail
     assert "/test/echo" in refusal.hint
-    assert not may(here.person, "/test/echo")
+    assert not can_invoke(here.person, "/test/echo")
     entry = AuditEntry.objects.get(actor=here.person.did)
     assert (entry.outcome, entry.path, entry.source) == ("refused", "/test/echo", "rest")
 
@@ -65,16 +65,16 @@ def test_an_expired_token_opens_nothing(here):
 
 
 def test_a_root_taken_away_is_no_root_any_more(here):
-    assert may(here.root, "/dms/anything")
+    assert can_invoke(here.root, "/dms/anything")
     remove_root_anchor(here.root.did)
-    assert not may(here.root, "/dms/anything")
+    assert not can_invoke(here.root, "/dms/anything")
 
 
 def test_the_default_role_is_what_an_account_gets(here):
     for path in ("/public/hello", "/dms/node/deployment/new", "/dms/node/resources/free"):
-        assert may(here.person, path)
+        assert can_invoke(here.person, path)
     for path in ("/dms/node/onboarding/onboard", "/dms/cap/list", "/broadcast/hello", "/"):
-        assert not may(here.person, path)
+        assert not can_invoke(here.person, path)
 
 
 def test_an_unknown_behavior_is_named_with_what_comes_near(here):
@@ -125,7 +125,7 @@ def test_what_changes_something_is_audited_without_secrets(here):
 
 
 def test_public_behaviors_run_within_the_limiter(here):
-    LIMITER.configure(Limits(public_allow=1, public_acquire=1))
+    LIMITER.configure(ConcurrencyLimits(public_allow=1, public_acquire=1))
     try:
         LIMITER.acquire("/public/hello")
         assert refused(here, here.person, "/public/hello", payload={}).code == "rate_limit_exceeded"
@@ -134,8 +134,8 @@ def test_public_behaviors_run_within_the_limiter(here):
             "DID": {"uri": here.node.identity.did}
         }
     finally:
-        LIMITER.configure(Limits())
-    assert LIMITER.active()["public"] == 0
+        LIMITER.configure(ConcurrencyLimits())
+    assert LIMITER.count_active()["public"] == 0
 
 
 def test_status_tells_strangers_nothing_about_the_machine(here):

@@ -19,9 +19,9 @@ from capabilities.token.rules.tokens import TokenList
 from node.actors import actor
 from node.actors.dispatch import LIMITER
 from node.actors.invocation import receive
-from node.actors.patience import Patience
+from node.actors.refusal_limiter import RefusalLimiter
 from node.actors.rules.handle import Handle
-from node.actors.rules.limits import Limits
+from node.actors.rules.limits import ConcurrencyLimits
 from node.actors.rules.mailbox import Mailbox
 from tests.unit.node.doorway import DAY_NS, NS, Sender, content, house
 
@@ -155,7 +155,7 @@ def test_a_replay_is_refused_also_after_a_restart(here):
     envelope = sender.message(here.handle, "/test/echo", {"Text": "x"})
     assert content(send(envelope)) == {"Text": "x"}
     problem(envelope, "message_replayed")
-    actor.stop()
+    actor.stop_local_actor()
     connections.close_all()
     problem(envelope, "message_replayed")
 
@@ -169,7 +169,7 @@ def test_an_expired_message_is_refused_with_both_clocks(here):
     assert document["type"] == "urn:dms:problem:message_expired"
     assert document["expires_ns"] == envelope.expires_ns
     assert document["now_ns"] >= before
-    assert not reply.expired(time.time_ns())
+    assert not reply.is_expired(time.time_ns())
 
 
 def test_a_message_too_far_ahead_is_refused_unless_its_behavior_allows_it(here):
@@ -197,16 +197,16 @@ def test_tampering_is_noticed(here):
         replace(envelope, reply_to="/private/user/2"),
         replace(envelope, behavior="/test/who"),
         replace(envelope, signature=b""),
-        replace(envelope, sender=Handle.of_key(Sender().key.public)),
+        replace(envelope, sender=Handle.from_key(Sender().key.public)),
     ):
         plainly(changed.to_json(), "signature_verification_failed")
 
 
 def test_what_is_for_somebody_else_is_refused(here):
     sender = Sender().trusted()
-    other = Handle.of_key(Sender().key.public)
+    other = Handle.from_key(Sender().key.public)
     plainly(sender.message(other, "/test/echo", {"Text": "x"}).to_json(), "unknown_receiver")
-    child = Handle.of_key(here.key.public, "no-such-child")
+    child = Handle.from_key(here.key.public, "no-such-child")
     assert (
         "no-such-child"
         in problem(sender.message(child, "/test/echo", {"Text": "x"}), "unknown_receiver")["detail"]
@@ -235,7 +235,7 @@ def test_an_unknown_behavior_gets_a_signed_error_reply(here):
 
 
 def test_whatever_a_stranger_is_refused_counts_against_their_address(here):
-    patience = Patience(per_s=0.0001, burst=6)
+    patience = RefusalLimiter(per_s=0.0001, burst=6)
     stranger, friend = Sender(), Sender().trusted()
 
     def ask(envelope):
@@ -244,7 +244,7 @@ def test_whatever_a_stranger_is_refused_counts_against_their_address(here):
     good = friend.message(here.handle, "/test/echo", {"Text": "x"})
     assert content(ask(good)) == {"Text": "x"}
     assert content(ask(friend.message(here.handle, "/test/echo", {})))["status"] == 400
-    assert patience.left("192.0.2.1") == 6
+    assert patience.count_remaining("192.0.2.1") == 6
     long_ago = time.time_ns() - 60 * NS
     refused = [
         stranger.message(here.handle, "/test/none", {}),
@@ -254,7 +254,7 @@ def test_whatever_a_stranger_is_refused_counts_against_their_address(here):
     ]
     for count, envelope in enumerate(refused, 1):
         assert "urn:dms:problem" in content(ask(envelope))["type"]
-        assert int(patience.left("192.0.2.1") + 0.5) == 6 - count
+        assert int(patience.count_remaining("192.0.2.1") + 0.5) == 6 - count
     for _ in range(2):
         with pytest.raises(Refusal):
             ask(replace(good, signature=b""))
@@ -272,7 +272,7 @@ def test_refusals_of_the_handler_and_its_schema_travel_back(here):
 
 
 def test_a_full_mailbox_is_a_reason_and_does_not_use_the_message_up(here):
-    local = actor.local_actor()
+    local = actor.get_local_actor()
     whole, local.mailbox = local.mailbox, Mailbox(1, 1, closing=connections.close_all)
     begun, go_on = threading.Event(), threading.Event()
 
@@ -292,7 +292,7 @@ def test_a_full_mailbox_is_a_reason_and_does_not_use_the_message_up(here):
 
 
 def test_a_handler_that_takes_too_long_is_answered_for(here, monkeypatch):
-    local, now_ns = actor.local_actor(), time.time_ns()
+    local, now_ns = actor.get_local_actor(), time.time_ns()
     # Its clock stands still: however long the message is on its way, it arrives in time.
     monkeypatch.setattr(local, "_clock", lambda: now_ns)
     whole, local.mailbox = local.mailbox, Mailbox(1, 1, closing=connections.close_all)
@@ -343,7 +343,7 @@ def test_a_grant_for_one_topic_is_none_for_another(here):
 def test_a_full_topic_is_a_reason(here):
     sender = Sender()
     blob = sender.token(here.key, "/broadcast/heard", action="broadcast", topics=("/test/topic",))
-    LIMITER.configure(Limits(topic_default=1))
+    LIMITER.configure(ConcurrencyLimits(topic_default=1))
     LIMITER.acquire("/broadcast/heard", "/test/topic")
     try:
         envelope = sender.message(
@@ -352,20 +352,20 @@ def test_a_full_topic_is_a_reason(here):
         problem(envelope, "rate_limit_exceeded")
     finally:
         LIMITER.release("/broadcast/heard", "/test/topic")
-        LIMITER.configure(Limits())
+        LIMITER.configure(ConcurrencyLimits())
     assert content(send(envelope)) == {"Text": "x"}
 
 
 def test_a_node_does_not_answer_its_own_broadcast(here):
-    own = actor.local_actor().compose(Handle(), "/broadcast/heard", {"Text": "x"}, topic="/test/topic")
+    own = actor.get_local_actor().compose(Handle(), "/broadcast/heard", {"Text": "x"}, topic="/test/topic")
     with pytest.raises(Refusal, match="own broadcasts"):
         send(own)
 
 
 def test_replies_come_once_and_only_from_whom_was_asked(here):
-    local = actor.local_actor()
+    local = actor.get_local_actor()
     asked, stranger = Sender(), Sender()
-    question = local.compose(Handle.of_key(asked.key.public), "/test/echo", {"Text": "x"}, reply=True)
+    question = local.compose(Handle.from_key(asked.key.public), "/test/echo", {"Text": "x"}, reply=True)
     answer = local.replies.expect(question)
     problem(stranger.message(here.handle, question.reply_to, {}), "not_authorized")
     assert not answer.done()
@@ -375,9 +375,9 @@ def test_replies_come_once_and_only_from_whom_was_asked(here):
 
 
 def test_a_reply_nobody_waits_for_any_more_is_forgotten(here):
-    local = actor.local_actor()
+    local = actor.get_local_actor()
     asked = Sender()
-    question = local.compose(Handle.of_key(asked.key.public), "/test/echo", {}, reply=True)
+    question = local.compose(Handle.from_key(asked.key.public), "/test/echo", {}, reply=True)
     answer = local.replies.expect(question)
     with pytest.raises(Refusal, match="no reply is awaited"):
         local.replies.deliver(asked.message(here.handle, question.reply_to, {}), question.expires_ns + 1)
@@ -386,6 +386,6 @@ def test_a_reply_nobody_waits_for_any_more_is_forgotten(here):
 
 
 def test_what_a_node_composes_another_accepts(here):
-    local = actor.local_actor()
+    local = actor.get_local_actor()
     to_self = local.compose(local.handle, "/test/who", {}, reply=True)
     assert content(send(to_self)) == {"Text": here.node.identity.did}

@@ -18,8 +18,8 @@ from capabilities.token.rules.tokens import Token, issue_token
 from node.actors import invocation
 from node.actors.rules.handle import Handle
 from node.models import Peer
-from node.peers.selectors.peers import rows_of
-from node.peers.selectors.sightings import look
+from node.peers.selectors.live_status import take_network_snapshot
+from node.peers.selectors.peers import build_peer_rows
 from tests.unit.node.doorway import House, Sender, content
 from tests.unit.node.other_site import Other, reachable
 from tests.unit.node.peers.test_joining import accepting, here, invited, invoke
@@ -57,7 +57,7 @@ def says(
         tokens = mine.provide(
             site.key, target_did=to.did, own_id=site.did, target_id=to.did, expires_ns=ends, invoke=[path]
         )
-    sender = Handle.of_key(site.key.public)
+    sender = Handle.from_key(site.key.public)
     more = {"topic": topic} if topic else {}
     message = Sender(site.key).message(
         None if topic else to, path, payload, sender=sender, capabilities=tokens, **more
@@ -142,7 +142,7 @@ def test_check_knows_what_a_site_came_with(here: House, common: Other) -> None:
     assert allowed(here, met)
     assert not allowed(here, met, "/dms/node")
     peer = Peer.objects.get(did=met.did)
-    (row,) = rows_of(here.root, [peer], look())
+    (row,) = build_peer_rows(here.root, [peer], take_network_snapshot())
     assert "/test" in dict(row["they"])
     invoke(here.root, END, DID=common.did)
     assert says(here, met, token)["type"].endswith(":not_authorized")

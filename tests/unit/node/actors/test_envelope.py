@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 
 from capabilities.key.rules.keys import KeyType, PrivateKey
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.envelope import Envelope, EnvelopeFault, compose, encode_payload
+from node.actors.rules.envelope import Envelope, EnvelopeError, compose_envelope, encode_payload
 from node.actors.rules.handle import EMPTY, Handle
 
 NOW = 1_700_000_000_000_000_000
 ALICE, BOB = PrivateKey.generate(), PrivateKey.generate(KeyType.Secp256k1)
-A, B = Handle.of_key(ALICE.public), Handle.of_key(BOB.public, "user-1")
+A, B = Handle.from_key(ALICE.public), Handle.from_key(BOB.public, "user-1")
 TEXTS = st.text(st.sampled_from('ab/<>&"\\\u2028\n\b\0é\U0001f600\ufffd'), max_size=12)
 UINT64 = st.integers(0, 2**64 - 1)
 ENVELOPES = st.builds(
@@ -43,11 +43,11 @@ def hello(**change: Any) -> Envelope:
         "nonce": 7,
         "now_ns": NOW,
     }
-    return compose(**(values | change))
+    return compose_envelope(**(values | change))
 
 
 def code_of(data: bytes) -> str:
-    with pytest.raises(EnvelopeFault) as caught:
+    with pytest.raises(EnvelopeError) as caught:
         Envelope.parse(data)
     assert caught.value.detail.startswith("invalid message")
     return caught.value.code
@@ -101,7 +101,7 @@ def test_the_signature_covers_everything(envelope: Envelope, data: st.DataObject
     ):
         altered = replace(signed, **{name: getattr(other, name)})
         if altered != signed:
-            with pytest.raises(EnvelopeFault) as caught:
+            with pytest.raises(EnvelopeError) as caught:
                 altered.verify()
             assert caught.value.code == "signature_verification_failed"
 
@@ -123,13 +123,13 @@ def test_member_names_in_any_case() -> None:
 
 def test_unsigned_and_nameless() -> None:
     for envelope in (hello(), replace(hello().sign(BOB), sender=EMPTY), Envelope(A, "/x", EMPTY)):
-        with pytest.raises(EnvelopeFault) as caught:
+        with pytest.raises(EnvelopeError) as caught:
             envelope.verify()
         assert caught.value.status == 401
 
 
 def test_only_the_sender_signs() -> None:
-    with pytest.raises(EnvelopeFault) as caught:
+    with pytest.raises(EnvelopeError) as caught:
         hello().sign(ALICE)
     assert caught.value.code == "invalid_security_context"
 
@@ -143,7 +143,7 @@ def test_what_is_no_text_is_signed_as_others_will_read_it() -> None:
 def test_half_a_surrogate_pair_is_covered_as_what_it_is_read_as() -> None:
     signed = hello(behavior="/x\ufffd").sign(BOB).to_json()
     assert Envelope.parse(signed.replace("\ufffd".encode(), rb"\ud800")).verify()
-    with pytest.raises(EnvelopeFault, match=r"not UTF-8: .* at byte \d+ \(0xff\)"):
+    with pytest.raises(EnvelopeError, match=r"not UTF-8: .* at byte \d+ \(0xff\)"):
         Envelope.parse(signed.replace("\ufffd".encode(), b"\xff"))
 
 
@@ -189,7 +189,7 @@ def test_hostile_bytes(data: bytes) -> None:
 def test_random_bytes_never_crash(data: bytes) -> None:
     try:
         Envelope.parse(data)
-    except EnvelopeFault:
+    except EnvelopeError:
         return
 
 
@@ -201,14 +201,14 @@ def test_the_size_is_bounded() -> None:
 def test_expiry() -> None:
     envelope = hello(timeout_s=30)
     last = NOW + 30_000_000_000
-    assert (envelope.expired(last), envelope.expired(last + 1)) == (False, True)
+    assert (envelope.is_expired(last), envelope.is_expired(last + 1)) == (False, True)
     envelope.check_expiry(last)
-    with pytest.raises(EnvelopeFault) as caught:
+    with pytest.raises(EnvelopeError) as caught:
         envelope.check_expiry(last + 1)
     assert caught.value.code == "message_expired"
     assert caught.value.members == {"expires_ns": last, "now_ns": last + 1}
     hello(timeout_s=600).check_expiry(NOW)
-    with pytest.raises(EnvelopeFault, match="ahead of the clock"):
+    with pytest.raises(EnvelopeError, match="ahead of the clock"):
         hello(timeout_s=601).check_expiry(NOW)
     hello(timeout_s=601).check_expiry(NOW, max_ahead_s=3600)
     assert hello(expires_ns=5).expires_ns == 5
@@ -227,10 +227,10 @@ def test_reply() -> None:
     assert (answer.to, answer.sender, answer.behavior) == (B, A, "/r")
     assert (answer.expires_ns, answer.nonce, answer.reply_to) == (asked.expires_ns, 9, "")
     assert answer.sign(ALICE).verify()
-    with pytest.raises(EnvelopeFault, match="no behavior to reply to"):
+    with pytest.raises(EnvelopeError, match="no behavior to reply to"):
         hello().reply({}, nonce=1)
     call = hello(to=EMPTY, topic="/t", reply_to="/r")
-    with pytest.raises(EnvelopeFault, match="named sender"):
+    with pytest.raises(EnvelopeError, match="named sender"):
         call.reply({}, nonce=1)
     assert call.reply({}, nonce=1, source=A).sender == A
 
@@ -240,7 +240,7 @@ def test_payloads() -> None:
     assert hello(payload=None).payload() is replace(hello(), message=None).payload() is None
     assert encode_payload([1, "é"]) == b'[1,"\\u00e9"]'
     for message in (b"{", b"NaN", b"[" * 100_000):
-        with pytest.raises(EnvelopeFault, match="msg"):
+        with pytest.raises(EnvelopeError, match="msg"):
             replace(hello(), message=message).payload()
     with pytest.raises(ValueError):
         encode_payload([float("nan")])

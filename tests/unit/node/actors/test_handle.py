@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from capabilities.key.rules.did import InvalidDidError, encode_did_key
 from capabilities.key.rules.keys import InvalidKeyError, KeyType, PrivateKey, PublicKey
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.handle import EMPTY, Handle, HandleFault
+from node.actors.rules.handle import EMPTY, Handle, HandleError
 
 KEY = PublicKey(KeyType.Ed25519, bytes(range(32)))
 DID = encode_did_key(KEY)
@@ -59,7 +59,7 @@ def test_the_text_form() -> None:
     assert str(Handle(KEY, DID, "12D3", "a:b@c")) == f"{DID}[{DID}]@12D3:a:b@c"
     assert str(EMPTY) == "[]@:"
     for text in ("", "x", "[]", f"{DID}@h:i", "a[b]@h"):
-        with pytest.raises(HandleFault):
+        with pytest.raises(HandleError):
             Handle.from_text(text)
     with pytest.raises(InvalidDidError):
         Handle.from_text(f"did:web:x[{DID}]@h:i")
@@ -68,21 +68,21 @@ def test_the_text_form() -> None:
 @pytest.mark.parametrize("kind", [KeyType.Ed25519, KeyType.Secp256k1])
 def test_from_a_did_or_a_peer_id(kind: KeyType) -> None:
     key = PrivateKey.generate(kind).public
-    handle = Handle.of_key(key)
+    handle = Handle.from_key(key)
     assert (handle.did, handle.host, handle.inbox) == (encode_did_key(key), key.peer_id(), "root")
-    assert Handle.of_did(handle.did) == Handle.of_peer_id(handle.host) == handle
+    assert Handle.from_did(handle.did) == Handle.from_peer_id(handle.host) == handle
     with pytest.raises(InvalidDidError):
-        Handle.of_did("did:web:example.org")
+        Handle.from_did("did:web:example.org")
     with pytest.raises(InvalidKeyError):
-        Handle.of_peer_id("QmYyQSo1c1Ym7orWxLYvCrM2EmxFTANf8wXmmE7DWjhx5N")
+        Handle.from_peer_id("QmYyQSo1c1Ym7orWxLYvCrM2EmxFTANf8wXmmE7DWjhx5N")
 
 
 def test_wallet_keys_are_no_actors() -> None:
     wallet = PublicKey(KeyType.Cardano, bytes(32))
-    with pytest.raises(HandleFault):
+    with pytest.raises(HandleError):
         Handle(wallet)
-    with pytest.raises(HandleFault):
-        Handle.of_did(encode_did_key(wallet))
+    with pytest.raises(HandleError):
+        Handle.from_did(encode_did_key(wallet))
 
 
 @pytest.mark.parametrize(

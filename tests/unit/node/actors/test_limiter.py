@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.limits import Limiter, Limits
+from node.actors.rules.limits import ConcurrencyLimiter, ConcurrencyLimits
 
-SMALL = Limits(
+SMALL = ConcurrencyLimits(
     public_allow=1,
     public_acquire=2,
     broadcast_allow=2,
@@ -20,7 +20,7 @@ SMALL = Limits(
 
 
 def test_the_reference_shape_of_broadcasts():
-    limiter = Limiter(SMALL)
+    limiter = ConcurrencyLimiter(SMALL)
     limiter.acquire("/broadcast/x", "wide")
     limiter.acquire("/broadcast/x", "wide")
     with pytest.raises(Refusal, match="wide") as caught:
@@ -34,7 +34,7 @@ def test_the_reference_shape_of_broadcasts():
 
 
 def test_acquire_takes_more_than_allow_shows():
-    limiter = Limiter(SMALL)
+    limiter = ConcurrencyLimiter(SMALL)
     assert limiter.allow("/public/hello")
     limiter.acquire("/public/hello")
     assert not limiter.allow("/public/status")
@@ -46,24 +46,24 @@ def test_acquire_takes_more_than_allow_shows():
 
 
 def test_other_behaviors_are_not_limited():
-    limiter = Limiter(SMALL)
+    limiter = ConcurrencyLimiter(SMALL)
     for _ in range(10):
         limiter.acquire("/dms/node/peers/ping")
         assert limiter.allow("/dms/node/peers/ping")
-    assert limiter.active() == {"public": 0, "broadcast": 0}
+    assert limiter.count_active() == {"public": 0, "broadcast": 0}
 
 
 def test_releasing_what_is_not_held_changes_nothing():
-    limiter = Limiter(SMALL)
+    limiter = ConcurrencyLimiter(SMALL)
     limiter.release("/broadcast/x", "unknown")
     limiter.release("/public/hello")
-    assert limiter.active() == {"public": 0, "broadcast": 0}
+    assert limiter.count_active() == {"public": 0, "broadcast": 0}
 
 
 def test_limits_can_be_exchanged_while_handlers_run():
-    limiter = Limiter(SMALL)
+    limiter = ConcurrencyLimiter(SMALL)
     limiter.acquire("/public/hello")
-    limiter.configure(Limits(public_allow=1, public_acquire=1))
+    limiter.configure(ConcurrencyLimits(public_allow=1, public_acquire=1))
     with pytest.raises(Refusal):
         limiter.acquire("/public/hello")
 
@@ -73,12 +73,12 @@ def test_limits_can_be_exchanged_while_handlers_run():
 )
 def test_contradicting_limits_are_refused(numbers):
     with pytest.raises(ValueError, match="must be"):
-        Limits(**numbers)
+        ConcurrencyLimits(**numbers)
 
 
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from(["", "a", "b", "wide"])), max_size=60))
 def test_the_counts_never_leave_their_bounds(steps):
-    limiter = Limiter(SMALL)
+    limiter = ConcurrencyLimiter(SMALL)
     held: list[str] = []
     for acquire, topic in steps:
         path = "/broadcast/x" if topic else "/public/x"
@@ -91,7 +91,7 @@ def test_the_counts_never_leave_their_bounds(steps):
         elif topic in held:
             limiter.release(path, topic)
             held.remove(topic)
-        active = limiter.active()
+        active = limiter.count_active()
         assert active["public"] == held.count("") <= 2
         assert active["broadcast"] == sum(1 for item in held if item) <= 3
         assert active.get("wide", 0) <= 2

@@ -15,15 +15,15 @@ from capabilities import services
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Anchor
 from node.alarm import services as alarms
-from node.alarm.rules import Validity, disk_percent
-from node.firewall.rules.egress import Proof
-from node.firewall.services import failure_accept, record
+from node.alarm.rules import CertificateValidity, compute_disk_used_percent
+from node.firewall.rules.egress import FirewallVerification
+from node.firewall.services import record_firewall_verification, set_firewall_waiver
 from node.models import Peer
 from node.notice.models import Notice
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
-from node.peers.services.peers import peer_learn
-from node.workers.services import beat, leave, newly_lost
+from node.peers.services.peers import upsert_peer
+from node.workers.services import mark_lost_nodes, mark_node_offline, record_heartbeat
 from tests.support.tls_proxy import TlsProxy, tls_proxy
 from tests.unit.deployments.played_site import Provider, known
 from tests.unit.node.doorway import House, house
@@ -54,16 +54,16 @@ def told(here: House) -> list[str]:
 
 def test_a_lost_node_is_told_once_for_each_loss_and_a_stopped_one_never(here: House) -> None:
     node, stopped = make_node(), make_node("stopped")
-    beat(stopped, timezone.now(), starting=True)
-    leave(stopped, timezone.now())
+    record_heartbeat(stopped, timezone.now(), starting=True)
+    mark_node_offline(stopped, timezone.now())
     for _ in range(2):
-        beat(node, timezone.now(), starting=True)
+        record_heartbeat(node, timezone.now(), starting=True)
         lost_at = timezone.now() + timedelta(minutes=1)
-        newly_lost(lost_at)
-        alarms.nodes_tell(lost_at + timedelta(seconds=5))
+        mark_lost_nodes(lost_at)
+        alarms.notify_lost_nodes(lost_at + timedelta(seconds=5))
         assert told(here) == []
         for minutes in (1, 2):
-            alarms.nodes_tell(lost_at + timedelta(minutes=minutes))
+            alarms.notify_lost_nodes(lost_at + timedelta(minutes=minutes))
         assert told(here) == ["The node box is lost"]
 
 
@@ -77,7 +77,7 @@ def test_a_silent_site_is_lost_if_it_matters_here(
     there = Provider()
     there.other.answer = lambda envelope: {}
     with reachable(there.other):
-        known(here, there) if agreed else peer_learn(there.other.record(), Peer.Via.HELLO)
+        known(here, there) if agreed else upsert_peer(there.other.record(), Peer.Via.HELLO)
         peer = Peer.objects.get()
         for _ in range(2):
             there.other.failures = []
@@ -87,7 +87,7 @@ def test_a_silent_site_is_lost_if_it_matters_here(
             peers.greet_back(peer.pk)
             for _ in range(2):
                 later = timezone.now() + timedelta(minutes=silent_min)
-                alarms.sites_tell(later, with_lost_work=[peer.did] * has_work)
+                alarms.notify_lost_sites(later, with_lost_work=[peer.did] * has_work)
             assert told(here) == [f"The site {peer} is lost"] * lost
 
 
@@ -101,18 +101,20 @@ def test_a_disk_that_swings_around_the_mark_is_one_notice(
         monitor.sample()
         found += told(here)
     assert found == ["The disk of here is 85 % full", "The disk of here is 86 % full"]
-    assert disk_percent(0, 0) == 0
+    assert compute_disk_used_percent(0, 0) == 0
 
 
 def test_a_firewall_that_fails_is_told_unless_that_is_accepted(here: House, settings) -> None:
     settings.FIREWALL, found = True, []
     for holds in (True, False, False, True, False, True):
-        record(here.node, Proof(holds, "" if holds else "a guest has reached the host"))
+        record_firewall_verification(
+            here.node, FirewallVerification(holds, "" if holds else "a guest has reached the host")
+        )
         monitor.troubles()
         found.append(len(told(here)))
     assert found == [0, 1, 0, 0, 1, 0]
-    failure_accept(here.node, accepted=True, by=here.root)
-    record(here.node, Proof(False, "a guest has reached the host"))
+    set_firewall_waiver(here.node, accepted=True, by=here.root)
+    record_firewall_verification(here.node, FirewallVerification(False, "a guest has reached the host"))
     monitor.troubles()
     assert told(here) == []
 
@@ -125,7 +127,10 @@ def test_a_certificate_ends_soon_only_after_a_proxy_would_have_renewed_it(
     life_h: float, left_h: float, soon: bool
 ) -> None:
     end = datetime(2026, 6, 1, tzinfo=UTC)
-    assert Validity(end - timedelta(hours=life_h), end).ends_soon(end - timedelta(hours=left_h)) is soon
+    assert (
+        CertificateValidity(end - timedelta(hours=life_h), end).expires_soon(end - timedelta(hours=left_h))
+        is soon
+    )
 
 
 def test_the_certificate_at_the_address_of_the_site_is_read_and_told_once(
@@ -145,14 +150,14 @@ def test_the_certificate_at_the_address_of_the_site_is_read_and_told_once(
 def test_the_own_certificate_is_read_from_its_file(tmp_path: Path) -> None:
     validity = certificates.validity_in(TlsProxy(tmp_path, age=timedelta(days=80)).certificate)
     assert validity is not None
-    assert validity.ends_soon(timezone.now())
+    assert validity.expires_soon(timezone.now())
     assert certificates.validity_in(tmp_path / "key.pem") is None
 
 
 def test_a_grant_that_ends_soon_is_told_once(here: House) -> None:
     services.grant_capabilities(here.node.identity, here.person.did, ["/public"], timedelta(days=100))
     for days, expected in ((80, 0), (90, 1), (91, 0)):
-        alarms.grants_tell(timezone.now() + timedelta(days=days))
+        alarms.notify_expiring_grants(timezone.now() + timedelta(days=days))
         assert len(told(here)) == expected
     assert Notice.objects.get().title.startswith("A grant to person ends on ")
 

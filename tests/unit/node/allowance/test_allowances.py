@@ -10,7 +10,13 @@ from django.db.migrations.executor import MigrationExecutor
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.allowance.rules import SOME_PATH, Way, covers, for_path, read
+from node.allowance.rules import (
+    SOME_PATH,
+    AllowanceHint,
+    build_path_allowance,
+    has_allowance,
+    parse_allowance,
+)
 from node.models import Allowance, Node
 from tests.unit.deployments.world import make_node
 
@@ -24,14 +30,14 @@ PATHS = st.lists(NAMES, min_size=1, max_size=4).map(lambda parts: "/" + "/".join
 def test_a_path_is_allowed_as_it_is_written_and_reading_is_the_least(
     path: str, ro: bool, asks_ro: bool
 ) -> None:
-    allowance, reasons = read("host_paths", path + (":ro" if ro else ""))
+    allowance, reasons = parse_allowance("host_paths", path + (":ro" if ro else ""))
     assert not reasons
-    assert covers({allowance}, for_path(path, read_only=asks_ro)) == (asks_ro or not ro)
-    assert covers({"host_paths"}, for_path(path, read_only=asks_ro))
+    assert has_allowance({allowance}, build_path_allowance(path, read_only=asks_ro)) == (asks_ro or not ro)
+    assert has_allowance({"host_paths"}, build_path_allowance(path, read_only=asks_ro))
     for other in (f"{path}/below", path.rpartition("/")[0] or "/", f"{path}/../etc", "~", "/a:b"):
-        assert not covers({allowance}, for_path(other, read_only=True))
-    assert covers({allowance}, SOME_PATH)
-    assert not covers({allowance}, "privileged")
+        assert not has_allowance({allowance}, build_path_allowance(other, read_only=True))
+    assert has_allowance({allowance}, SOME_PATH)
+    assert not has_allowance({allowance}, "privileged")
 
 
 @pytest.mark.parametrize(
@@ -50,11 +56,11 @@ def test_a_path_is_allowed_as_it_is_written_and_reading_is_the_least(
     ],
 )
 def test_what_is_wrong_is_said_with_its_field(name: str, path: str, field: str) -> None:
-    assert [reason.path for reason in read(name, path)[1]] == ([field] if field else [])
+    assert [reason.path for reason in parse_allowance(name, path)[1]] == ([field] if field else [])
 
 
 def test_the_command_can_be_pasted() -> None:
-    said = Way("bob", "alice", "box 2").to("host_paths /srv/my media:ro")
+    said = AllowanceHint("bob", "alice", "box 2").to("host_paths /srv/my media:ro")
     assert said == "ask alice to run: ./dms allow host_paths '/srv/my media:ro' --for bob --node 'box 2'"
 
 

@@ -10,27 +10,35 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from node.backup.rules.faults import refusal_of
-from node.backup.rules.keeping import Keep, kept
-from node.backup.rules.location import Address, Kind, Location, address_of, host_key_of
-from node.backup.rules.snapshots import Stored, site_snapshot
-from node.backup.rules.tags import Tags
+from node.backup.rules.keep_policy import KeepPolicy, select_snapshots_to_keep
+from node.backup.rules.location import (
+    RepositoryAddress,
+    RepositoryKind,
+    RepositoryLocation,
+    parse_repository_address,
+    parse_ssh_host_key,
+)
+from node.backup.rules.restic_errors import build_restic_refusal
+from node.backup.rules.snapshots import ListedSnapshot, select_site_snapshot
+from node.backup.rules.tags import SnapshotTags
 
 NOW = datetime(2026, 3, 18, 12, tzinfo=UTC)
-USUAL = Keep(7, 4, 6, timedelta(hours=48))
+USUAL = KeepPolicy(7, 4, 6, timedelta(hours=48))
 NIGHTS = [NOW - timedelta(days=days, hours=9) for days in range(400)]
 ADDRESSES = {
-    "/mnt/my disk/../dms/": Address(Kind.FOLDER, "/mnt/dms"),
-    "s3:https://s3.example.org/bucket/dms": Address(Kind.S3, "bucket/dms", "s3.example.org"),
-    "s3:http://[::1]:9000/bucket": Address(Kind.S3, "bucket", "::1", 9000),
-    "sftp://kim@nas:2222//srv/dms": Address(Kind.SFTP, "/srv/dms", "nas", 2222, "kim"),
-    "sftp:kim@nas:dms": Address(Kind.SFTP, "dms", "nas", 0, "kim"),
+    "/mnt/my disk/../dms/": RepositoryAddress(RepositoryKind.FOLDER, "/mnt/dms"),
+    "s3:https://s3.example.org/bucket/dms": RepositoryAddress(
+        RepositoryKind.S3, "bucket/dms", "s3.example.org"
+    ),
+    "s3:http://[::1]:9000/bucket": RepositoryAddress(RepositoryKind.S3, "bucket", "::1", 9000),
+    "sftp://kim@nas:2222//srv/dms": RepositoryAddress(RepositoryKind.SFTP, "/srv/dms", "nas", 2222, "kim"),
+    "sftp:kim@nas:dms": RepositoryAddress(RepositoryKind.SFTP, "dms", "nas", 0, "kim"),
 }
 
 
 @pytest.mark.parametrize("text", ADDRESSES)
 def test_an_address_is_read_in_restics_notation(text):
-    assert address_of(text) == ADDRESSES[text]
+    assert parse_repository_address(text) == ADDRESSES[text]
 
 
 @pytest.mark.parametrize(
@@ -39,7 +47,7 @@ def test_an_address_is_read_in_restics_notation(text):
 )
 def test_another_address_is_refused_without_being_quoted(text):
     with pytest.raises(Refusal) as refused:
-        address_of(text)
+        parse_repository_address(text)
     assert "hidden" not in str(refused.value.to_problem()) and "s3:https://HOST/BUCKET" in refused.value.hint
 
 
@@ -50,7 +58,7 @@ def test_no_address_brings_an_option_or_a_command_to_ssh():
         for _ in range(chance.randint(1, 3)):
             letters.insert(chance.randrange(len(letters) + 1), chance.choice("-;$`'\" \n\0@:/[]*aé1"))
         try:
-            address = address_of("".join(letters))
+            address = parse_repository_address("".join(letters))
         except Refusal:
             continue
         read += 1
@@ -61,17 +69,20 @@ def test_no_address_brings_an_option_or_a_command_to_ssh():
 @pytest.mark.parametrize("pair", [("", ""), ("access", ""), ("", "secret"), ("access", " ")])
 def test_s3_is_refused_without_both_keys_so_that_restic_looks_for_none(pair):
     with pytest.raises(Refusal, match="access key and its secret key"):
-        Location("s3:http://127.0.0.1:9/bucket", "key", *pair).checked()
+        RepositoryLocation("s3:http://127.0.0.1:9/bucket", "key", *pair).validate()
 
 
 def test_a_host_key_is_found_in_the_output_of_a_scan():
     assert (
-        host_key_of("# nas:22 SSH-2.0\nnas ssh-ed25519 AAAAC3Nz+/= root@nas\n") == "ssh-ed25519 AAAAC3Nz+/="
+        parse_ssh_host_key("# nas:22 SSH-2.0\nnas ssh-ed25519 AAAAC3Nz+/= root@nas\n")
+        == "ssh-ed25519 AAAAC3Nz+/="
     )
 
 
 def test_nightly_backups_thin_out_to_days_weeks_and_months():
-    days = sorted(f"{at:%m-%d}" for at in kept(NIGHTS, USUAL, now=NOW, zone=UTC, ended=False))
+    days = sorted(
+        f"{at:%m-%d}" for at in select_snapshots_to_keep(NIGHTS, USUAL, now=NOW, zone=UTC, ended=False)
+    )
     assert days == [
         *("01-31", "02-28", "03-01", "03-08"),
         *(f"03-{day}" for day in range(12, 19)),
@@ -80,19 +91,23 @@ def test_nightly_backups_thin_out_to_days_weeks_and_months():
 
 
 def test_a_long_pause_or_a_wrong_clock_deletes_no_more():
-    later = kept(NIGHTS, USUAL, now=NOW + timedelta(days=3000), zone=UTC, ended=False)
-    assert later == kept(NIGHTS, USUAL, now=NOW, zone=UTC, ended=False)
+    later = select_snapshots_to_keep(NIGHTS, USUAL, now=NOW + timedelta(days=3000), zone=UTC, ended=False)
+    assert later == select_snapshots_to_keep(NIGHTS, USUAL, now=NOW, zone=UTC, ended=False)
 
 
 def test_the_backups_of_a_deleted_volume_go_when_the_longest_rule_has_passed():
-    left = [kept(NIGHTS, USUAL, now=NOW + timedelta(days=days), zone=UTC, ended=True) for days in (185, 186)]
+    left = [
+        select_snapshots_to_keep(NIGHTS, USUAL, now=NOW + timedelta(days=days), zone=UTC, ended=True)
+        for days in (185, 186)
+    ]
     assert left == [{NIGHTS[0]}, set()]
 
 
 def test_a_day_is_one_of_the_schedules_time_zone():
-    times, keep = [NOW - timedelta(hours=hours) for hours in (11, 13)], Keep(7, 0, 0, timedelta())
+    times, keep = [NOW - timedelta(hours=hours) for hours in (11, 13)], KeepPolicy(7, 0, 0, timedelta())
     counts = [
-        len(kept(times, keep, now=NOW, zone=zone, ended=False)) for zone in (UTC, ZoneInfo("Asia/Tokyo"))
+        len(select_snapshots_to_keep(times, keep, now=NOW, zone=zone, ended=False))
+        for zone in (UTC, ZoneInfo("Asia/Tokyo"))
     ]
     assert counts == [2, 1]
 
@@ -101,23 +116,35 @@ def test_the_newest_backup_always_stays_and_a_second_pruning_deletes_nothing():
     chance = random.Random(38)
     for _ in range(300):
         times = [NOW - timedelta(hours=chance.expovariate(1 / 900)) for _ in range(chance.randint(1, 80))]
-        keep = Keep(*(chance.randint(0, 5) for _ in range(3)), timedelta(hours=chance.randint(0, 99)))
-        staying = kept(times, keep, now=NOW, zone=UTC, ended=False)
+        keep = KeepPolicy(*(chance.randint(0, 5) for _ in range(3)), timedelta(hours=chance.randint(0, 99)))
+        staying = select_snapshots_to_keep(times, keep, now=NOW, zone=UTC, ended=False)
         assert max(times) in staying
-        assert kept(list(staying), keep, now=NOW, zone=UTC, ended=False) == staying
+        assert select_snapshots_to_keep(list(staying), keep, now=NOW, zone=UTC, ended=False) == staying
 
 
 def test_a_restore_takes_the_newest_snapshot_of_the_site_and_never_guesses_between_sites():
-    old, new = (Stored(name, "site", NIGHTS[age], Tags("did:a")) for name, age in (("aa", 2), ("ab", 1)))
-    listed = [old, new, Stored("c", "data", NOW, Tags("did:a", name="data")), Stored("d", "etc", NOW, Tags())]
-    assert (site_snapshot(listed), site_snapshot(listed, "aa")) == (new, old)
-    for more, wanted in (([], "a"), ([], "c"), ([Stored("e", "site", NOW, Tags("did:b"))], "")):
+    old, new = (
+        ListedSnapshot(name, "site", NIGHTS[age], SnapshotTags("did:a"))
+        for name, age in (("aa", 2), ("ab", 1))
+    )
+    listed = [
+        old,
+        new,
+        ListedSnapshot("c", "data", NOW, SnapshotTags("did:a", name="data")),
+        ListedSnapshot("d", "etc", NOW, SnapshotTags()),
+    ]
+    assert (select_site_snapshot(listed), select_site_snapshot(listed, "aa")) == (new, old)
+    for more, wanted in (
+        ([], "a"),
+        ([], "c"),
+        ([ListedSnapshot("e", "site", NOW, SnapshotTags("did:b"))], ""),
+    ):
         with pytest.raises(Refusal) as refused:
-            site_snapshot(listed + more, wanted)
+            select_site_snapshot(listed + more, wanted)
         assert "--list" in refused.value.hint
 
 
 def test_a_fault_of_restic_holds_no_credential():
-    location = Location("s3:http://127.0.0.1:9/bucket", "the-key", "the-access", "the-secret")
+    location = RepositoryLocation("s3:http://127.0.0.1:9/bucket", "the-key", "the-access", "the-secret")
     said = '{"message_type":"exit_error","code":1,"message":"Fatal: odd: the-key the-access the-secret"}'
-    assert refusal_of(said, location).detail == "restic failed: odd: *** *** ***"
+    assert build_restic_refusal(said, location).detail == "restic failed: odd: *** *** ***"

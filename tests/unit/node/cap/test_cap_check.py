@@ -15,12 +15,12 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules.tokens import Token, TokenList, issue_revocation, issue_token
 from node.actors import invocation
-from node.actors.dispatch import not_authorized
+from node.actors.dispatch import build_unauthorized_refusal
 from node.actors.rules.envelope import Envelope
 from node.models import Peer
-from node.peers.exclusions import forget
+from node.peers.exclusions import clear_blocked_cache
 from node.peers.rules.delivery import Unreachable
-from node.peers.services.peers import peer_learn
+from node.peers.services.peers import upsert_peer
 from tests.unit.node.doorway import House, Sender, content, house
 from tests.unit.node.other_site import Other, reachable
 
@@ -32,10 +32,10 @@ ORG, STRANGER = PrivateKey.generate(), PrivateKey.generate()
 
 @pytest.fixture
 def here() -> Iterator[House]:
-    forget()
+    clear_blocked_cache()
     with house() as made:
         yield made
-    forget()
+    clear_blocked_cache()
 
 
 def check(here: House, who: str, can: str = WHO, **more: Any) -> dict[str, Any]:
@@ -68,7 +68,7 @@ def test_a_blocked_site_may_do_nothing_whatever_it_holds(here: House) -> None:
     assert lets_in(here, sender)
     assert check(here, sender.did)["Allowed"]
     other = Other(key=sender.key)
-    peer = peer_learn(other.record(), Peer.Via.JOINED)
+    peer = upsert_peer(other.record(), Peer.Via.JOINED)
     blocked = {"DID": peer.did, "Reason": "noise"}
     invocation.invoke(identity=here.root, path="/dms/node/peers/block", payload=blocked, source="rest")
     assert not lets_in(here, sender)
@@ -134,7 +134,7 @@ def asked(
     own = here.node.identity.did
     contexts.add_anchors("dms", provide=[given(ORG, own)])
     other = Other(answer, failures=list(failures))
-    peer_learn(other.record(), Peer.Via.JOINED)
+    upsert_peer(other.record(), Peer.Via.JOINED)
     with reachable(other):
         return check(here, own, On=other.did), other
 
@@ -167,7 +167,7 @@ def test_what_another_site_does_not_say_is_not_known(here: House) -> None:
 
         return answer
 
-    answer, other = asked(here, refuses(not_authorized(own, CHECK, "no token")))
+    answer, other = asked(here, refuses(build_unauthorized_refusal(own, CHECK, "no token")))
     assert (answer["Allowed"], answer["Known"]) == (False, False)
     assert answer["Commands"][-1].endswith(f"at {other.did}: ./dms cap grant {own} {CHECK}")
     for silent in (
@@ -182,7 +182,7 @@ def test_what_another_site_does_not_say_is_not_known(here: House) -> None:
 def test_a_chain_of_the_other_site_counts_until_that_says_no(here: House) -> None:
     own, other = here.node.identity.did, Other()
     contexts.add_anchors("dms", provide=[other.token(own, "/test")])
-    peer_learn(other.record(), Peer.Via.JOINED)
+    upsert_peer(other.record(), Peer.Via.JOINED)
 
     def ends(refusal: Refusal) -> tuple[bool, bool]:
         def answer(envelope: Envelope) -> Any:
@@ -193,7 +193,7 @@ def test_a_chain_of_the_other_site_counts_until_that_says_no(here: House) -> Non
             said = check(here, own, On=other.did)
         return said["Allowed"], said["Known"]
 
-    assert ends(not_authorized(own, CHECK, "no token")) == (True, True)
+    assert ends(build_unauthorized_refusal(own, CHECK, "no token")) == (True, True)
     assert ends(Refusal("peer_blocked", "blocked", status=403)) == (False, True)
     other.answer = lambda _: {"Allowed": False, "Why": "it is revoked"}
     with reachable(other):

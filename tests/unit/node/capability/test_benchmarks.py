@@ -42,13 +42,13 @@ FIO = {
 
 
 def test_what_the_tools_print_is_read() -> None:
-    assert benchmarks.sysbench_cpu(SYSBENCH_CPU) == {
+    assert benchmarks.parse_sysbench_cpu(SYSBENCH_CPU) == {
         "value": 1234.56,
         "unit": "events/s",
         "method": "sysbench 1.0.20",
     }
-    assert benchmarks.sysbench_memory(SYSBENCH_MEMORY)["value"] == pytest.approx(8999.2 * (1 << 20))
-    found = benchmarks.fio("note: something\n" + json.dumps(FIO))
+    assert benchmarks.parse_sysbench_memory(SYSBENCH_MEMORY)["value"] == pytest.approx(8999.2 * (1 << 20))
+    found = benchmarks.parse_fio_output("note: something\n" + json.dumps(FIO))
     assert {name: item["value"] for name, item in found.items()} == {
         "disk_write": 5e8,
         "disk_read": 9e8,
@@ -57,17 +57,23 @@ def test_what_the_tools_print_is_read() -> None:
     assert found["disk_read"]["method"] == "fio 3.33"
 
 
-@pytest.mark.parametrize("read", [benchmarks.sysbench_cpu, benchmarks.sysbench_memory, benchmarks.fio])
+@pytest.mark.parametrize(
+    "read", [benchmarks.parse_sysbench_cpu, benchmarks.parse_sysbench_memory, benchmarks.parse_fio_output]
+)
 @pytest.mark.parametrize("text", ["", "{", "{}", '{"jobs": [1]}', "events per second: ."])
 def test_what_cannot_be_read_is_said(read: Any, text: str) -> None:
-    with pytest.raises(benchmarks.Unreadable):
+    with pytest.raises(benchmarks.BenchmarkOutputError):
         read(text)
 
 
 def test_the_fingerprint_is_the_hardwares() -> None:
     facts = FACTS.document()
-    assert benchmarks.hardware_hash(facts) == benchmarks.hardware_hash(facts | {"hostname": "other"})
-    assert benchmarks.hardware_hash(facts) != benchmarks.hardware_hash(facts | {"ram": {"size": 1}})
+    assert benchmarks.compute_hardware_hash(facts) == benchmarks.compute_hardware_hash(
+        facts | {"hostname": "other"}
+    )
+    assert benchmarks.compute_hardware_hash(facts) != benchmarks.compute_hardware_hash(
+        facts | {"ram": {"size": 1}}
+    )
 
 
 @pytest.fixture
@@ -89,26 +95,26 @@ def reserve(node: Node) -> Reservation:
 
 
 def test_a_run_is_asked_for_measured_once_and_registered(node: Node) -> None:
-    row = benchmark.ask(node, by="did:key:z1")
-    assert benchmark.ask(node).pk == row.pk
+    row = benchmark.request_benchmark(node, by="did:key:z1")
+    assert benchmark.request_benchmark(node).pk == row.pk
     assert benchmark.measure(row.pk)
     assert not benchmark.measure(row.pk)
-    done = benchmark.newest_done(node)
+    done = benchmark.find_latest_finished_benchmark(node)
     assert done is not None
     assert done.results["cpu_single"]["method"] == "a still probe"
-    assert benchmark.is_current(done, node)
+    assert benchmark.is_benchmark_current(done, node)
     assert NodeEvent.objects.filter(node=node, kind="benchmark", text="benchmark done").exists()
 
 
 def test_work_is_not_disturbed_unless_asked(node: Node) -> None:
-    waiting = benchmark.ask(node)
+    waiting = benchmark.request_benchmark(node)
     held = reserve(node)
     benchmark.measure(waiting.pk)
     waiting.refresh_from_db()
     assert (waiting.status, "work started" in waiting.reason) == ("failed", True)
     with pytest.raises(Refusal, match="disturb"):
-        benchmark.ask(node)
-    forced = benchmark.ask(node, force=True)
+        benchmark.request_benchmark(node)
+    forced = benchmark.request_benchmark(node, force=True)
     assert benchmark.measure(forced.pk)
     forced.refresh_from_db()
     assert forced.status == "done"
@@ -117,18 +123,18 @@ def test_work_is_not_disturbed_unless_asked(node: Node) -> None:
 
 def test_the_sweep_takes_up_fails_and_repeats(node: Node) -> None:
     now = timezone.now()
-    assert benchmark.sweep(node, now) is None
-    row = benchmark.ask(node)
-    assert benchmark.sweep(node, now) == row
+    assert benchmark.sweep_benchmarks(node, now) is None
+    row = benchmark.request_benchmark(node)
+    assert benchmark.sweep_benchmarks(node, now) == row
     BenchmarkRun.objects.filter(pk=row.pk).update(status="running", started_at=now - timedelta(hours=1))
-    assert benchmark.sweep(node, now) is None
+    assert benchmark.sweep_benchmarks(node, now) is None
     row.refresh_from_db()
     assert row.status == "failed"
-    benchmark.measure(benchmark.ask(node).pk)
-    assert benchmark.sweep(node, now) is None
+    benchmark.measure(benchmark.request_benchmark(node).pk)
+    assert benchmark.sweep_benchmarks(node, now) is None
     node.hardware = node.hardware | {"ram": {"size": 32 * GIB}}
     node.save()
-    again = benchmark.sweep(node, now)
+    again = benchmark.sweep_benchmarks(node, now)
     assert again is not None
     assert "has changed" in again.reason
 
@@ -138,7 +144,7 @@ def test_a_machine_that_cannot_be_measured_says_so(node: Node, monkeypatch: pyte
         raise OSError("no disk")
 
     monkeypatch.setattr(StillProbe, "benchmark", broken)
-    row = benchmark.ask(node)
+    row = benchmark.request_benchmark(node)
     benchmark.measure(row.pk)
     row.refresh_from_db()
     assert (row.status, "no disk" in row.reason) == ("failed", True)

@@ -7,16 +7,24 @@ from decimal import Decimal
 import pytest
 
 from node.capability.rules import comparator, preferences
-from node.capability.rules.comparator import Job, Preference, Traits, compare, register
+from node.capability.rules.comparator import (
+    JobRequirements,
+    NodeTraits,
+    WeightedCriterion,
+    compare_job_with_node,
+    register,
+)
 from node.machine.rules.resources import Verdict
 
-JOB = Job({"cpu_centicores": 100, "ram_bytes": 1 << 30, "disk_bytes": 1 << 30}, dearest=Decimal(2))
+JOB = JobRequirements(
+    {"cpu_centicores": 100, "ram_bytes": 1 << 30, "disk_bytes": 1 << 30}, dearest=Decimal(2)
+)
 FREE = {"cpu_centicores": 200, "ram_bytes": 1 << 30, "disk_bytes": 1 << 29}
 
 
 def test_each_part_is_better_equal_worse_or_unknown() -> None:
-    node = Traits(Decimal(2), rtt_ms=1, load=0.5, known=1, free=FREE)
-    found = {line.part: line for line in compare(JOB, node).lines}
+    node = NodeTraits(Decimal(2), rtt_ms=1, load=0.5, known=1, free=FREE)
+    found = {line.part: line for line in compare_job_with_node(JOB, node).lines}
     assert {name: str(line.verdict) for name, line in found.items()} == {
         "cores": "Better",
         "memory": "Equal",
@@ -31,34 +39,34 @@ def test_each_part_is_better_equal_worse_or_unknown() -> None:
         "data": "Better",
     }
     assert (found["disk"].needed, found["disk"].available) == ("1 GiB", "512 MiB")
-    assert compare(JOB, node).verdict == Verdict.WORSE
-    assert compare(JOB, Traits()).verdict == Verdict.NONE
+    assert compare_job_with_node(JOB, node).verdict == Verdict.WORSE
+    assert compare_job_with_node(JOB, NodeTraits()).verdict == Verdict.NONE
 
 
 def test_preferences_weigh_the_parts_of_the_rank() -> None:
-    cheap, near = Traits(Decimal(1), rtt_ms=200), Traits(Decimal(2), rtt_ms=1)
-    assert compare(JOB, cheap).rank < compare(JOB, near).rank
-    settings, faults = preferences.read({"prefer": {"price": 0, "rtt": "9"}})
+    cheap, near = NodeTraits(Decimal(1), rtt_ms=200), NodeTraits(Decimal(2), rtt_ms=1)
+    assert compare_job_with_node(JOB, cheap).rank < compare_job_with_node(JOB, near).rank
+    settings, faults = preferences.parse_preferences({"prefer": {"price": 0, "rtt": "9"}})
     assert (settings, faults) == ({"prefer": {"price": 0.0, "rtt": 9.0}}, [])
     chosen = {**comparator.WEIGHTS, **settings["prefer"]}
-    assert compare(JOB, near, chosen).rank < compare(JOB, cheap, chosen).rank
-    _, (fault,) = preferences.read({"prefer": {"luck": 1}})
+    assert compare_job_with_node(JOB, near, chosen).rank < compare_job_with_node(JOB, cheap, chosen).rank
+    _, (fault,) = preferences.parse_preferences({"prefer": {"luck": 1}})
     assert "there is no weight 'luck'" in fault.message
     assert "price" in fault.message
 
 
 def test_a_small_class_adds_a_part(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(comparator, "PARTS", dict(comparator.PARTS))
-    monkeypatch.setattr(comparator, "PREFERENCES", dict(comparator.PREFERENCES))
+    monkeypatch.setattr(comparator, "CRITERIA", dict(comparator.CRITERIA))
+    monkeypatch.setattr(comparator, "WEIGHTED_CRITERIA", dict(comparator.WEIGHTED_CRITERIA))
 
-    class Green(Preference):
+    class Green(WeightedCriterion):
         name, about, weight = "green", "how little of its power is green", 3.0
 
-        def burden(self, job: Job, node: Traits) -> float:
+        def compute_penalty(self, job: JobRequirements, node: NodeTraits) -> float:
             return 0.25
 
-    before = compare(JOB, Traits()).rank
+    before = compare_job_with_node(JOB, NodeTraits()).rank
     register(Green())
-    assert compare(JOB, Traits()).rank == before + 0.75
+    assert compare_job_with_node(JOB, NodeTraits()).rank == before + 0.75
     with pytest.raises(ValueError, match="green"):
         register(Green())

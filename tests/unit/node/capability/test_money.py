@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.capability.rules.money import Money, Rates, Total, Unclear
+from node.capability.rules.money import HourlyTotal, InvalidSettingError, Money, Rates
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.resources import Resources
 
@@ -36,13 +36,13 @@ def euros(text: str) -> Money:
 def test_a_price_in_words_gives_the_sum_for_an_hour(text, cores, gib, gpus, sum_):
     needed = Resources(cores * 100, gib * GIB, 0, tuple(Gpu(index=number) for number in range(gpus)))
     rates = Rates.parse(text)
-    assert rates.hour(needed).words == sum_
+    assert rates.compute_hourly_price(needed).words == sum_
     assert Rates.parse(rates.words).words == rates.words
     assert Rates.parse(rates.document()) == rates
 
 
 def test_the_smallest_sum_is_not_free():
-    assert Rates.parse("0.000001 EUR per GiB").hour(Resources(ram_bytes=1)).document() == {
+    assert Rates.parse("0.000001 EUR per GiB").compute_hourly_price(Resources(ram_bytes=1)).document() == {
         "amount": "0.000001",
         "currency": "EUR",
     }
@@ -54,33 +54,36 @@ def test_the_smallest_sum_is_not_free():
      "0.0000001 EUR per core", "1e12 EUR per core", "NaN EUR", "0,5 EUR", ""],
 )  # fmt: skip
 def test_what_is_no_price_is_refused(text):
-    with pytest.raises(Unclear):
+    with pytest.raises(InvalidSettingError):
         Rates.parse(text)
 
 
 def test_a_price_of_an_earlier_release_is_the_fixed_part():
     stored = {"amount": "0.50", "currency": "EUR"}
     assert Rates.parse(stored).document() == stored
-    assert Rates.parse(stored).hour(Resources(400)).document() == stored
+    assert Rates.parse(stored).compute_hourly_price(Resources(400)).document() == stored
 
 
 @given(st.lists(st.decimals("0", "1000000000", places=6), max_size=20))
 def test_a_total_is_exact(amounts):
-    (total,) = Total.of([euros("0"), *(Money(amount, "EUR") for amount in amounts)]).amounts
+    (total,) = HourlyTotal.from_prices([euros("0"), *(Money(amount, "EUR") for amount in amounts)]).amounts
     assert total.amount * 10**6 == sum(int(amount * 10**6) for amount in amounts)
 
 
 def test_the_sum_for_people():
-    assert Total.of([euros("0.1"), euros("0.2"), euros("0.06")]).words == "0.36 EUR an hour"
-    assert Total.of([euros("0"), Money(Decimal(0), "")]).words == "free"
-    assert Total.of([euros("1"), Money(Decimal(2), "USD")]).words == "1 EUR and 2 USD an hour"
-    assert Total.of([euros("0.0214748"), None]).words == "0.0215 EUR an hour, and 1 part without a price"
-    assert Total.of([None, None]).words == Total.of([]).words == ""
+    assert HourlyTotal.from_prices([euros("0.1"), euros("0.2"), euros("0.06")]).words == "0.36 EUR an hour"
+    assert HourlyTotal.from_prices([euros("0"), Money(Decimal(0), "")]).words == "free"
+    assert HourlyTotal.from_prices([euros("1"), Money(Decimal(2), "USD")]).words == "1 EUR and 2 USD an hour"
+    assert (
+        HourlyTotal.from_prices([euros("0.0214748"), None]).words
+        == "0.0215 EUR an hour, and 1 part without a price"
+    )
+    assert HourlyTotal.from_prices([None, None]).words == HourlyTotal.from_prices([]).words == ""
 
 
 def test_a_limit():
     limit = euros("0.30")
-    assert not Total.of([euros("0.1"), euros("0.2")]).above(limit)
-    assert Total.of([euros("0.1"), euros("0.200001")]).above(limit)
-    assert Total.of([Money(Decimal("0.01"), "USD")]).above(limit)
-    assert not Total.of([Money(Decimal(0), ""), None]).above(limit)
+    assert not HourlyTotal.from_prices([euros("0.1"), euros("0.2")]).is_above_limit(limit)
+    assert HourlyTotal.from_prices([euros("0.1"), euros("0.200001")]).is_above_limit(limit)
+    assert HourlyTotal.from_prices([Money(Decimal("0.01"), "USD")]).is_above_limit(limit)
+    assert not HourlyTotal.from_prices([Money(Decimal(0), ""), None]).is_above_limit(limit)

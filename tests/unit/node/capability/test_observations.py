@@ -5,35 +5,41 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.capability.rules.location import Agreed, Observation, agreed, network_of, public
+from node.capability.rules.location import (
+    AddressObservation,
+    AgreedAddress,
+    compute_observer_network,
+    find_agreed_address,
+    parse_public_address,
+)
 
 HERE, ELSEWHERE = "9.9.9.9", "8.8.8.8"
 
 
-def seen(*addresses: str, at: str = "1.{}.0.1") -> list[Observation]:
-    return [Observation(f"peer{index}", at.format(index), one) for index, one in enumerate(addresses)]
+def seen(*addresses: str, at: str = "1.{}.0.1") -> list[AddressObservation]:
+    return [AddressObservation(f"peer{index}", at.format(index), one) for index, one in enumerate(addresses)]
 
 
 def test_three_in_different_networks_are_enough_and_two_are_not():
-    assert agreed(seen(HERE, HERE), 3) is None
-    assert agreed(seen(HERE, HERE, HERE), 3) == Agreed(HERE, 3)
-    assert agreed(seen(HERE, HERE, HERE, ELSEWHERE), 3) == Agreed(HERE, 3)
+    assert find_agreed_address(seen(HERE, HERE), 3) is None
+    assert find_agreed_address(seen(HERE, HERE, HERE), 3) == AgreedAddress(HERE, 3)
+    assert find_agreed_address(seen(HERE, HERE, HERE, ELSEWHERE), 3) == AgreedAddress(HERE, 3)
 
 
 def test_as_many_for_another_address_are_a_contradiction():
-    assert agreed(seen(HERE, HERE, HERE, ELSEWHERE, ELSEWHERE, ELSEWHERE), 3) is None
-    assert agreed(seen(*[HERE] * 4, *[ELSEWHERE] * 3), 3) == Agreed(HERE, 4)
+    assert find_agreed_address(seen(HERE, HERE, HERE, ELSEWHERE, ELSEWHERE, ELSEWHERE), 3) is None
+    assert find_agreed_address(seen(*[HERE] * 4, *[ELSEWHERE] * 3), 3) == AgreedAddress(HERE, 4)
 
 
 def test_an_address_of_the_other_kind_is_no_contradiction():
     six = "2606:4700::1111"
-    assert agreed(seen(HERE, HERE, HERE, six, six, six), 3) == Agreed(HERE, 3)
+    assert find_agreed_address(seen(HERE, HERE, HERE, six, six, six), 3) == AgreedAddress(HERE, 3)
 
 
 def test_one_network_and_one_peer_count_once():
-    assert agreed(seen(HERE, HERE, HERE, HERE, at="1.2.3.{}"), 3) is None
-    one = [Observation("peer", f"1.{index}.0.1", HERE) for index in range(9)]
-    assert agreed(one, 3) is None
+    assert find_agreed_address(seen(HERE, HERE, HERE, HERE, at="1.2.3.{}"), 3) is None
+    one = [AddressObservation("peer", f"1.{index}.0.1", HERE) for index in range(9)]
+    assert find_agreed_address(one, 3) is None
 
 
 def test_what_no_stranger_sees_is_no_evidence():
@@ -41,42 +47,45 @@ def test_what_no_stranger_sees_is_no_evidence():
         *("127.0.0.1", "10.1.2.3", "192.168.1.1", "172.16.0.1", "100.64.0.1", "169.254.1.1", "0.0.0.0"),
         *("::1", "fe80::1", "fd00::1", "::ffff:10.0.0.1", "224.0.0.1", "nonsense", ""),
     ):
-        assert public(text) is None
-        assert agreed(seen(text, text, text), 3) is None
-    assert str(public("::ffff:9.9.9.9")) == HERE
+        assert parse_public_address(text) is None
+        assert find_agreed_address(seen(text, text, text), 3) is None
+    assert str(parse_public_address("::ffff:9.9.9.9")) == HERE
 
 
 ADDRESSES = st.ip_addresses().map(str)
 OBSERVATIONS = st.lists(
     st.builds(
-        Observation, peer=st.sampled_from("abcdef"), at=ADDRESSES, seen=st.sampled_from([HERE, ELSEWHERE])
+        AddressObservation,
+        peer=st.sampled_from("abcdef"),
+        at=ADDRESSES,
+        seen=st.sampled_from([HERE, ELSEWHERE]),
     )
 )
 
 
 @given(OBSERVATIONS, st.integers(1, 5))
 def test_whatever_is_agreed_rests_on_so_many_peers_and_networks(observations, least):
-    found = agreed(observations, least)
+    found = find_agreed_address(observations, least)
     if found is None:
         return
     mine = [one for one in observations if one.seen == found.address]
     assert len({one.peer for one in mine}) >= found.observers >= least
-    assert len({network_of(one.at) for one in mine}) >= found.observers
+    assert len({compute_observer_network(one.at) for one in mine}) >= found.observers
 
 
 @given(OBSERVATIONS, st.integers(1, 5), st.randoms())
 def test_their_order_does_not_matter(observations, least, random):
     shuffled = list(observations)
     random.shuffle(shuffled)
-    assert agreed(shuffled, least) == agreed(observations, least)
+    assert find_agreed_address(shuffled, least) == find_agreed_address(observations, least)
 
 
 @given(OBSERVATIONS, st.lists(ADDRESSES, min_size=1, max_size=20))
 def test_one_peer_alone_never_turns_an_agreement(observations, liars):
     least = 3
-    before = agreed(observations, least)
-    lies = [Observation("liar", at, ELSEWHERE) for at in liars]
-    after = agreed([*observations, *lies], least)
+    before = find_agreed_address(observations, least)
+    lies = [AddressObservation("liar", at, ELSEWHERE) for at in liars]
+    after = find_agreed_address([*observations, *lies], least)
     if before is not None and after is not None and before.address == HERE:
         votes = {one.address for one in (before, after)}
         assert votes == {HERE} or after.observers > before.observers - 1

@@ -14,14 +14,14 @@ from capabilities.rules.refusal import Reason
 from node.capability.rules import preferences
 from node.capability.rules.preferences import (
     DAYS,
-    Facts,
+    InvalidSettingError,
     Money,
     Policy,
-    Unclear,
+    WorkRequestFacts,
     compare,
-    is_open,
-    opens_at,
-    read,
+    find_next_opening,
+    is_within_hours,
+    parse_preferences,
 )
 from node.machine.rules.resources import Resources
 
@@ -30,7 +30,7 @@ GIB = 1 << 30
 ALL = Resources(400, 16 * GIB, 100 * GIB)
 
 
-def facts(**changes: Any) -> Facts:
+def facts(**changes: Any) -> WorkRequestFacts:
     values: dict[str, Any] = {
         "owner": "did:key:z1",
         "executors": frozenset({"docker"}),
@@ -38,11 +38,11 @@ def facts(**changes: Any) -> Facts:
         "onboarded": ALL,
         "now": NOW,
     }
-    return Facts(**values | changes)
+    return WorkRequestFacts(**values | changes)
 
 
 def settings(**given: Any) -> dict[str, Any]:
-    found, reasons = read(given)
+    found, reasons = parse_preferences(given)
     assert not reasons, reasons
     return found
 
@@ -110,16 +110,16 @@ def hours(zone: str, *spans: tuple[str, str, list[str]]) -> dict[str, Any]:
 
 def test_opening_hours_in_their_zone_and_over_midnight() -> None:
     office = hours("Europe/Berlin", ("08:00", "18:00", ["mon", "thu"]))
-    assert is_open(office, datetime(2026, 11, 26, 7, 0, tzinfo=UTC))
-    assert not is_open(office, datetime(2026, 11, 26, 6, 59, tzinfo=UTC))
-    assert not is_open(office, datetime(2026, 11, 26, 17, 0, tzinfo=UTC))
+    assert is_within_hours(office, datetime(2026, 11, 26, 7, 0, tzinfo=UTC))
+    assert not is_within_hours(office, datetime(2026, 11, 26, 6, 59, tzinfo=UTC))
+    assert not is_within_hours(office, datetime(2026, 11, 26, 17, 0, tzinfo=UTC))
     # In summer the same hour of the wall clock is another one of UTC.
-    assert is_open(office, datetime(2026, 7, 2, 6, 0, tzinfo=UTC))
+    assert is_within_hours(office, datetime(2026, 7, 2, 6, 0, tzinfo=UTC))
     night = hours("UTC", ("22:00", "06:00", ["thu"]))
-    assert is_open(night, datetime(2026, 11, 26, 22, 0, tzinfo=UTC))
-    assert is_open(night, datetime(2026, 11, 27, 5, 59, tzinfo=UTC))
-    assert not is_open(night, datetime(2026, 11, 26, 5, 0, tzinfo=UTC))
-    assert opens_at(night, NOW) == datetime(2026, 11, 26, 22, 0, tzinfo=UTC)
+    assert is_within_hours(night, datetime(2026, 11, 26, 22, 0, tzinfo=UTC))
+    assert is_within_hours(night, datetime(2026, 11, 27, 5, 59, tzinfo=UTC))
+    assert not is_within_hours(night, datetime(2026, 11, 26, 5, 0, tzinfo=UTC))
+    assert find_next_opening(night, NOW) == datetime(2026, 11, 26, 22, 0, tzinfo=UTC)
 
 
 CLOCKS = st.builds(lambda hour, minute: f"{hour:02}:{minute:02}", st.integers(0, 23), st.integers(0, 59))
@@ -139,13 +139,13 @@ def test_the_next_opening_is_open_and_nothing_before_it(
     spans: list[Any], moment: datetime, zone: str
 ) -> None:
     setting, now = hours(zone, *spans), moment.replace(tzinfo=UTC)
-    if is_open(setting, now):
+    if is_within_hours(setting, now):
         return
-    opening = opens_at(setting, now)
+    opening = find_next_opening(setting, now)
     assert opening is not None
-    assert is_open(setting, opening)
+    assert is_within_hours(setting, opening)
     probes = [now + (opening - now) * part / 7 for part in range(7)]
-    assert not any(is_open(setting, probe) for probe in probes)
+    assert not any(is_within_hours(setting, probe) for probe in probes)
     assert opening - now <= timedelta(days=8)
 
 
@@ -155,7 +155,9 @@ def test_outside_the_hours_waiting_helps_and_elsewhere_not() -> None:
         "preferences.opening_hours",
         "preferences.executors",
     }
-    assert [reason.check for reason in compare(closed, facts(), passing=False)] == ["preferences.executors"]
+    assert [reason.check for reason in compare(closed, facts(), include_temporary=False)] == [
+        "preferences.executors"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -184,7 +186,7 @@ def test_outside_the_hours_waiting_helps_and_elsewhere_not() -> None:
     ],
 )
 def test_a_setting_that_is_none_is_refused_with_its_name(name: str, value: Any) -> None:
-    found, reasons = read({name: value})
+    found, reasons = parse_preferences({name: value})
     assert not found
     assert [reason.path for reason in reasons] == [f"Preferences.{name}"]
 
@@ -198,18 +200,18 @@ ANYTHING = st.recursive(
 
 @given(st.dictionaries(st.sampled_from([*preferences.POLICIES, "other"]), ANYTHING))
 def test_whatever_is_set_is_refused_or_can_be_judged(given_settings: dict[str, Any]) -> None:
-    found, _ = read(given_settings)
+    found, _ = parse_preferences(given_settings)
     compare(found, facts())
-    assert read(found) == (found, [])
+    assert parse_preferences(found) == (found, [])
 
 
 def test_a_registered_policy_takes_part(monkeypatch: pytest.MonkeyPatch) -> None:
     def read_colour(value: Any) -> str:
         if value != "blue":
-            raise Unclear("blue")
+            raise InvalidSettingError("blue")
         return str(value)
 
-    def judge(setting: str, asked: Facts) -> list[Reason]:
+    def judge(setting: str, asked: WorkRequestFacts) -> list[Reason]:
         return [Reason("preferences.colour", f"not {setting}")]
 
     monkeypatch.setattr(preferences, "POLICIES", dict(preferences.POLICIES))

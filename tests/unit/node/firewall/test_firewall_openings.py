@@ -8,19 +8,19 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from node.firewall.rules.egress import Opening
-from node.firewall.rules.openings import read_opening, written
+from node.firewall.rules.egress import FirewallOpening
+from node.firewall.rules.openings import format_opening, parse_opening
 
 NETWORKS = st.builds(IPv4Network, st.tuples(st.integers(0, 2**32 - 1), st.integers(0, 32)), st.just(False))
-OPENINGS = st.builds(Opening, NETWORKS) | st.builds(
-    Opening, NETWORKS, st.integers(1, 65535), st.sampled_from(["", "tcp", "udp"])
+OPENINGS = st.builds(FirewallOpening, NETWORKS) | st.builds(
+    FirewallOpening, NETWORKS, st.integers(1, 65535), st.sampled_from(["", "tcp", "udp"])
 )
 
 
 @seed(1)
 @given(OPENINGS.filter(lambda one: not one.addresses.is_loopback))
 def test_an_opening_is_read_as_it_is_written(opening):
-    assert read_opening(written(opening)) == opening
+    assert parse_opening(format_opening(opening)) == opening
 
 
 @seed(2)
@@ -29,11 +29,11 @@ def test_an_opening_is_read_as_it_is_written(opening):
 )
 def test_any_text_is_an_opening_or_is_refused(text):
     try:
-        opening = read_opening(text)
+        opening = parse_opening(text)
     except ValueError as fault:
         said = str(fault)
     else:
-        said = repr(text) if read_opening(written(opening)) == opening else ""
+        said = repr(text) if parse_opening(format_opening(opening)) == opening else ""
     assert repr(text) in said
 
 
@@ -51,4 +51,4 @@ def test_any_text_is_an_opening_or_is_refused(text):
 )
 def test_a_refusal_says_what_is_wrong(text, said):
     with pytest.raises(ValueError, match=said):
-        read_opening(text)
+        parse_opening(text)

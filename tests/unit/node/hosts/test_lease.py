@@ -8,50 +8,50 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.config.numbers import NUMBERS, Numbers
-from node.hosts.rules.lease import LOOKS_FIRST, Candidate, Lease
+from node.hosts.rules.lease import MIN_POLLS_BEFORE_TAKEOVER, LeaderCandidate, LeaderLease
 
-HELD = Lease(term=3, counter=7, holder="one")
+HELD = LeaderLease(term=3, counter=7, holder="one")
 
 
 def takes_at(candidate, lease, times):
-    return next((at_s for at_s in times if candidate.may_take(lease, at_s)), None)
+    return next((at_s for at_s in times if candidate.can_take_lease(lease, at_s)), None)
 
 
 def test_a_lease_that_stands_still_is_taken_after_its_holder_has_stopped():
-    assert takes_at(Candidate("two"), HELD, range(100, 200)) == 100 + NUMBERS.takeover_s
+    assert takes_at(LeaderCandidate("two"), HELD, range(100, 200)) == 100 + NUMBERS.takeover_s
     assert NUMBERS.takeover_s > NUMBERS.lead_s
 
 
 def test_after_an_outage_the_holder_may_renew_first():
-    candidate = Candidate("two")
-    candidate.may_take(HELD, 0)
-    candidate.missed()
-    assert takes_at(candidate, HELD, range(100, 200)) == 100 + LOOKS_FIRST - 1
+    candidate = LeaderCandidate("two")
+    candidate.can_take_lease(HELD, 0)
+    candidate.record_failed_poll()
+    assert takes_at(candidate, HELD, range(100, 200)) == 100 + MIN_POLLS_BEFORE_TAKEOVER - 1
 
 
 def test_a_released_lease_goes_to_its_successor_and_to_others_only_if_that_one_fails():
     released = replace(HELD, released=True, successor="three")
-    assert takes_at(Candidate("three"), released, range(100)) == 0
-    assert takes_at(Candidate("two"), released, range(100)) == NUMBERS.takeover_s
-    assert takes_at(Candidate("one"), released, range(100)) == NUMBERS.takeover_s
-    assert takes_at(Candidate("two"), replace(released, successor=""), range(100)) == 0
+    assert takes_at(LeaderCandidate("three"), released, range(100)) == 0
+    assert takes_at(LeaderCandidate("two"), released, range(100)) == NUMBERS.takeover_s
+    assert takes_at(LeaderCandidate("one"), released, range(100)) == NUMBERS.takeover_s
+    assert takes_at(LeaderCandidate("two"), replace(released, successor=""), range(100)) == 0
 
 
 def test_a_leader_that_starts_again_does_not_wait_for_itself():
-    assert takes_at(Candidate("one"), HELD, range(100)) == 0
+    assert takes_at(LeaderCandidate("one"), HELD, range(100)) == 0
 
 
 @given(st.lists(st.tuples(st.floats(0, 30), st.sampled_from(["renewal", "look", "miss"])), max_size=60))
 def test_nobody_takes_a_lease_while_its_holder_may_act(events):
-    candidate, lease, now_s, until_s = Candidate("two"), HELD, 0.0, NUMBERS.lead_s
+    candidate, lease, now_s, until_s = LeaderCandidate("two"), HELD, 0.0, NUMBERS.lead_s
     for pause_s, event in events:
         now_s += pause_s
         if event == "renewal":
             lease, until_s = replace(lease, counter=lease.counter + 1), now_s + NUMBERS.lead_s
         elif event == "miss":
-            candidate.missed()
+            candidate.record_failed_poll()
         else:
-            assert not candidate.may_take(lease, now_s) or now_s > until_s
+            assert not candidate.can_take_lease(lease, now_s) or now_s > until_s
 
 
 def test_a_failover_lengthens_both_leases_or_neither():

@@ -6,16 +6,19 @@ from dataclasses import replace
 
 import pytest
 
-from node.hosts.rules.survival import Database, Dependency, HostFacts, risks_of
+from node.hosts.rules.survival import DatabaseTopology, HostFacts, SiteDependency, list_host_loss_risks
 
 ONE, TWO, THREE = HOSTS = [HostFacts(f"host{number}", f"10.0.0.{number}", True) for number in (1, 2, 3)]
-PATRONI = Database(frozenset(host.address for host in HOSTS), ONE.address, standbys=2, synchronous=True)
-MANAGED = Database(frozenset({"10.9.9.9"}), "10.9.9.9", standbys=0, synchronous=False)
+PATRONI = DatabaseTopology(
+    frozenset(host.address for host in HOSTS), ONE.address, standbys=2, synchronous=True
+)
+MANAGED = DatabaseTopology(frozenset({"10.9.9.9"}), "10.9.9.9", standbys=0, synchronous=False)
 
 
 def risks(hosts, database, *dependencies):
     named = {
-        host.name: [risk.text for risk in risks_of(host, hosts, database, dependencies)] for host in hosts
+        host.name: [risk.text for risk in list_host_loss_risks(host, hosts, database, dependencies)]
+        for host in hosts
     }
     return {name: "; ".join(texts) for name, texts in named.items() if texts}
 
@@ -47,7 +50,7 @@ def test_while_one_host_is_away_the_site_needs_both_others():
 
 
 def test_a_server_on_one_host_counts_against_it_and_a_local_folder_against_all():
-    assert risks(HOSTS, PATRONI, Dependency("the storage", "", frozenset({TWO.address}))) == {
+    assert risks(HOSTS, PATRONI, SiteDependency("the storage", "", frozenset({TWO.address}))) == {
         TWO.name: "the storage is on this machine"
     }
-    assert len(risks(HOSTS, PATRONI, Dependency("the storage", "", on_own_disk=True))) == 3
+    assert len(risks(HOSTS, PATRONI, SiteDependency("the storage", "", on_own_disk=True))) == 3

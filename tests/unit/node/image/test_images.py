@@ -7,21 +7,28 @@ from typing import Any
 
 import pytest
 
-from node.image.rules import Layer, Stored, asked_for, counted, expendable, full_name
+from node.image.rules import (
+    Layer,
+    StoredImage,
+    compute_image_disk_usage,
+    normalize_image_name,
+    resolve_image_ids,
+    select_images_to_delete,
+)
 from workers.images.stock import layers
 
 NOW = datetime(2026, 1, 31, tzinfo=UTC)
 BASE, PYTHON, NODE = Layer("base", 100), Layer("python", 40), Layer("node", 30)
 
 
-def image(key: str, *parts: Layer, days: float = 0, **changes: Any) -> Stored:
-    return Stored(key, parts, NOW - timedelta(days=days), **changes)
+def image(key: str, *parts: Layer, days: float = 0, **changes: Any) -> StoredImage:
+    return StoredImage(key, parts, NOW - timedelta(days=days), **changes)
 
 
 def test_a_shared_layer_counts_once_and_not_at_all_if_it_would_be_there_anyway() -> None:
     images = [image("a", BASE, PYTHON), image("b", BASE, NODE)]
-    assert counted(images) == {"a": 140, "b": 30}
-    assert counted([*images, image("by hand", BASE, brought=False)]) == {"a": 40, "b": 30}
+    assert compute_image_disk_usage(images) == {"a": 140, "b": 30}
+    assert compute_image_disk_usage([*images, image("by hand", BASE, brought=False)]) == {"a": 40, "b": 30}
 
 
 def test_the_least_recently_used_goes_first_and_only_as_many_as_are_needed() -> None:
@@ -31,17 +38,17 @@ def test_the_least_recently_used_goes_first_and_only_as_many_as_are_needed() -> 
         image("busy", BASE, days=9, busy=True),
         image("by hand", BASE, days=9, brought=False),
     ]
-    assert expendable(images, now=NOW, kept_s=5 * 86_400, lacking=0) == []
-    assert expendable(images, now=NOW, kept_s=5 * 86_400, lacking=30) == ["old"]
-    assert expendable(images, now=NOW, kept_s=5 * 86_400, lacking=31) == ["old", "new"]
-    assert expendable(images, now=NOW, kept_s=2 * 86_400, lacking=0) == ["old"]
+    assert select_images_to_delete(images, now=NOW, kept_s=5 * 86_400, needed_bytes=0) == []
+    assert select_images_to_delete(images, now=NOW, kept_s=5 * 86_400, needed_bytes=30) == ["old"]
+    assert select_images_to_delete(images, now=NOW, kept_s=5 * 86_400, needed_bytes=31) == ["old", "new"]
+    assert select_images_to_delete(images, now=NOW, kept_s=2 * 86_400, needed_bytes=0) == ["old"]
 
 
 def test_an_image_of_an_earlier_version_does_not_expire_and_gives_way_last() -> None:
     images = [image("kept", PYTHON, days=9, kept=True), image("unused", NODE, days=1)]
-    assert expendable(images, now=NOW, kept_s=0, lacking=0) == ["unused"]
-    assert expendable(images, now=NOW, kept_s=1e9, lacking=30) == ["unused"]
-    assert expendable(images, now=NOW, kept_s=1e9, lacking=31) == ["unused", "kept"]
+    assert select_images_to_delete(images, now=NOW, kept_s=0, needed_bytes=0) == ["unused"]
+    assert select_images_to_delete(images, now=NOW, kept_s=1e9, needed_bytes=30) == ["unused"]
+    assert select_images_to_delete(images, now=NOW, kept_s=1e9, needed_bytes=31) == ["unused", "kept"]
 
 
 def test_deleting_one_of_two_images_frees_only_what_it_does_not_share() -> None:
@@ -50,7 +57,7 @@ def test_deleting_one_of_two_images_frees_only_what_it_does_not_share() -> None:
         image("b", BASE, NODE, days=2),
         image("c", Layer("c", 5), days=1),
     ]
-    assert expendable(images, now=NOW, kept_s=1e9, lacking=41) == ["a", "b"]
+    assert select_images_to_delete(images, now=NOW, kept_s=1e9, needed_bytes=41) == ["a", "b"]
 
 
 @pytest.mark.parametrize(
@@ -64,14 +71,14 @@ def test_deleting_one_of_two_images_frees_only_what_it_does_not_share() -> None:
     ],
 )
 def test_a_name_is_written_as_the_engine_lists_it(given: str, full: str) -> None:
-    assert full_name(given) == full
+    assert normalize_image_name(given) == full
 
 
 def test_an_image_is_found_by_each_name_and_by_its_id() -> None:
     names = {"sha256:" + "a" * 64: ["alpine:3", "alpine:latest"], "sha256:" + "b" * 64: []}
     first, second = names
-    assert asked_for(["docker.io/alpine"], names) == {first}
-    assert asked_for(["b" * 12, "alpine:4", "b" * 11], names) == {second}
+    assert resolve_image_ids(["docker.io/alpine"], names) == {first}
+    assert resolve_image_ids(["b" * 12, "alpine:4", "b" * 11], names) == {second}
 
 
 def test_images_share_a_layer_only_with_the_same_history_and_content() -> None:

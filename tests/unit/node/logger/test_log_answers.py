@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from node.logger.rules.responses import Outcome, outcome
-from node.logger.rules.sender import Queue, Sender
+from node.logger.rules.responses import BatchOutcome, parse_batch_response
+from node.logger.rules.sender import LogQueue, LogSender
 from node.logger.rules.settings import LoggerConfig
 from tests.support.elastic import Elastic, elastic
 from tests.support.services import wait_for
@@ -26,16 +26,16 @@ def stream() -> Iterator[Elastic]:
 
 
 @pytest.fixture
-def queue(stream: Elastic) -> Iterator[Queue]:
-    made = Queue()
-    sender = Sender(made)
+def queue(stream: Elastic) -> Iterator[LogQueue]:
+    made = LogQueue()
+    sender = LogSender(made)
     sender.configure(LoggerConfig(url=stream.url, elastic_enabled=True, interval_s=1))
     yield made
     sender.configure(LoggerConfig())
 
 
 def test_a_refused_line_is_said_and_holds_up_nothing(
-    stream: Elastic, queue: Queue, caplog: pytest.LogCaptureFixture
+    stream: Elastic, queue: LogQueue, caplog: pytest.LogCaptureFixture
 ) -> None:
     stream.verdicts["bad"] = [400] * 100
     for text in ("first", "bad", "last"):
@@ -48,7 +48,7 @@ def test_a_refused_line_is_said_and_holds_up_nothing(
     wait_for(lambda: "refused 1 log lines" in caplog.text, what="the site's own log")
 
 
-def test_what_cannot_be_taken_now_is_sent_again_and_nothing_twice(stream: Elastic, queue: Queue) -> None:
+def test_what_cannot_be_taken_now_is_sent_again_and_nothing_twice(stream: Elastic, queue: LogQueue) -> None:
     stream.verdicts = {"pressed": [429, 429], "no shard": [503]}
     for text in ("one", "pressed", "two", "no shard", "three"):
         ROOM.warning(text)
@@ -59,7 +59,7 @@ def test_what_cannot_be_taken_now_is_sent_again_and_nothing_twice(stream: Elasti
     assert (queue.refused, queue.dropped, len(queue)) == (0, 0, 0)
 
 
-def test_lines_whose_answer_was_lost_are_not_taken_twice(stream: Elastic, queue: Queue) -> None:
+def test_lines_whose_answer_was_lost_are_not_taken_twice(stream: Elastic, queue: LogQueue) -> None:
     stream.lost = 1
     ROOM.warning("once")
     wait_for(lambda: stream.tries["once"] == 2, what="another try")
@@ -68,7 +68,7 @@ def test_lines_whose_answer_was_lost_are_not_taken_twice(stream: Elastic, queue:
     assert queue.refused == 0
 
 
-def test_a_batch_that_is_too_large_goes_in_parts(stream: Elastic, queue: Queue) -> None:
+def test_a_batch_that_is_too_large_goes_in_parts(stream: Elastic, queue: LogQueue) -> None:
     stream.limit = 3_000
     for number in range(40):
         ROOM.warning("line %d", number)
@@ -78,7 +78,7 @@ def test_a_batch_that_is_too_large_goes_in_parts(stream: Elastic, queue: Queue) 
     assert queue.refused == 1
 
 
-def test_a_number_that_json_does_not_have_spoils_no_batch(stream: Elastic, queue: Queue) -> None:
+def test_a_number_that_json_does_not_have_spoils_no_batch(stream: Elastic, queue: LogQueue) -> None:
     ROOM.warning("odd", extra={"ratio": float("nan")})
     wait_for(lambda: "odd" in stream.messages, what="the line")
 
@@ -86,32 +86,32 @@ def test_a_number_that_json_does_not_have_spoils_no_batch(stream: Elastic, queue
 @pytest.mark.parametrize(
     ("status", "content", "otlp", "wanted"),
     [
-        (200, b'{"errors": false, "items": []}', False, Outcome()),
-        (200, b"{}", True, Outcome()),
-        (200, b"", True, Outcome()),
+        (200, b'{"errors": false, "items": []}', False, BatchOutcome()),
+        (200, b"{}", True, BatchOutcome()),
+        (200, b"", True, BatchOutcome()),
         (
             200,
             b'{"partialSuccess": {"rejectedLogRecords": "2", "errorMessage": "too old"}}',
             True,
-            Outcome(refused=2, reason="too old"),
+            BatchOutcome(refused=2, reason="too old"),
         ),
-        (200, b'{"partialSuccess": {"errorMessage": "a warning"}}', True, Outcome()),
-        (413, b"", False, Outcome(again=(0, 1, 2))),
-        (503, b"", False, Outcome(again=(0, 1, 2), fault="it answered 503", stop=True)),
-        (401, b"", False, Outcome(again=(0, 1, 2), fault="it answered 401", stop=True)),
-        (400, b"", True, Outcome(refused=3, reason="it answered 400", fault="it answered 400")),
+        (200, b'{"partialSuccess": {"errorMessage": "a warning"}}', True, BatchOutcome()),
+        (413, b"", False, BatchOutcome(again=(0, 1, 2))),
+        (503, b"", False, BatchOutcome(again=(0, 1, 2), fault="it answered 503", stop=True)),
+        (401, b"", False, BatchOutcome(again=(0, 1, 2), fault="it answered 401", stop=True)),
+        (400, b"", True, BatchOutcome(refused=3, reason="it answered 400", fault="it answered 400")),
     ],
 )
 def test_what_an_answer_means_for_three_lines(
-    status: int, content: bytes, otlp: bool, wanted: Outcome
+    status: int, content: bytes, otlp: bool, wanted: BatchOutcome
 ) -> None:
-    assert outcome(status, content, 3, otlp=otlp) == wanted
+    assert parse_batch_response(status, content, 3, otlp=otlp) == wanted
 
 
 @pytest.mark.parametrize(
     "content", [b"<html>welcome</html>", b"{}", b"[]", b'{"errors": true, "items": [{}]}']
 )
 def test_a_page_that_is_no_elasticsearch_has_taken_nothing(content: bytes) -> None:
-    found = outcome(200, content, 3, otlp=False)
+    found = parse_batch_response(200, content, 3, otlp=False)
     assert found.again == (0, 1, 2)
     assert "check the address" in found.fault

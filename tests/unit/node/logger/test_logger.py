@@ -20,8 +20,8 @@ from node.actors.invocation import invoke
 from node.logger import services as logger
 from node.logger.rules import context
 from node.logger.rules import sender as sending
-from node.logger.rules.lines import JsonLines, TextLines, plain
-from node.logger.rules.sender import Queue, Sender, body, otlp
+from node.logger.rules.lines import JsonLines, TextLines, extract_log_message
+from node.logger.rules.sender import LogQueue, LogSender, build_batch_request, build_otlp_logs_request
 from node.logger.rules.settings import LoggerConfig
 from node.logger.rules.spans import Traces, carried
 from node.models import LoggerSettings, Node, NodeEvent
@@ -42,7 +42,7 @@ def record(message: str, *args: Any, **extra: Any) -> logging.LogRecord:
     st.text(), st.dictionaries(st.sampled_from(["a", "b", "level"]), st.text() | st.integers() | st.none())
 )
 def test_a_line_is_one_json_object_whatever_it_holds(message: str, extra: dict[str, Any]) -> None:
-    with context.bind(request="r1", allocation="a1"):
+    with context.bind_log_ids(request="r1", allocation="a1"):
         line = JsonLines().format(record("%s", message, **extra))
     assert "\n" not in line
     found = json.loads(line)
@@ -53,20 +53,20 @@ def test_a_line_is_one_json_object_whatever_it_holds(message: str, extra: dict[s
         "a1",
     )
     assert found["message"] == message
-    assert plain(line) == message
+    assert extract_log_message(line) == message
 
 
 def test_ids_hold_inside_the_block_and_for_what_it_calls() -> None:
-    @context.about("deployment")
+    @context.with_log_id("deployment")
     def inner(key: str) -> dict[str, str]:
-        return dict(context.bound())
+        return dict(context.get_log_ids())
 
-    with context.bind(request="r"):
+    with context.bind_log_ids(request="r"):
         assert inner("d1") == {"request": "r", "deployment": "d1"}
-        assert dict(context.bound()) == {"request": "r"}
+        assert dict(context.get_log_ids()) == {"request": "r"}
         assert "[request=r]" in TextLines().format(record("hello"))
-    assert not context.bound()
-    with pytest.raises(ValueError, match="no log line has user"), context.bind(user="x"):
+    assert not context.get_log_ids()
+    with pytest.raises(ValueError, match="no log line has user"), context.bind_log_ids(user="x"):
         pass
 
 
@@ -78,7 +78,7 @@ def test_an_exception_is_part_of_its_line() -> None:
         made.exc_info = (OSError, error, error.__traceback__)
     line = JsonLines().format(made)
     assert "Traceback" in json.loads(line)["exception"]
-    assert plain(line) == "writing failed: OSError: the disk is full"
+    assert extract_log_message(line) == "writing failed: OSError: the disk is full"
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_an_exception_is_part_of_its_line() -> None:
 )
 def test_every_fault_is_named(wanted: dict[str, Any], paths: list[str]) -> None:
     with pytest.raises(Refusal) as caught:
-        LoggerConfig().changed(wanted)
+        LoggerConfig().with_changes(wanted)
     assert [reason.path for reason in caught.value.reasons] == paths
     assert "pw" not in str(caught.value.to_problem())
 
@@ -107,22 +107,24 @@ def test_every_fault_is_named(wanted: dict[str, Any], paths: list[str]) -> None:
 def test_where_lines_go() -> None:
     nowhere = LoggerConfig()
     assert nowhere.target == ""
-    assert nowhere.changed({"apm_url": "http://x:4318/"}).target == "http://x:4318/v1/logs"
-    assert nowhere.changed({"url": "http://x/dms", "elastic_enabled": True}).target == "http://x/dms/_bulk"
-    assert nowhere.changed({"url": "http://x/dms"}).target == ""
+    assert nowhere.with_changes({"apm_url": "http://x:4318/"}).target == "http://x:4318/v1/logs"
+    assert (
+        nowhere.with_changes({"url": "http://x/dms", "elastic_enabled": True}).target == "http://x/dms/_bulk"
+    )
+    assert nowhere.with_changes({"url": "http://x/dms"}).target == ""
 
 
 def test_lines_and_traces_are_switched_apart() -> None:
     both = LoggerConfig(url="http://e/dms", elastic_enabled=True, apm_url="http://x:4318")
     assert (both.target, both.traces) == ("http://e/dms/_bulk", "http://x:4318/v1/traces")
-    assert both.changed({"apm_url": ""}).target == both.target
-    only = both.changed({"apm_url": "http://x/v1/traces", "elastic_enabled": False})
+    assert both.with_changes({"apm_url": ""}).target == both.target
+    only = both.with_changes({"apm_url": "http://x/v1/traces", "elastic_enabled": False})
     assert (only.target, only.traces) == ("", "http://x/v1/traces")
     assert LoggerConfig(apm_url="http://x/v1/logs").traces == ""
     stored = LoggerConfig(apm_url="http://x", apm_lines_only=True)
     assert (stored.target, stored.traces) == ("http://x/v1/logs", "")
-    assert stored.changed({"level": "debug"}).traces == ""
-    assert stored.changed({"apm_url": "http://x"}).traces == "http://x/v1/traces"
+    assert stored.with_changes({"level": "debug"}).traces == ""
+    assert stored.with_changes({"apm_url": "http://x"}).traces == "http://x/v1/traces"
 
 
 @pytest.fixture
@@ -132,8 +134,8 @@ def target() -> Iterator[Collector]:
 
 
 @pytest.fixture
-def sender(monkeypatch: pytest.MonkeyPatch) -> Iterator[Sender]:
-    made = Sender(Queue())
+def sender(monkeypatch: pytest.MonkeyPatch) -> Iterator[LogSender]:
+    made = LogSender(LogQueue())
     yield made
     made.configure(LoggerConfig())
 
@@ -142,9 +144,9 @@ def config(target: Collector, **changes: Any) -> LoggerConfig:
     return LoggerConfig(apm_url=target.url, interval_s=1, **changes)
 
 
-def test_lines_reach_a_real_target_with_the_key(target: Collector, sender: Sender) -> None:
+def test_lines_reach_a_real_target_with_the_key(target: Collector, sender: LogSender) -> None:
     sender.configure(config(target, api_key="k1"))
-    with context.bind(request="r7"):
+    with context.bind_log_ids(request="r7"):
         logging.getLogger("some.room").warning("one %s", "line")
     wait_for(lambda: "one line" in target.messages, what="the line")
     assert target.headers["Authorization"] == "ApiKey k1"
@@ -157,8 +159,8 @@ def test_a_dead_target_holds_nobody_up_and_what_is_dropped_is_counted(
     target: Collector, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sending, "NUMBERS", SmallQueue())
-    queue = Queue()
-    made = Sender(queue)
+    queue = LogQueue()
+    made = LogSender(queue)
     target.stop()
     made.configure(config(target))
     for number in range(50):
@@ -180,7 +182,7 @@ class SmallQueue:
     logger_backoff_max_s = 1.0
 
 
-def test_a_refusing_target_is_not_asked_the_same_again(target: Collector, sender: Sender) -> None:
+def test_a_refusing_target_is_not_asked_the_same_again(target: Collector, sender: LogSender) -> None:
     target.status = 400
     sender.configure(config(target))
     logging.getLogger("some.room").warning("bad")
@@ -192,9 +194,11 @@ def test_a_refusing_target_is_not_asked_the_same_again(target: Collector, sender
 
 
 def test_elastic_gets_bulk_requests() -> None:
-    sent = body(LoggerConfig(url="http://x/i", elastic_enabled=True), [{"time": "t", "message": "m"}])
+    sent = build_batch_request(
+        LoggerConfig(url="http://x/i", elastic_enabled=True), [{"time": "t", "message": "m"}]
+    )
     assert sent["content"] == b'{"create":{}}\n{"time": "t", "message": "m", "@timestamp": "t"}\n'
-    assert otlp([])["resourceLogs"][0]["scopeLogs"][0]["logRecords"] == []
+    assert build_otlp_logs_request([])["resourceLogs"][0]["scopeLogs"][0]["logRecords"] == []
 
 
 @pytest.fixture
@@ -203,7 +207,7 @@ def node(db: None) -> Iterator[Node]:
     add_root_anchor(made.identity.did)
     level = logging.getLogger().level
     yield made
-    logger.apply(LoggerConfig())
+    logger.apply_logger_config(LoggerConfig())
     logging.getLogger().setLevel(level)
 
 
@@ -224,7 +228,7 @@ def test_the_behavior_changes_all_or_nothing_and_keeps_the_key_to_itself(node: N
     row = LoggerSettings.objects.get()
     assert row.sealed_api_key is not None
     assert b"very secret" not in bytes(row.sealed_api_key)
-    assert logger.present(node)[0].api_key == "very secret"
+    assert logger.load_logger_config(node)[0].api_key == "very secret"
     shown = call(node, "/dms/node/logger/status")
     assert (shown["level"], shown["interval"], shown["api_key"], shown["target"]) == ("warn", 7, "(set)", "")
     kept = str(list(AuditEntry.objects.values())) + str(list(NodeEvent.objects.values())) + str(shown)
@@ -236,10 +240,10 @@ def test_the_behavior_changes_all_or_nothing_and_keeps_the_key_to_itself(node: N
 
 def test_another_process_takes_the_change_up(node: Node) -> None:
     look = logger.SettingsWatch()
-    look.once()
-    logger.change(node, {"level": "error"}, actor="")
+    look.poll_once()
+    logger.update_logger_config(node, {"level": "error"}, actor="")
     logging.getLogger().setLevel(logging.INFO)
-    look.once()
+    look.poll_once()
     assert (look.seen, logging.getLogger().level) == (1, logging.ERROR)
 
 
@@ -250,7 +254,7 @@ def test_traces_are_real_and_say_what_failed(target: Collector) -> None:
     traces.configure(LoggerConfig(apm_url=target.url, interval_s=1, api_key="k1"))
     with traces.span("sweep"):
         assert carried() == ""
-    with traces.span("/a", start=True, source="rest"), context.bind(deployment="d1"):
+    with traces.span("/a", start=True, source="rest"), context.bind_log_ids(deployment="d1"):
         within = carried()
         with pytest.raises(OSError, match="secret"), traces.span("inner"):
             raise OSError("a secret")

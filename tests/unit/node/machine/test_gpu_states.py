@@ -11,11 +11,11 @@ from django.utils import timezone
 from capabilities.models import Identity
 from node.machine.rules.hardware import GpuUse
 from node.machine.rules.resources import Resources
-from node.machine.selectors import gpu_series, list_gpu_rows
+from node.machine.selectors import build_gpu_series, list_gpu_rows
 from node.machine.services import hardware, ledger
 from node.machine.services.ledger import LedgerItem
 from node.outside import OUTSIDE
-from node.status.metrics import machine_metrics
+from node.status.metrics import collect_machine_metrics
 from tests.unit.node.machines import CARD, GIB, StillProbe, make_node, usage
 
 pytestmark = pytest.mark.django_db
@@ -31,7 +31,7 @@ def test_a_gpu_with_its_figures_and_holders(monkeypatch: pytest.MonkeyPatch) -> 
     until = timezone.now() + timedelta(minutes=5)
     ledger.commit(node, deployment_id="d", owner=alice, items=[LedgerItem("d_n.a", share)], expires_at=until)
     probe.now = usage(gpus=(USE,))
-    hardware.record_sample(node)
+    hardware.record_usage_sample(node)
 
     (seen,) = list_gpu_rows(node, alice)
     assert (seen.state.use, [line.allocation_id for line in seen.held], seen.hidden) == (USE, ["d_n.a"], 0)
@@ -39,13 +39,13 @@ def test_a_gpu_with_its_figures_and_holders(monkeypatch: pytest.MonkeyPatch) -> 
     assert (other.held, other.hidden) == ([], 1)
 
     def past(figure: str) -> object:
-        (line,) = gpu_series(node, timezone.now(), timedelta(hours=1), figure)["series"]
+        (line,) = build_gpu_series(node, timezone.now(), timedelta(hours=1), figure)["series"]
         return line["name"], line["values"]
 
     assert past("load") == ("GPU 0", [75.0])
     assert past("memory") == ("GPU 0", [25.0])
     assert past("temperature") == ("GPU 0", [61.0])
     assert past("power") == ("GPU 0", [200.0])
-    told = {metric.name: metric.samples for metric in machine_metrics(node)}
+    told = {metric.name: metric.samples for metric in collect_machine_metrics(node)}
     assert told["dms_gpu_used_bytes"][0].value == 10 * GIB
     assert told["dms_gpu_temperature_celsius"][0].labels == {"gpu": "0"}

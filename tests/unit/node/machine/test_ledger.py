@@ -9,13 +9,20 @@ from node.machine.rules.hardware import GpuUse
 from node.machine.rules.ledger import (
     Headroom,
     LedgerItem,
-    decide,
-    duplicate_reasons,
-    same_demand,
-    set_aside,
-    view_of,
+    assign_resources,
+    build_ledger_view,
+    is_same_demand,
+    list_duplicate_item_errors,
+    set_aside_capacity,
 )
-from node.machine.rules.resources import CpuTraits, Gpu, Resources, Shortage, subtract, sum_of
+from node.machine.rules.resources import (
+    CpuTraits,
+    Gpu,
+    Resources,
+    ShortageError,
+    subtract_resources,
+    sum_resource_amounts,
+)
 
 GIB = 1 << 30
 CARD = Gpu(0, "NVIDIA", "A100", "GPU-a", vram_bytes=24 * GIB)
@@ -37,81 +44,83 @@ def test_no_sequence_of_commits_promises_more_than_is_onboarded(steps: list[tupl
     for number, (demand, release) in enumerate(steps):
         if release and lines:
             lines.pop(0)
-        view = view_of(MACHINE, lines, [])
+        view = build_ledger_view(MACHINE, lines, [])
         try:
-            lines.append(decide(view, [LedgerItem(str(number), demand)])[str(number)])
-        except Shortage as shortage:
+            lines.append(assign_resources(view, [LedgerItem(str(number), demand)])[str(number)])
+        except ShortageError as shortage:
             assert shortage.reasons
-    left = subtract(MACHINE, sum_of(lines))
+    left = subtract_resources(MACHINE, sum_resource_amounts(lines))
     for card in (CARD, SMALL):
         taken = [gpu.vram_bytes for line in lines for gpu in line.gpus if gpu.uuid == card.uuid]
         assert sum(taken) <= card.vram_bytes
-    assert view_of(MACHINE, lines, []).free == left
+    assert build_ledger_view(MACHINE, lines, []).free == left
 
 
 def test_the_machine_itself_must_have_it_free() -> None:
-    view = view_of(MACHINE, [], [])
+    view = build_ledger_view(MACHINE, [], [])
     item = LedgerItem("a", Resources(100, 4 * GIB, 10 * GIB))
     headroom = Headroom(ram_bytes=GIB, disk_bytes=20 * GIB)
-    with pytest.raises(Shortage) as caught:
-        decide(view, [item], headroom)
+    with pytest.raises(ShortageError) as caught:
+        assign_resources(view, [item], headroom)
     assert [reason.check for reason in caught.value.reasons] == ["machine.ram"]
     assert "1 GiB available" in caught.value.reasons[0].message
 
 
 def test_vram_in_use_by_others_is_not_given() -> None:
-    view = view_of(MACHINE, [], [])
+    view = build_ledger_view(MACHINE, [], [])
     states = find_gpu_states(MACHINE.gpus, [GpuUse(CARD, CARD.vram_bytes - 2 * GIB), GpuUse(SMALL)])
     headroom = Headroom(gpu_vram_bytes={CARD.identity: 2 * GIB}, gpu_states=tuple(states))
-    with pytest.raises(Shortage):
-        decide(view, [LedgerItem("a", Resources(gpus=(Gpu(vram_bytes=10 * GIB),)))], headroom)
-    assert decide(view, [LedgerItem("a", Resources(gpus=(Gpu(),)))], headroom)["a"].gpus == (SMALL,)
+    with pytest.raises(ShortageError):
+        assign_resources(view, [LedgerItem("a", Resources(gpus=(Gpu(vram_bytes=10 * GIB),)))], headroom)
+    assert assign_resources(view, [LedgerItem("a", Resources(gpus=(Gpu(),)))], headroom)["a"].gpus == (SMALL,)
     # What is set aside of a GPU is no more free on the machine than in the ledger.
-    _, left = set_aside(
+    _, left = set_aside_capacity(
         view, headroom, [LedgerItem("a", Resources(gpus=(Gpu(model=CARD.model, vram_bytes=GIB),)))]
     )
     assert left.gpu_vram_bytes == {CARD.identity: GIB}
 
 
 def test_several_items_are_weighed_together() -> None:
-    view = view_of(MACHINE, [], [])
+    view = build_ledger_view(MACHINE, [], [])
     items = [LedgerItem(name, Resources(150, GIB, GIB)) for name in "abc"]
-    with pytest.raises(Shortage, match=r"4\.5 cores needed, 4 cores available"):
-        decide(view, items)
+    with pytest.raises(ShortageError, match=r"4\.5 cores needed, 4 cores available"):
+        assign_resources(view, items)
 
 
 def test_an_item_given_first_does_not_take_the_gpu_a_larger_one_needs() -> None:
-    view = view_of(Resources(gpus=(Gpu(0, vram_bytes=8 * GIB), Gpu(1, vram_bytes=8 * GIB))), [], [])
+    view = build_ledger_view(Resources(gpus=(Gpu(0, vram_bytes=8 * GIB), Gpu(1, vram_bytes=8 * GIB))), [], [])
     items = [
         LedgerItem("small", Resources(gpus=(Gpu(vram_bytes=GIB),))),
         LedgerItem("large", Resources(gpus=(Gpu(), Gpu(vram_bytes=7 * GIB)))),
     ]
-    assert [gpu.vram_bytes for gpu in decide(view, items)["large"].gpus] == [7 * GIB, 8 * GIB]
+    assert [gpu.vram_bytes for gpu in assign_resources(view, items)["large"].gpus] == [7 * GIB, 8 * GIB]
 
 
 def test_an_architecture_that_is_not_here_is_a_reason() -> None:
     item = LedgerItem("a", Resources(100, traits=CpuTraits(frozenset({"arm64"}))))
-    with pytest.raises(Shortage, match="arm64 is needed, this machine has amd64"):
-        decide(view_of(MACHINE, [], []), [item])
+    with pytest.raises(ShortageError, match="arm64 is needed, this machine has amd64"):
+        assign_resources(build_ledger_view(MACHINE, [], []), [item])
 
 
 def test_what_is_named_twice_is_a_reason() -> None:
     items = [LedgerItem("a", Resources(), (8000,)), LedgerItem("a", Resources(), (8000,))]
-    assert [reason.check for reason in duplicate_reasons(items)] == ["ledger", "ports"]
+    assert [reason.check for reason in list_duplicate_item_errors(items)] == ["ledger", "ports"]
 
 
 def test_memory_of_a_unified_gpu_is_memory_of_the_machine() -> None:
     card = Gpu(0, "NVIDIA", "GB10", "GPU-s", vram_bytes=100, unified=True)
     onboarded = Resources(100, 80, 0, (card,))
-    view = view_of(onboarded, [], [])
+    view = build_ledger_view(onboarded, [], [])
     model, other = Resources(10, 10, 0, (Gpu(vram_bytes=50),)), Resources(10, 10, 0, (Gpu(vram_bytes=20),))
-    given = decide(view, [LedgerItem("model", model)])["model"]
+    given = assign_resources(view, [LedgerItem("model", model)])["model"]
     assert (given.ram_bytes, given.gpus[0].vram_bytes) == (60, 50)
-    assert same_demand(given, (), LedgerItem("model", model))
-    left = view_of(onboarded, [given], [])
+    assert is_same_demand(given, (), LedgerItem("model", model))
+    left = build_ledger_view(onboarded, [given], [])
     assert left.free.ram_bytes == 20
-    with pytest.raises(Shortage, match="ram"):
-        decide(left, [LedgerItem("other", other)])
-    assert set_aside(view, Headroom(), [LedgerItem("model", model)])[0].free.ram_bytes == 20
+    with pytest.raises(ShortageError, match="ram"):
+        assign_resources(left, [LedgerItem("other", other)])
+    assert set_aside_capacity(view, Headroom(), [LedgerItem("model", model)])[0].free.ram_bytes == 20
     # Whoever takes the whole GPU says with `ram` how much memory that is.
-    assert decide(view, [LedgerItem("whole", Resources(10, 70, 0, (Gpu(),)))])["whole"].ram_bytes == 70
+    assert (
+        assign_resources(view, [LedgerItem("whole", Resources(10, 70, 0, (Gpu(),)))])["whole"].ram_bytes == 70
+    )

@@ -10,11 +10,11 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.machine.rules.resources import Gpu, Resources
 from node.machine.services import ledger
-from node.machine.services.capacity import Fitting
-from node.machine.services.ledger import Granted, LedgerItem
+from node.machine.services.capacity import CapacityChecker
+from node.machine.services.ledger import LedgerGrant, LedgerItem
 from node.models import Node, Onboarding, PortReservation, Reservation, UsageSample
 from node.outside import OUTSIDE
-from node.selectors import busy_fraction
+from node.selectors import compute_cpu_busy_fraction
 from tests.unit.node.machines import GIB, StillProbe, make_node, usage
 
 pytestmark = pytest.mark.django_db
@@ -34,7 +34,7 @@ def node() -> Node:
     return make_node()
 
 
-def commit(node: Node, *items: LedgerItem, deployment: str = "d1", **options: Any) -> dict[str, Granted]:
+def commit(node: Node, *items: LedgerItem, deployment: str = "d1", **options: Any) -> dict[str, LedgerGrant]:
     expires_at = options.pop("expires_at", timezone.now() + timedelta(minutes=5))
     return ledger.commit(
         node, deployment_id=deployment, owner=node.identity, items=items, expires_at=expires_at, **options
@@ -43,7 +43,7 @@ def commit(node: Node, *items: LedgerItem, deployment: str = "d1", **options: An
 
 def test_free_is_what_is_onboarded_less_committed_and_allocated(node: Node) -> None:
     commit(node, LedgerItem("a", SMALL), LedgerItem("b", Resources(50, GIB, GIB)))
-    ledger.allocate("a")
+    ledger.allocate_reservation("a")
     view = ledger.ledger(node, usage(ram_used_bytes=3 * GIB).document())
     assert view.committed.cpu_centicores == 50
     assert view.allocated.cpu_centicores == 100
@@ -79,8 +79,8 @@ def test_a_commit_sent_again_answers_the_same_and_takes_nothing_more(node: Node)
 def test_a_promise_ends_by_itself(node: Node) -> None:
     now = timezone.now()
     commit(node, LedgerItem("a", Resources(200, GIB, GIB), (20_000,)), expires_at=now + timedelta(seconds=9))
-    assert ledger.expire(now) == 0
-    assert ledger.expire(now + timedelta(seconds=10)) == 1
+    assert ledger.delete_expired_reservations(now) == 0
+    assert ledger.delete_expired_reservations(now + timedelta(seconds=10)) == 1
     assert not Reservation.objects.exists()
     assert not PortReservation.objects.exists()
 
@@ -90,28 +90,28 @@ def test_an_overdue_promise_never_blocks_and_cannot_be_used(node: Node) -> None:
     commit(node, LedgerItem("a", Resources(200, GIB, GIB)), expires_at=past)
     assert ledger.ledger(node).free.cpu_centicores == 200
     with pytest.raises(Refusal, match="its commit has expired"):
-        ledger.allocate("a")
+        ledger.allocate_reservation("a")
     commit(node, LedgerItem("b", Resources(200, GIB, GIB)))
     assert list(Reservation.objects.values_list("allocation_id", flat=True)) == ["b"]
 
 
 def test_what_is_in_use_does_not_expire(node: Node) -> None:
     commit(node, LedgerItem("a", SMALL))
-    ledger.allocate("a")
-    ledger.allocate("a")
-    assert ledger.expire(timezone.now() + timedelta(days=1)) == 0
+    ledger.allocate_reservation("a")
+    ledger.allocate_reservation("a")
+    assert ledger.delete_expired_reservations(timezone.now() + timedelta(days=1)) == 0
     assert ledger.ledger(node).allocated.cpu_centicores == 100
 
 
 def test_only_what_was_committed_can_be_allocated(node: Node) -> None:
     with pytest.raises(Refusal, match="allocation not committed: x: nothing is committed"):
-        ledger.allocate("x")
+        ledger.allocate_reservation("x")
 
 
 def test_release_gives_back_lines_and_ports_and_can_be_repeated(node: Node) -> None:
     commit(node, LedgerItem("a", SMALL, (20_000,)), LedgerItem("b", SMALL, (20_001,)))
-    ledger.release(["a", "unknown"])
-    ledger.release(["a"])
+    ledger.release_reservations(["a", "unknown"])
+    ledger.release_reservations(["a"])
     assert list(PortReservation.objects.values_list("port", flat=True)) == [20_001]
     assert ledger.ledger(node).free.cpu_centicores == 100
 
@@ -135,7 +135,7 @@ def test_memory_used_beyond_reservations_can_be_reserved(node: Node) -> None:
     full = usage(ram_used_bytes=15 * GIB).document()
     with pytest.raises(Refusal, match="1 GiB available"):
         commit(node, LedgerItem("a", Resources(100, 4 * GIB, GIB)), usage=full)
-    ledger.over_set(node, 7 * GIB)
+    ledger.record_excess_memory(node, 7 * GIB)
     commit(node, LedgerItem("a", Resources(100, 4 * GIB, GIB)), usage=full)
     assert ledger.ledger(node, full).used_by_others.ram_bytes == 8 * GIB
 
@@ -151,10 +151,10 @@ def test_cores_that_others_keep_busy_are_shared_and_refuse_nothing(node: Node, p
             ram_used_bytes=0,
             disk_used_bytes=0,
         )
-    assert Fitting(node).lacks([Resources(200, GIB, GIB)]) == ()
-    assert Fitting(node).spare().free.cpu_centicores == 200
+    assert CapacityChecker(node).list_shortages([Resources(200, GIB, GIB)]) == ()
+    assert CapacityChecker(node).compute_spare_capacity().free.cpu_centicores == 200
     commit(node, LedgerItem("a", Resources(200, GIB, GIB)))
-    assert busy_fraction(node, now) == 1.0
+    assert compute_cpu_busy_fraction(node, now) == 1.0
 
 
 def test_a_gpu_is_shared_by_vram_and_never_beyond_it(node: Node) -> None:
@@ -164,10 +164,10 @@ def test_a_gpu_is_shared_by_vram_and_never_beyond_it(node: Node) -> None:
     commit(node, LedgerItem("a", portion(12)), LedgerItem("b", portion(8)))
     with pytest.raises(Refusal, match="GPU"):
         commit(node, LedgerItem("c", portion(1)))
-    ledger.release(["b"])
+    ledger.release_reservations(["b"])
     with pytest.raises(Refusal, match="0 free; other work holds 1"):
         commit(node, LedgerItem("c", Resources(1, GIB, GIB, (Gpu(),))))
-    ledger.release(["a"])
+    ledger.release_reservations(["a"])
     assert (
         commit(node, LedgerItem("c", Resources(1, GIB, GIB, (Gpu(),))))["c"].resources.gpus[0].vram_bytes
         == 20 * GIB
@@ -184,30 +184,30 @@ def test_vram_others_use_is_not_given(node: Node, probe: StillProbe) -> None:
 def test_check_says_what_a_commit_would_and_changes_nothing(node: Node, probe: StillProbe) -> None:
     probe.busy = frozenset({20_000})
     generation = Onboarding.objects.get().generation
-    assert Fitting(node).lacks([SMALL], [20_001], 3) == ()
-    reasons = Fitting(node).lacks([SMALL, SMALL, SMALL], [20_000, 80], 60_000)
+    assert CapacityChecker(node).list_shortages([SMALL], [20_001], 3) == ()
+    reasons = CapacityChecker(node).list_shortages([SMALL, SMALL, SMALL], [20_000, 80], 60_000)
     assert [reason.check for reason in reasons] == ["cpu", "ports", "ports", "ports"]
     assert not Reservation.objects.exists()
     assert Onboarding.objects.get().generation == generation
 
 
 def test_what_was_taken_before_counts_however_much_it_is(node: Node) -> None:
-    fitting = Fitting(node)
+    fitting = CapacityChecker(node)
     portion = [Resources(0, 1, 1, (Gpu(vram_bytes=GIB // 5),))]
     for number in range(100):
-        assert fitting.lacks(portion, [20_000 + number], 1) == ()
-        fitting.take(portion, [20_000 + number], 1)
-    lacking = fitting.lacks(portion, [20_007], 60_000)
+        assert fitting.list_shortages(portion, [20_000 + number], 1) == ()
+        fitting.deduct_demands(portion, [20_000 + number], 1)
+    lacking = fitting.list_shortages(portion, [20_007], 60_000)
     assert [reason.check for reason in lacking] == ["gpus", "ports", "ports"]
     assert "asked for twice" in lacking[1].message
-    fitting.take([Resources(150)])
-    (reason,) = fitting.lacks([SMALL])
+    fitting.deduct_demands([Resources(150)])
+    (reason,) = fitting.list_shortages([SMALL])
     assert (reason.check, reason.needed) == ("cpu", "2.5 cores")
 
 
 def test_a_machine_that_offers_nothing_says_so() -> None:
     node = make_node("bare", onboard=False)
-    assert Fitting(node).lacks([SMALL])[0].message == "machine is not onboarded"
+    assert CapacityChecker(node).list_shortages([SMALL])[0].message == "machine is not onboarded"
     assert ledger.ledger(node).free == Resources()
     with pytest.raises(Refusal, match="machine is not onboarded"):
         commit(node, LedgerItem("a", SMALL))

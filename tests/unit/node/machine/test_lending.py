@@ -10,14 +10,20 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from node.machine.rules.resources import Gpu, Resources, add, subtract, sum_of
-from node.machine.rules.succession import Claimant, Holder, Predecessors
+from node.machine.rules.resources import (
+    Gpu,
+    Resources,
+    add_resources,
+    subtract_resources,
+    sum_resource_amounts,
+)
+from node.machine.rules.succession import Claimant, LedgerHolder, Predecessors
 from node.machine.services import ledger
-from node.machine.services.capacity import Fitting
-from node.machine.services.ledger import Granted, LedgerItem
+from node.machine.services.capacity import CapacityChecker
+from node.machine.services.ledger import LedgerGrant, LedgerItem
 from node.models import Node, Reservation, Volume
 from node.outside import OUTSIDE
-from node.selectors import amount_of
+from node.selectors import read_row_resources
 from tests.support.examples import examples
 from tests.unit.node.machines import GIB, StillProbe, make_node, usage
 
@@ -42,7 +48,9 @@ def item(key: str, amount: int | Resources, **more: Any) -> LedgerItem:
     return LedgerItem(key, resources, **{"replaces": frozenset(key[0])} | more)
 
 
-def commit(node: Node, *items: LedgerItem, outdated: Sequence[str] = "", **more: Any) -> dict[str, Granted]:
+def commit(
+    node: Node, *items: LedgerItem, outdated: Sequence[str] = "", **more: Any
+) -> dict[str, LedgerGrant]:
     return ledger.commit(
         node,
         deployment_id=more.pop("deployment", "shop"),
@@ -55,10 +63,10 @@ def commit(node: Node, *items: LedgerItem, outdated: Sequence[str] = "", **more:
 
 def run(node: Node, **amounts: int | Resources) -> None:
     for key in commit(node, *(item(key, amount) for key, amount in amounts.items())):
-        ledger.allocate(key)
+        ledger.allocate_reservation(key)
 
 
-def waits(granted: dict[str, Granted]) -> dict[str, str]:
+def waits(granted: dict[str, LedgerGrant]) -> dict[str, str]:
     return {key: "".join(sorted(one.lenders)) for key, one in granted.items()}
 
 
@@ -70,11 +78,11 @@ def test_as_many_run_beside_their_predecessors_as_the_node_has_room_for(node: No
     run(node, a=60, b=60)
     assert waits(commit(node, item("a2", 60), item("b2", 60), outdated="ab")) == {"a2": "", "b2": "b"}
     assert free(node) == 20
-    ledger.allocate("a2")
+    ledger.allocate_reservation("a2")
     with pytest.raises(Refusal, match="b still holds its room"):
-        ledger.allocate("b2")
-    ledger.release(["b"])
-    ledger.allocate("b2")
+        ledger.allocate_reservation("b2")
+    ledger.release_reservations(["b"])
+    ledger.allocate_reservation("b2")
 
 
 def test_one_that_cannot_run_beside_its_predecessor_takes_only_what_it_grows_by(node: Node) -> None:
@@ -92,7 +100,7 @@ def test_one_grows_by_what_another_gives_up_and_a_third_is_left_out_of_it(node: 
     run(node, a=50, b=100, c=50)
     granted = commit(node, item("a2", 100), item("b2", 50), item("c2", 50), outdated="abc")
     assert waits(granted) == {"a2": "ab", "b2": "ab", "c2": "c"}
-    ledger.release(["b"])
+    ledger.release_reservations(["b"])
     assert free(node) == 0
 
 
@@ -108,7 +116,7 @@ def test_a_successor_keeps_the_gpu_of_its_predecessor(node: Node) -> None:
     whole = Resources(10, gpus=(Gpu(),))
     run(node, a=whole)
     granted = commit(node, item("a2", whole, beside=False), outdated="a")["a2"]
-    assert granted.resources == amount_of(Reservation.objects.get(allocation_id="a"))
+    assert granted.resources == read_row_resources(Reservation.objects.get(allocation_id="a"))
 
 
 def test_one_waits_if_the_ledger_has_room_for_both_and_the_machine_has_not(
@@ -137,19 +145,19 @@ def test_the_lines_of_another_deployment_never_count_as_outdated(node: Node) -> 
 def test_a_lender_that_has_ended_and_starts_again_needs_room_of_its_own(node: Node) -> None:
     run(node, a=100)
     commit(node, item("a2", 100, beside=False), outdated="a")
-    ledger.release(["a"])
+    ledger.release_reservations(["a"])
     run(node, a=100)
     assert free(node) == 0
-    ledger.allocate("a2")
+    ledger.allocate_reservation("a2")
 
 
 def test_a_kept_commit_does_not_expire_even_if_it_is_sent_again(node: Node) -> None:
     commit(node, item("a", 100))
-    ledger.keep(["a"])
+    ledger.clear_reservation_expiry(["a"])
     commit(node, item("a", 100))
     later = timezone.now() + timedelta(days=30)
-    assert ledger.expire(later) == 0
-    ledger.allocate("a", now=later)
+    assert ledger.delete_expired_reservations(later) == 0
+    ledger.allocate_reservation("a", now=later)
 
 
 def lenders_of(line: Reservation, lines: Sequence[Reservation]) -> list[Reservation]:
@@ -160,7 +168,7 @@ def may_run_at_once(lines: Sequence[Reservation]) -> Iterator[Resources]:
     for size in range(1, len(lines) + 1):
         for chosen in combinations(lines, size):
             if not any(lenders_of(line, chosen) for line in chosen):
-                yield sum_of([amount_of(line) for line in chosen])
+                yield sum_resource_amounts([read_row_resources(line) for line in chosen])
 
 
 def act(node: Node, random: Random, turn: int) -> None:
@@ -169,9 +177,9 @@ def act(node: Node, random: Random, turn: int) -> None:
     if lines and (len(lines) > 5 or random.random() < 0.4):
         line = random.choice(lines)
         if random.random() < 0.5 or lenders_of(line, lines):
-            ledger.release([line.allocation_id])
+            ledger.release_reservations([line.allocation_id])
         else:
-            ledger.allocate(line.allocation_id)
+            ledger.allocate_reservation(line.allocation_id)
         return
     own = [line for line in lines if line.deployment_id == "shop"]
     # The engine retires one that waits, before it asks for bids, if that one is outdated or its lenders are not.
@@ -191,10 +199,10 @@ def act(node: Node, random: Random, turn: int) -> None:
             item(f"{turn}.{number}", amount, replaces=replaces, follows=follows, beside=random.random() < 0.7)
         )
     key, ids = ("shop", frozenset[str]()) if random.random() < 0.85 else (f"next{turn}", frozenset({"shop"}))
-    claimant = Claimant(Holder(node.identity.pk, key), Predecessors(ids, outdated=frozenset(outdated)))
+    claimant = Claimant(LedgerHolder(node.identity.pk, key), Predecessors(ids, outdated=frozenset(outdated)))
     if not own and any(line.predecessors for line in lines):
         return
-    if Fitting(node, claimant=claimant).lacks([one.resources for one in items]):
+    if CapacityChecker(node, claimant=claimant).list_shortages([one.resources for one in items]):
         with pytest.raises(Refusal):
             commit(node, *items, outdated=sorted(outdated), deployment=key, ids=ids)
     else:
@@ -207,10 +215,10 @@ def test_the_ledger_holds_exactly_the_most_that_may_run_at_once(node: Node, seed
     for turn in range(100):
         act(node, random, turn)
         view, lines = ledger.ledger(node), list(Reservation.objects.all())
-        promised, sums = add(view.allocated, view.committed), list(may_run_at_once(lines))
-        assert add(promised, view.free) == view.onboarded
+        promised, sums = add_resources(view.allocated, view.committed), list(may_run_at_once(lines))
+        assert add_resources(promised, view.free) == view.onboarded
         for together in sums:
-            subtract(promised, together)  # raises if anything is missing
+            subtract_resources(promised, together)  # raises if anything is missing
         assert promised.cpu_centicores == max((one.cpu_centicores for one in sums), default=0)
         lent |= any(line.lenders for line in lines)
     assert lent

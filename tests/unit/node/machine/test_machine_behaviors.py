@@ -15,7 +15,7 @@ from node.machine.services import hardware, ledger
 from node.machine.services.ledger import LedgerItem
 from node.models import Node, NodeEvent, Onboarding, UsageSample
 from node.outside import OUTSIDE
-from node.selectors import latest_sample, local_node
+from node.selectors import find_latest_usage_sample, local_node
 from tests.unit.node.machines import GIB, StillProbe, make_node, usage
 
 pytestmark = pytest.mark.django_db
@@ -87,7 +87,7 @@ def test_onboarding_again_changes_what_is_offered(node: Node) -> None:
 def test_memory_our_own_work_uses_can_stay_offered(node: Node, probe: StillProbe) -> None:
     onboard(node, ram=10)
     commit(node, Resources(100, 8 * GIB, GIB))
-    ledger.allocate("a")
+    ledger.allocate_reservation("a")
     probe.now = usage(ram_used_bytes=10 * GIB)
     assert onboard(node, ram=11)["success"] is True
 
@@ -98,7 +98,7 @@ def test_offboard_refuses_while_work_runs_and_lists_it(node: Node) -> None:
     with pytest.raises(Refusal, match="1 allocations hold resources of this machine: a") as caught:
         invoke(node, "/dms/node/onboarding/offboard")
     assert caught.value.reasons[0].hint == "./dms stop d1"
-    ledger.release(["a"])
+    ledger.release_reservations(["a"])
     assert invoke(node, "/dms/node/onboarding/offboard") == {"success": True}
     with pytest.raises(Refusal, match="machine is not onboarded"):
         invoke(node, "/dms/node/onboarding/offboard")
@@ -112,7 +112,7 @@ def test_resources_add_up(node: Node) -> None:
     assert onboarded["Resources"]["cpu"]["architecture"] == "amd64"
     assert invoke(node, "/dms/node/resources/free")["Resources"]["cpu"]["cores"] == 1.5
     assert invoke(node, "/dms/node/resources/allocated")["Resources"]["cpu"]["cores"] == 0
-    ledger.allocate("a")
+    ledger.allocate_reservation("a")
     assert invoke(node, "/dms/node/resources/allocated")["Resources"]["ram"]["size"] == GIB
 
 
@@ -139,12 +139,12 @@ def test_a_process_that_cannot_measure_says_so(node: Node, monkeypatch: pytest.M
 @pytest.mark.django_db(databases=["default", "nonces"])
 def test_facts_and_samples_are_kept_and_forgotten(node: Node, probe: StillProbe) -> None:
     Node.objects.filter(pk=node.pk).update(hardware={})
-    hardware.record_facts(node)
-    hardware.record_sample(node)
+    hardware.record_hardware_facts(node)
+    hardware.record_usage_sample(node)
     node.refresh_from_db()
     assert node.hostname == "box"
     assert node.last_seen_at is None, "measuring a machine is no sign of life of its worker"
-    sample = latest_sample(node)
+    sample = find_latest_usage_sample(node)
     assert sample is not None
     assert sample.ram_used_bytes == GIB
     assert apply_retention_rules(timezone.now()) == {}
@@ -154,10 +154,10 @@ def test_facts_and_samples_are_kept_and_forgotten(node: Node, probe: StillProbe)
 
 
 def test_a_change_of_hardware_is_a_line_of_the_timeline(node: Node) -> None:
-    hardware.record_facts(node)
+    hardware.record_hardware_facts(node)
     assert not NodeEvent.objects.exists()
     Node.objects.filter(pk=node.pk).update(hardware={"cpu": {"cores": 1}})
-    hardware.record_facts(node)
+    hardware.record_hardware_facts(node)
     assert NodeEvent.objects.get().kind == "hardware"
 
 

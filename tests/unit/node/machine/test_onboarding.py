@@ -9,32 +9,37 @@ from hypothesis import strategies as st
 from capabilities.rules.refusal import Refusal
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.ledger import Headroom
-from node.machine.rules.onboarding import Limits, Offer, decide, read_offer
+from node.machine.rules.onboarding import (
+    OnboardingLimits,
+    OnboardingOffer,
+    parse_onboarding_offer,
+    validate_onboarding_offer,
+)
 from node.machine.rules.resources import Resources
 from tests.unit.node.machines import FACTS, GIB
 
-BASE = Offer(100, 2 * GIB, 10 * GIB)
+BASE = OnboardingOffer(100, 2 * GIB, 10 * GIB)
 IDLE = Headroom(ram_bytes=15 * GIB)
 
 
-def offer(cpu: Any = 2, ram: Any = 4, disk: Any = 20, gpus: str = "", no_gpu: bool = True) -> Offer:
+def offer(cpu: Any = 2, ram: Any = 4, disk: Any = 20, gpus: str = "", no_gpu: bool = True) -> OnboardingOffer:
     resources = {"cpu": {"cores": cpu}, "ram": {"size": ram}, "disk": {"size": disk}}
-    read, reasons = read_offer(resources, gpus, no_gpu, FACTS, BASE)
+    read, reasons = parse_onboarding_offer(resources, gpus, no_gpu, FACTS, BASE)
     assert not reasons
     return read
 
 
-def weigh(asked: Offer, **changes: Any) -> Resources:
+def weigh(asked: OnboardingOffer, **changes: Any) -> Resources:
     values: dict[str, Any] = {
-        "limits": Limits(),
+        "limits": OnboardingLimits(),
         "disk_free_bytes": 100 * GIB,
         "headroom": IDLE,
         "reserved": Resources(),
     }
-    return decide(asked, FACTS, **values | changes)
+    return validate_onboarding_offer(asked, FACTS, **values | changes)
 
 
-def refusal(asked: Offer, **changes: Any) -> Refusal:
+def refusal(asked: OnboardingOffer, **changes: Any) -> Refusal:
     with pytest.raises(Refusal) as caught:
         weigh(asked, **changes)
     return caught.value
@@ -104,7 +109,7 @@ def test_vram_others_use_now_cannot_be_offered() -> None:
     ],
 )
 def test_what_cannot_be_read_is_said(resources: Any, gpus: str, no_gpu: bool, words: str) -> None:
-    _, reasons = read_offer(resources, gpus, no_gpu, FACTS, BASE)
+    _, reasons = parse_onboarding_offer(resources, gpus, no_gpu, FACTS, BASE)
     assert any(words in reason.message for reason in reasons)
 
 
@@ -115,7 +120,7 @@ def test_gpus_by_identity_in_the_config() -> None:
         "disk": {"size": 4},
         "gpus": [{"uuid": "gpu-A", "vram": "6GiB"}],
     }
-    read, reasons = read_offer(resources, "", False, FACTS, BASE)
+    read, reasons = parse_onboarding_offer(resources, "", False, FACTS, BASE)
     assert not reasons
     assert read.gpus == (Gpu(0, "NVIDIA", "A100", "GPU-a", "0000:01:00.0", 6 * GIB),)
 
@@ -123,7 +128,7 @@ def test_gpus_by_identity_in_the_config() -> None:
 @given(st.integers(0, 700), st.integers(0, 20 * GIB), st.integers(0, 150 * GIB))
 def test_whatever_passes_is_within_every_limit(cores: int, ram: int, disk: int) -> None:
     try:
-        amount = weigh(Offer(cores, ram, disk, ()))
+        amount = weigh(OnboardingOffer(cores, ram, disk, ()))
     except Refusal as refused:
         assert refused.reasons
     else:

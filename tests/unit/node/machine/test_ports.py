@@ -7,7 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from node.machine.rules.ports import PortRange, PortRanges, draw, port_at, static_reasons
+from node.machine.rules.ports import (
+    PortRange,
+    PortRanges,
+    choose_dynamic_ports,
+    extract_local_port,
+    list_static_port_conflicts,
+)
 
 RANDOM = Random(7)
 
@@ -17,7 +23,7 @@ def nothing_busy(port: int) -> bool:
 
 
 def take(count: int, allowed: PortRange, held: set[int]) -> list[int]:
-    ports = draw(count, held=held, busy=nothing_busy, allowed=allowed, random=RANDOM)
+    ports = choose_dynamic_ports(count, held=held, busy=nothing_busy, allowed=allowed, random=RANDOM)
     held.update(ports)
     return ports
 
@@ -33,7 +39,7 @@ def test_the_range_is_clamped_to_legal_ports() -> None:
 @given(st.sets(st.integers(1, 65_535), max_size=50), st.integers(1, 65_535), st.integers(0, 300))
 def test_the_free_ones_are_counted_as_they_are_listed(held: set[int], low: int, more: int) -> None:
     allowed = PortRange(low, low + more)
-    assert allowed.free_count(list(held)) == len(allowed.free(held))
+    assert allowed.count_free(list(held)) == len(allowed.list_free(held))
 
 
 def test_five_and_then_three_of_a_hundred() -> None:
@@ -55,7 +61,7 @@ def test_too_few_leaves_the_rest_free() -> None:
     take(4, allowed, held)
     with pytest.raises(Refusal, match="failed to allocate 3 ports: 2 of"):
         take(3, allowed, held)
-    assert len(allowed.free(held)) == 2
+    assert len(allowed.list_free(held)) == 2
 
 
 def test_no_ports_at_all_cannot_be_drawn() -> None:
@@ -64,7 +70,7 @@ def test_no_ports_at_all_cannot_be_drawn() -> None:
 
 
 def test_every_reason_is_given_at_once() -> None:
-    reasons = static_reasons(
+    reasons = list_static_port_conflicts(
         [80, 8001, 8002, 8003, 8003, 8004],
         allocation_id="mine",
         held={8001: "other", 8004: "mine"},
@@ -86,7 +92,9 @@ def test_a_draw_is_free_distinct_and_fails_only_when_it_must(
     allowed = PortRange(8000, 8020)
     usable = set(range(8000, 8021)) - held - busy
     try:
-        ports = draw(count, held=held, busy=busy.__contains__, allowed=allowed, random=Random(seed))
+        ports = choose_dynamic_ports(
+            count, held=held, busy=busy.__contains__, allowed=allowed, random=Random(seed)
+        )
     except Refusal as refusal:
         assert count > len(usable)
         assert refusal.reasons
@@ -97,7 +105,10 @@ def test_a_draw_is_free_distinct_and_fails_only_when_it_must(
 
 def test_draws_are_random_over_the_whole_range() -> None:
     allowed = PortRange(16_384, 65_535)
-    drawn = [draw(1, held=(), busy=nothing_busy, allowed=allowed, random=RANDOM)[0] for _ in range(50)]
+    drawn = [
+        choose_dynamic_ports(1, held=(), busy=nothing_busy, allowed=allowed, random=RANDOM)[0]
+        for _ in range(50)
+    ]
     assert len(set(drawn)) > 40
     assert max(drawn) - min(drawn) > 20_000
 
@@ -107,7 +118,9 @@ def test_a_name_leads_to_the_same_port_while_that_is_free(name: str, low: int, m
     allowed = PortRange(low, low + more)
 
     def drawn(held: set[int], seed: int) -> int:
-        one = draw(1, held=held, busy=nothing_busy, allowed=allowed, random=Random(seed), names=[name])
+        one = choose_dynamic_ports(
+            1, held=held, busy=nothing_busy, allowed=allowed, random=Random(seed), names=[name]
+        )
         return one[0]
 
     first = drawn(set(), 1)
@@ -117,7 +130,7 @@ def test_a_name_leads_to_the_same_port_while_that_is_free(name: str, low: int, m
 
 
 def test_two_ports_of_one_name_differ() -> None:
-    ports = draw(
+    ports = choose_dynamic_ports(
         2, held=(), busy=nothing_busy, allowed=PortRange(8000, 8001), random=RANDOM, names=["a", "a"]
     )
     assert sorted(ports) == [8000, 8001]
@@ -136,7 +149,7 @@ def test_two_ports_of_one_name_differ() -> None:
     ],
 )
 def test_the_owner_sets_the_ranges(preferences: dict[str, str], own: bool, named: str, drawn: str) -> None:
-    ranges = PortRanges.of(preferences, own, PortRange(16_384, 65_535), 1_024)
+    ranges = PortRanges.from_preferences(preferences, own, PortRange(16_384, 65_535), 1_024)
     assert (str(ranges.named), str(ranges.drawn)) == (named, drawn)
 
 
@@ -148,7 +161,11 @@ def test_what_is_no_range_is_refused(text: str) -> None:
 
 def test_the_port_of_a_site_on_this_machine() -> None:
     here = ("127.0.0.1", "[::1]", "10.0.0.7")
-    assert port_at("http://127.0.0.1:8765", here) == 8765
-    assert port_at("https://[::1]:8443/path#sha256=ab", here) == 8443
-    assert port_at("/ip4/10.0.0.7/udp/9010/quic-v1/p2p/12D3", here) == 9010
-    assert port_at("https://10.0.0.70:8765", here) == port_at("https://example.org", here) == 0
+    assert extract_local_port("http://127.0.0.1:8765", here) == 8765
+    assert extract_local_port("https://[::1]:8443/path#sha256=ab", here) == 8443
+    assert extract_local_port("/ip4/10.0.0.7/udp/9010/quic-v1/p2p/12D3", here) == 9010
+    assert (
+        extract_local_port("https://10.0.0.70:8765", here)
+        == extract_local_port("https://example.org", here)
+        == 0
+    )

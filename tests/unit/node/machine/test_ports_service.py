@@ -9,7 +9,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from node.machine.rules.ports import PortRange
 from node.machine.rules.resources import Resources
-from node.machine.services.capacity import Fitting
+from node.machine.services.capacity import CapacityChecker
 from node.machine.services.ports import PortAllocator
 from node.models import Node, Peer, Reservation
 from node.outside import OUTSIDE
@@ -92,7 +92,7 @@ def test_two_nodes_hold_the_same_port_without_each_other(node: Node) -> None:
 
 def test_no_static_ports_is_no_request(node: Node) -> None:
     allocator(node, 8000, 8005).allocate_ports("a", [])
-    assert not allocator(node, 8000, 8005).held()
+    assert not allocator(node, 8000, 8005).list_held_ports()
 
 
 def test_ports_of_sites_on_this_machine_are_given_to_nobody(
@@ -133,9 +133,9 @@ def test_what_holds_a_port_is_named_only_to_who_may_see_it(
             )
         return refused.value.detail.partition(": ")[2]
 
-    fitting = Fitting(node)
-    assert fitting.spare().ports
-    (reason,) = fitting.lacks([Resources()], [8001], own=True, asker=ann)
+    fitting = CapacityChecker(node)
+    assert fitting.compute_spare_capacity().ports
+    (reason,) = fitting.list_shortages([Resources()], [8001], own=True, asker=ann)
     assert "allocation here.web of deployment dddddddd" in reason.message
     assert said(ann, 8001) == "port 8001 is already reserved by allocation here.web of deployment dddddddd"
     assert said(bob, 8001) == "port 8001 is already reserved"

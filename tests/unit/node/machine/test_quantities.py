@@ -6,7 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.machine.rules.quantities import cores_number, parse_bytes, parse_centicores, show_bytes, show_cores
+from node.machine.rules.quantities import (
+    centicores_to_cores,
+    format_byte_size,
+    format_cores,
+    parse_bytes,
+    parse_centicores,
+)
 
 
 @pytest.mark.parametrize(
@@ -44,13 +50,18 @@ def test_cores_are_rounded_up_to_hundredths() -> None:
 
 @given(st.integers(0, 10**9))
 def test_cores_survive_json(centicores: int) -> None:
-    assert parse_centicores(cores_number(centicores)) == centicores
+    assert parse_centicores(centicores_to_cores(centicores)) == centicores
 
 
 @given(st.integers(0, 1 << 60))
 def test_shown_sizes_never_promise_more(size: int) -> None:
-    assert parse_bytes(show_bytes(size)) <= size <= parse_bytes(show_bytes(size, up=True))
+    assert parse_bytes(format_byte_size(size)) <= size <= parse_bytes(format_byte_size(size, up=True))
 
 
 def test_it_speaks_of_cores() -> None:
-    assert [show_cores(c) for c in (100, 25, 150, 1000)] == ["1 core", "0.25 cores", "1.5 cores", "10 cores"]
+    assert [format_cores(c) for c in (100, 25, 150, 1000)] == [
+        "1 core",
+        "0.25 cores",
+        "1.5 cores",
+        "10 cores",
+    ]

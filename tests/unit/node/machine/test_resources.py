@@ -5,18 +5,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.machine.rules.resources import (
-    Comparison,
     CpuTraits,
     Gpu,
+    ResourceComparison,
     Resources,
-    Shortage,
+    ShortageError,
     Verdict,
-    add,
+    add_resources,
     assign_gpus,
-    compare,
-    quantity_gaps,
-    subtract,
-    sum_of,
+    compare_resources,
+    list_quantity_gaps,
+    subtract_resources,
+    sum_resource_amounts,
 )
 
 GIB = 1 << 30
@@ -50,29 +50,33 @@ verdicts = st.sampled_from(list(Verdict))
 
 @given(amounts, amounts)
 def test_addition_is_commutative(a: Resources, b: Resources) -> None:
-    assert add(a, b) == add(b, a)
+    assert add_resources(a, b) == add_resources(b, a)
 
 
 @given(amounts, amounts, amounts)
 def test_addition_is_associative(a: Resources, b: Resources, c: Resources) -> None:
-    assert add(add(a, b), c) == add(a, add(b, c)) == sum_of([a, b, c])
+    assert (
+        add_resources(add_resources(a, b), c)
+        == add_resources(a, add_resources(b, c))
+        == sum_resource_amounts([a, b, c])
+    )
 
 
 @given(amounts, amounts)
 def test_what_was_added_can_be_taken_away(a: Resources, b: Resources) -> None:
-    assert subtract(add(a, b), b) == a
+    assert subtract_resources(add_resources(a, b), b) == a
 
 
 @given(amounts, amounts)
 def test_compare_agrees_with_subtract_and_nothing_is_ever_negative(a: Resources, b: Resources) -> None:
-    comparison = compare(a, b)
+    comparison = compare_resources(a, b)
     try:
-        left = subtract(a, b)
-    except Shortage as shortage:
+        left = subtract_resources(a, b)
+    except ShortageError as shortage:
         assert comparison.verdict is Verdict.WORSE
         assert set(comparison.reasons) == set(shortage.reasons)
     else:
-        assert comparison.suffices
+        assert comparison.is_sufficient
         assert not comparison.reasons
         assert min(left.cpu_centicores, left.ram_bytes, left.disk_bytes) >= 0
         assert (comparison.verdict is Verdict.EQUAL) == (left == Resources())
@@ -85,7 +89,7 @@ def test_documents_are_read_back(a: Resources) -> None:
 
 @given(amounts)
 def test_an_amount_equals_itself(a: Resources) -> None:
-    assert compare(a, a).verdict is Verdict.EQUAL
+    assert compare_resources(a, a).verdict is Verdict.EQUAL
 
 
 @given(verdicts, verdicts, verdicts)
@@ -99,7 +103,7 @@ def test_verdicts_combine_in_any_order(a: Verdict, b: Verdict, c: Verdict) -> No
 
 @given(verdicts, verdicts)
 def test_comparisons_combine_in_any_order(a: Verdict, b: Verdict) -> None:
-    assert Comparison(a) & Comparison(b) == Comparison(b) & Comparison(a)
+    assert ResourceComparison(a) & ResourceComparison(b) == ResourceComparison(b) & ResourceComparison(a)
 
 
 def test_a_negative_amount_cannot_be_made() -> None:
@@ -109,8 +113,8 @@ def test_a_negative_amount_cannot_be_made() -> None:
 
 def test_every_gap_is_listed_with_numbers() -> None:
     have = Resources(100, GIB, GIB, ())
-    with pytest.raises(Shortage) as caught:
-        subtract(have, Resources(250, 2 * GIB, 3 * GIB, (Gpu(vram_bytes=GIB),)))
+    with pytest.raises(ShortageError) as caught:
+        subtract_resources(have, Resources(250, 2 * GIB, 3 * GIB, (Gpu(vram_bytes=GIB),)))
     assert [reason.check for reason in caught.value.reasons] == ["cpu", "ram", "disk", "gpus"]
     assert caught.value.reasons[0].needed == "2.5 cores"
     assert caught.value.reasons[1].available == "1 GiB"
@@ -118,20 +122,25 @@ def test_every_gap_is_listed_with_numbers() -> None:
 
 
 def test_summing_from_an_empty_list_keeps_the_gpus() -> None:
-    assert sum_of([Resources(gpus=(CARDS[0],)), Resources(gpus=(CARDS[2],))]).gpus == (CARDS[0], CARDS[2])
+    assert sum_resource_amounts([Resources(gpus=(CARDS[0],)), Resources(gpus=(CARDS[2],))]).gpus == (
+        CARDS[0],
+        CARDS[2],
+    )
 
 
 def test_a_gpu_of_another_index_is_a_gap_and_not_ignored() -> None:
-    with pytest.raises(Shortage, match="GPU"):
-        subtract(Resources(gpus=(Gpu(0, vram_bytes=GIB),)), Resources(gpus=(Gpu(1, vram_bytes=GIB),)))
+    with pytest.raises(ShortageError, match="GPU"):
+        subtract_resources(
+            Resources(gpus=(Gpu(0, vram_bytes=GIB),)), Resources(gpus=(Gpu(1, vram_bytes=GIB),))
+        )
 
 
 def test_architectures_are_compared_under_one_name_and_a_mismatch_is_explained() -> None:
     machine = Resources(400, traits=CpuTraits(architectures=frozenset({"amd64"})))
     same = Resources.parse({"cpu": {"cores": 1, "architecture": "x86_64"}})
     other = Resources.parse({"cpu": {"cores": 1, "architecture": "arm64"}})
-    assert compare(machine, same).verdict is Verdict.BETTER
-    answer = compare(machine, other)
+    assert compare_resources(machine, same).verdict is Verdict.BETTER
+    answer = compare_resources(machine, other)
     assert answer.verdict is Verdict.NONE
     assert answer.reasons[0].message == "cpu.architecture: arm64 is needed, this machine has amd64"
 
@@ -139,26 +148,26 @@ def test_architectures_are_compared_under_one_name_and_a_mismatch_is_explained()
 def test_two_parts_that_ask_for_different_architectures_fit_no_machine() -> None:
     parts = [Resources.parse({"cpu": {"cores": 1, "architecture": name}}) for name in ("amd64", "arm64")]
     machine = Resources(400, traits=CpuTraits(architectures=frozenset({"amd64"})))
-    assert compare(machine, sum_of(parts)).verdict is Verdict.NONE
+    assert compare_resources(machine, sum_resource_amounts(parts)).verdict is Verdict.NONE
 
 
 def test_a_demand_without_clock_is_still_measured_by_its_cores() -> None:
     machine = Resources(200, traits=CpuTraits(clock_hz=3 * 10**9))
-    assert compare(machine, Resources(300)).verdict is Verdict.WORSE
-    assert compare(machine, Resources(100)).verdict is Verdict.BETTER
+    assert compare_resources(machine, Resources(300)).verdict is Verdict.WORSE
+    assert compare_resources(machine, Resources(100)).verdict is Verdict.BETTER
 
 
 def test_an_unknown_clock_is_said_and_not_assumed() -> None:
     demand = Resources(100, traits=CpuTraits(clock_hz=10**9))
-    answer = compare(Resources(200), demand)
+    answer = compare_resources(Resources(200), demand)
     assert answer.verdict is Verdict.NONE
     assert "reports none" in answer.reasons[0].message
-    slow = compare(Resources(200, traits=CpuTraits(clock_hz=5 * 10**8)), demand)
+    slow = compare_resources(Resources(200, traits=CpuTraits(clock_hz=5 * 10**8)), demand)
     assert slow.verdict is Verdict.WORSE
 
 
 def test_asking_for_no_gpu_is_better_where_there_is_one() -> None:
-    assert compare(Resources(gpus=(CARDS[0],)), Resources()).verdict is Verdict.BETTER
+    assert compare_resources(Resources(gpus=(CARDS[0],)), Resources()).verdict is Verdict.BETTER
 
 
 def test_a_demand_for_any_gpu_leaves_the_only_fitting_one_to_another_demand() -> None:
@@ -176,12 +185,12 @@ def test_a_whole_gpu_is_given_only_when_nobody_uses_a_part() -> None:
     total = [Gpu(0, uuid="GPU-a", vram_bytes=24 * GIB), Gpu(1, uuid="GPU-b", vram_bytes=8 * GIB)]
     free = [Gpu(0, uuid="GPU-a", vram_bytes=20 * GIB), total[1]]
     assert assign_gpus([Gpu()], free, total) == (total[1],)
-    with pytest.raises(Shortage):
+    with pytest.raises(ShortageError):
         assign_gpus([Gpu(), Gpu()], free, total)
 
 
 def test_two_demands_of_one_list_are_two_gpus() -> None:
-    with pytest.raises(Shortage):
+    with pytest.raises(ShortageError):
         assign_gpus([Gpu(vram_bytes=GIB), Gpu(vram_bytes=GIB)], [Gpu(0, vram_bytes=8 * GIB)])
 
 
@@ -189,26 +198,26 @@ def test_two_demands_of_one_list_are_two_gpus() -> None:
 def test_every_demand_gets_a_gpu_of_its_own_that_satisfies_it(free: list[Gpu], wanted: list[Gpu]) -> None:
     try:
         given_shares = assign_gpus(wanted, free)
-    except Shortage as shortage:
+    except ShortageError as shortage:
         assert shortage.reasons
         return
     assert len(given_shares) == len(wanted)
     for demand, share in zip(wanted, given_shares, strict=True):
-        assert demand.satisfied_by(share)
+        assert demand.is_satisfied_by(share)
         assert share.vram_bytes == demand.vram_bytes
 
 
 def test_where_nothing_is_left_nobody_is_told_to_ask_for_none_of_it():
     some, none = Resources(cpu_centicores=50), Resources()
-    (reason,) = quantity_gaps(none, some)
+    (reason,) = list_quantity_gaps(none, some)
     assert reason.hint == "wait until some is free"
-    (reason,) = quantity_gaps(Resources(cpu_centicores=20), some)
+    (reason,) = list_quantity_gaps(Resources(cpu_centicores=20), some)
     assert reason.hint == "ask for 0.2 cores or less, or wait until more is free"
 
 
 @pytest.mark.parametrize("written", ["01:00.0", "0000:01:00.0", "00000000:01:00.0", "0000:01:00.0 "])
 @pytest.mark.parametrize("told", ["0000:01:00.0", "00000000:01:00.0"])
 def test_a_pci_address_matches_in_each_of_its_forms(written: str, told: str) -> None:
-    assert Gpu(pci_address=written).satisfied_by(Gpu(pci_address=told))
-    assert not Gpu(pci_address=written).satisfied_by(Gpu(pci_address="000F:01:00.0"))
-    assert Gpu(pci_address="000f:01:00.0").satisfied_by(Gpu(pci_address="0000000F:01:00.0"))
+    assert Gpu(pci_address=written).is_satisfied_by(Gpu(pci_address=told))
+    assert not Gpu(pci_address=written).is_satisfied_by(Gpu(pci_address="000F:01:00.0"))
+    assert Gpu(pci_address="000f:01:00.0").is_satisfied_by(Gpu(pci_address="0000000F:01:00.0"))

@@ -8,10 +8,10 @@ import sys
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from node.actors.dispatch import perform
+from node.actors.dispatch import run_and_audit_handler
 from node.actors.registry import REGISTRY, Call
 from node.machine.rules.resources import Resources
-from node.machine.services.capacity import Fitting
+from node.machine.services.capacity import CapacityChecker
 from node.machine.services.hardware import usage_of
 from node.machine.services.ports import PortAllocator
 from node.models import Node, UsageSample
@@ -67,20 +67,20 @@ def test_memory_that_is_used_there_is_not_promised(two: tuple[Node, Node]) -> No
     _, further = two
     whole = {"Node": "further", "cpu": 2, "ram": "8GiB", "disk": "50GiB", "NoGPU": True}
     UsageSample.objects.create(node=further, cpu_percent=0.0, ram_used_bytes=GIB, disk_used_bytes=20 * GIB)
-    perform(REGISTRY.entries["/dms/node/onboarding/onboard"], call_on(two[0]), whole)
-    assert Fitting(further).lacks([Resources(100, 6 * GIB, GIB)]) == ()
+    run_and_audit_handler(REGISTRY.entries["/dms/node/onboarding/onboard"], call_on(two[0]), whole)
+    assert CapacityChecker(further).list_shortages([Resources(100, 6 * GIB, GIB)]) == ()
     UsageSample.objects.create(
         node=further, cpu_percent=0.0, ram_used_bytes=14 * GIB, disk_used_bytes=20 * GIB
     )
-    assert {reason.check for reason in Fitting(further).lacks([Resources(100, 6 * GIB, GIB)])} == {
-        "machine.ram"
-    }
+    assert {
+        reason.check for reason in CapacityChecker(further).list_shortages([Resources(100, 6 * GIB, GIB)])
+    } == {"machine.ram"}
 
 
 def test_a_port_that_is_busy_here_is_free_there(two: tuple[Node, Node]) -> None:
     host, further = two
-    assert PortAllocator(host).busy(20_000)
-    assert not PortAllocator(further).busy(20_000)
+    assert PortAllocator(host).is_port_busy(20_000)
+    assert not PortAllocator(further).is_port_busy(20_000)
 
 
 def call_on(node: Node) -> Call:
@@ -92,15 +92,19 @@ def call_on(node: Node) -> Call:
 def test_a_behavior_is_about_the_node_it_names(two: tuple[Node, Node]) -> None:
     host, further = two
     status = REGISTRY.entries["/dms/node/onboarding/status"]
-    assert perform(status, call_on(host), {}).wire() == {"onboarded": True}
-    assert perform(status, call_on(host), {"Node": further.peer_id}).wire() == {"onboarded": False}
+    assert run_and_audit_handler(status, call_on(host), {}).wire() == {"onboarded": True}
+    assert run_and_audit_handler(status, call_on(host), {"Node": further.peer_id}).wire() == {
+        "onboarded": False
+    }
     with pytest.raises(Refusal, match="no node 'x'"):
-        perform(status, call_on(host), {"Node": "x"})
+        run_and_audit_handler(status, call_on(host), {"Node": "x"})
 
 
 def test_what_nobody_has_measured_is_said(two: tuple[Node, Node]) -> None:
     with pytest.raises(Refusal, match="has not been measured"):
-        perform(REGISTRY.entries["/dms/node/hardware/usage"], call_on(two[0]), {"Node": "further"})
+        run_and_audit_handler(
+            REGISTRY.entries["/dms/node/hardware/usage"], call_on(two[0]), {"Node": "further"}
+        )
 
 
 LOOK = """

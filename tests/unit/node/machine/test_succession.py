@@ -12,14 +12,20 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from node.machine.rules.hardware import GpuUse
-from node.machine.rules.resources import Gpu, Resources, add, subtract, sum_of
-from node.machine.rules.succession import WAITING_MAX, Claimant, Holder, Predecessors
+from node.machine.rules.resources import (
+    Gpu,
+    Resources,
+    add_resources,
+    subtract_resources,
+    sum_resource_amounts,
+)
+from node.machine.rules.succession import WAITING_MAX, Claimant, LedgerHolder, Predecessors
 from node.machine.services import ledger
-from node.machine.services.capacity import Fitting
-from node.machine.services.ledger import Ahead, Granted, LedgerItem
+from node.machine.services.capacity import CapacityChecker
+from node.machine.services.ledger import LedgerGrant, LedgerItem, QueueAhead
 from node.models import Node, PortReservation, Reservation, Volume
 from node.outside import OUTSIDE
-from node.selectors import amount_of
+from node.selectors import read_row_resources
 from tests.support.examples import examples
 from tests.unit.node.machines import CARD, GIB, StillProbe, make_node, usage
 
@@ -41,7 +47,7 @@ def node() -> Node:
     return make_node()
 
 
-def commit(node: Node, name: str, amount: Resources, after: str = "", **more: Any) -> Granted:
+def commit(node: Node, name: str, amount: Resources, after: str = "", **more: Any) -> LedgerGrant:
     """Commit the allocation `name`, which is `DEPLOYMENT` or `DEPLOYMENT.ALLOCATION`, after these deployments."""
     return ledger.commit(
         node,
@@ -53,9 +59,9 @@ def commit(node: Node, name: str, amount: Resources, after: str = "", **more: An
     )[name]
 
 
-def run(node: Node, name: str, amount: Resources, **more: Any) -> Granted:
+def run(node: Node, name: str, amount: Resources, **more: Any) -> LedgerGrant:
     granted = commit(node, name, amount, **more)
-    ledger.allocate(name)
+    ledger.allocate_reservation(name)
     return granted
 
 
@@ -76,7 +82,7 @@ def test_a_successor_gets_a_full_node_and_nobody_slips_in_between(node: Node, pr
     assert commit(node, "new", ALL, "old", static_ports=(20_000,)) == old
     assert commit(node, "new", ALL, "old", static_ports=(20_000,)) == old
     assert holders() == {20_000: "old"}
-    ledger.release(["old"])
+    ledger.release_reservations(["old"])
     probe.busy = frozenset()
     assert holders() == {20_000: "new"}
     with pytest.raises(Refusal) as caught:
@@ -99,13 +105,13 @@ def test_a_successor_cannot_start_before_its_room_is_released(node: Node) -> Non
     run(node, "old.a", SMALL)
     run(node, "old.b", SMALL)
     commit(node, "new", ALL, "old absent")
-    ledger.release(["old.a"])
+    ledger.release_reservations(["old.a"])
     assert lenders("new") == ["old"]
     with pytest.raises(Refusal, match="old still holds its room"):
-        ledger.allocate("new")
-    ledger.release(["old.b"])
+        ledger.allocate_reservation("new")
+    ledger.release_reservations(["old.b"])
     assert lenders("new") == []
-    ledger.allocate("new")
+    ledger.allocate_reservation("new")
 
 
 @pytest.mark.parametrize("expires", [False, True])
@@ -114,9 +120,9 @@ def test_the_predecessor_keeps_everything_if_its_successor_ends_first(node: Node
     before = ledger.ledger(node)
     commit(node, "new", ALL, "old", static_ports=(20_000, 20_001))
     if expires:
-        ledger.expire(timezone.now() + timedelta(hours=1))
+        ledger.delete_expired_reservations(timezone.now() + timedelta(hours=1))
     else:
-        ledger.release(["new"])
+        ledger.release_reservations(["new"])
     assert ledger.ledger(node) == before
     assert holders() == {20_000: "old"}
 
@@ -125,7 +131,7 @@ def test_a_successor_draws_the_port_of_its_predecessor_even_if_that_was_a_second
     drawn = {"dynamic_ports": 1, "port_names": ("web",)}
     first = commit(node, "squatter", SMALL, **drawn).ports
     ports = run(node, "old", SMALL, **drawn).ports
-    ledger.release(["squatter"])
+    ledger.release_reservations(["squatter"])
     assert commit(node, "new", SMALL, "old", **drawn).ports == ports != first
 
 
@@ -133,10 +139,10 @@ def test_a_second_successor_waits_for_the_first_in_the_same_room(node: Node) -> 
     run(node, "old", ALL, static_ports=(20_000,))
     commit(node, "first", ALL, "old", static_ports=(20_000,))
     commit(node, "second", ALL, "old", static_ports=(20_000,))
-    ledger.release(["old"])
+    ledger.release_reservations(["old"])
     assert (holders(), lenders("second")) == ({20_000: "first"}, ["first"])
-    ledger.release(["first"])
-    ledger.allocate("second")
+    ledger.release_reservations(["first"])
+    ledger.allocate_reservation("second")
     assert holders() == {20_000: "second"}
 
 
@@ -167,10 +173,10 @@ def test_a_predecessor_may_start_a_part_again_until_it_has_ended(node: Node) -> 
     run(node, "old.a", SMALL)
     run(node, "old.b", SMALL, static_ports=(20_000,))
     commit(node, "new", ALL, "old", static_ports=(20_000,))
-    ledger.release(["old.b"])
+    ledger.release_reservations(["old.b"])
     run(node, "old.b", SMALL, static_ports=(20_000,))
     assert holders() == {20_000: "old.b"}
-    ledger.release(["old.a", "old.b"])
+    ledger.release_reservations(["old.a", "old.b"])
     with pytest.raises(Refusal, match="cpu"):
         commit(node, "old.a", SMALL)
 
@@ -178,10 +184,10 @@ def test_a_predecessor_may_start_a_part_again_until_it_has_ended(node: Node) -> 
 def test_a_predecessor_that_starts_again_after_its_end_runs_beside_its_successor(node: Node) -> None:
     run(node, "old", SMALL)
     commit(node, "new", SMALL, "old")
-    ledger.release(["old"])
+    ledger.release_reservations(["old"])
     run(node, "old", SMALL)
     assert ledger.ledger(node).free.cpu_centicores == 180
-    ledger.allocate("new")
+    ledger.allocate_reservation("new")
 
 
 def test_the_machine_frees_what_the_predecessor_really_uses(node: Node, probe: StillProbe) -> None:
@@ -204,10 +210,12 @@ def test_what_the_predecessor_wrote_to_volumes_is_not_lent(node: Node) -> None:
 def test_what_is_kept_for_the_queue_is_never_the_room_of_a_predecessor(node: Node) -> None:
     half = Resources(100, 4 * GIB, GIB)
     run(node, "old", half)
-    claimant = Claimant(Holder(node.identity.pk, "new"), Predecessors(frozenset({"old"})))
-    fitting = Fitting(node, ahead=Ahead(1, Resources(200, 8 * GIB), whom="a large one"), claimant=claimant)
-    assert not fitting.lacks([half])
-    assert "kept for a large one" in fitting.lacks([add(half, SMALL)])[0].message
+    claimant = Claimant(LedgerHolder(node.identity.pk, "new"), Predecessors(frozenset({"old"})))
+    fitting = CapacityChecker(
+        node, ahead=QueueAhead(1, Resources(200, 8 * GIB), whom="a large one"), claimant=claimant
+    )
+    assert not fitting.list_shortages([half])
+    assert "kept for a large one" in fitting.list_shortages([add_resources(half, SMALL)])[0].message
 
 
 def may_run_at_once(node: Node) -> Iterator[list[Reservation]]:
@@ -226,19 +234,19 @@ def act(node: Node, random: Random) -> None:
     name = f"{key}.{random.randint(1, 2)}"
     if Reservation.objects.filter(allocation_id=name).exists():
         if random.random() < 0.6:
-            ledger.release([name])
+            ledger.release_reservations([name])
         elif not lenders(key):
-            ledger.allocate(name)
+            ledger.allocate_reservation(name)
         else:
             with pytest.raises(Refusal, match="still holds"):
-                ledger.allocate(name)
+                ledger.allocate_reservation(name)
         return
     gpus = random.choice([(), (), (Gpu(),), (Gpu(vram_bytes=random.randint(1, 14) * GIB),)])
     amount = Resources(random.randint(1, 120), random.randint(1, 5) * GIB, random.randint(1, 30) * GIB, gpus)
     ports = tuple(random.sample(range(20_000, 20_003), random.randint(0, 2)))
     after = random.sample("abcde", random.randint(0, 4))
-    claimant = Claimant(Holder(node.identity.pk, key), Predecessors(frozenset(after)))
-    if Fitting(node, claimant=claimant).lacks([amount], ports):
+    claimant = Claimant(LedgerHolder(node.identity.pk, key), Predecessors(frozenset(after)))
+    if CapacityChecker(node, claimant=claimant).list_shortages([amount], ports):
         with pytest.raises(Refusal):
             commit(node, name, amount, " ".join(after), static_ports=ports)
     else:
@@ -251,13 +259,13 @@ def test_whatever_may_run_at_once_fits_and_no_port_has_two_holders(node: Node, s
     for _ in range(120):
         act(node, random)
         view = ledger.ledger(node)
-        promised = add(view.allocated, view.committed)
-        assert add(promised, view.free) == view.onboarded
+        promised = add_resources(view.allocated, view.committed)
+        assert add_resources(promised, view.free) == view.onboarded
         rows = list(PortReservation.objects.all())
         most = 0
         for lines in may_run_at_once(node):
-            together = sum_of([amount_of(line) for line in lines])
-            subtract(promised, together)  # raises if anything is missing
+            together = sum_resource_amounts([read_row_resources(line) for line in lines])
+            subtract_resources(promised, together)  # raises if anything is missing
             most = max(most, together.cpu_centicores)
             names = {line.allocation_id for line in lines}
             ports = [row.port for row in rows if row.allocation_id in names]

@@ -6,9 +6,9 @@ import heapq
 import random
 from collections.abc import Callable
 
-from node.network.claims import Claim, State
-from node.network.membership import Membership
-from node.network.messages import Message, Send
+from node.network.claims import MemberClaim, MemberState
+from node.network.membership import MembershipProtocol
+from node.network.messages import MemberMessage, OutboundMemberMessage
 
 
 class Net:
@@ -21,17 +21,17 @@ class Net:
         self.dead: set[str] = set()
         self.stalled: dict[str, float] = {}
         self.sent: dict[str, int] = {}
-        self.states: list[tuple[float, str, str, State]] = []
-        self._mail: list[tuple[float, int, str, str, Message]] = []
+        self.states: list[tuple[float, str, str, MemberState]] = []
+        self._mail: list[tuple[float, int, str, str, MemberMessage]] = []
         self._count = 0
-        self.nodes: dict[str, Membership] = {}
+        self.nodes: dict[str, MembershipProtocol] = {}
         for number in range(count):
             self.add(f"m{number}")
 
-    def add(self, name: str, incarnation: int = 0) -> Membership:
+    def add(self, name: str, incarnation: int = 0) -> MembershipProtocol:
         """Start one that knows nobody."""
-        claim = Claim(name, incarnation, address=name)
-        self.nodes[name] = Membership(claim, random.Random(self.chance.random()), self.now)
+        claim = MemberClaim(name, incarnation, address=name)
+        self.nodes[name] = MembershipProtocol(claim, random.Random(self.chance.random()), self.now)
         return self.nodes[name]
 
     def joined(self) -> Net:
@@ -42,7 +42,7 @@ class Net:
         self.run(8.0)
         return self
 
-    def post(self, sender: str, sends: list[Send]) -> None:
+    def post(self, sender: str, sends: list[OutboundMemberMessage]) -> None:
         """Put messages on their way; what is written is what is read."""
         for send in sends:
             to = send.to or send.address
@@ -50,7 +50,7 @@ class Net:
             if self.chance.random() < self.loss or self.cut(sender, to):
                 continue
             self._count += 1
-            message = Message.parse(send.message.document())
+            message = MemberMessage.parse(send.message.document())
             heapq.heappush(self._mail, (self.now + self.delay_s, self._count, sender, to, message))
 
     def run(self, seconds: float, step_s: float = 0.01) -> None:
@@ -74,7 +74,7 @@ class Net:
                 ):
                     self.post(name, node.tick(self.now))
 
-    def sees(self, name: str, of: str) -> State | None:
+    def sees(self, name: str, of: str) -> MemberState | None:
         """Return what one holds another to be."""
         member = self.nodes[name].roster.get(of)
         return member.claim.state if member else None
@@ -82,4 +82,4 @@ class Net:
     def agreed(self, there: set[str] | None = None) -> bool:
         """Say whether all that run hold each other for alive."""
         names = there or set(self.nodes) - self.dead
-        return all(self.sees(one, other) is State.ALIVE for one in names for other in names - {one})
+        return all(self.sees(one, other) is MemberState.ALIVE for one in names for other in names - {one})

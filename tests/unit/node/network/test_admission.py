@@ -12,15 +12,15 @@ from node.network.admission import (
     DEPLOYMENT,
     HELLO,
     REVOCATION,
-    Admission,
-    Broadcast,
-    Limits,
-    Seen,
-    Verdict,
-    message_id,
+    AdmissionLimits,
+    BroadcastHeader,
+    GossipAdmission,
+    GossipVerdict,
+    SeenCache,
+    compute_message_id,
 )
 
-ACCEPT, IGNORE, REJECT = Verdict
+ACCEPT, IGNORE, REJECT = GossipVerdict
 
 
 class Reader:
@@ -29,23 +29,23 @@ class Reader:
     def __init__(self) -> None:
         self.verified_count = 0
 
-    def read(self, data: bytes) -> Broadcast:
+    def read(self, data: bytes) -> BroadcastHeader:
         """Read."""
         body = json.loads(data)
         if not isinstance(body, dict) or "topic" not in body:
             raise ValueError("not a broadcast")
-        return Broadcast(body.get("author", "author"), body["topic"], body.get("expires", 100.0))
+        return BroadcastHeader(body.get("author", "author"), body["topic"], body.get("expires", 100.0))
 
-    def capable(self, data: bytes, said: Broadcast) -> str:
+    def describe_missing_capability(self, data: bytes, header: BroadcastHeader) -> str:
         """Look for a token."""
         return "" if json.loads(data).get("token", True) else "no token for the topic"
 
-    def verified(self, data: bytes, said: Broadcast) -> bool:
+    def has_valid_signature(self, data: bytes, header: BroadcastHeader) -> bool:
         """Verify."""
         self.verified_count += 1
         return bool(json.loads(data).get("signed", True))
 
-    def unsound(self, data: bytes, said: Broadcast) -> str:
+    def describe_invalid_content(self, data: bytes, header: BroadcastHeader) -> str:
         """Look at what it says."""
         return str(json.loads(data).get("wrong", ""))
 
@@ -73,90 +73,95 @@ def message(topic: str = HELLO, **members) -> bytes:
 )
 def test_the_verdict_names_the_check_and_a_signature_is_the_last_one(topic, data, verdict, check, verified):
     reader = Reader()
-    judged = Admission(reader).judge("peer", topic, data, 10.0)
+    judged = GossipAdmission(reader).judge_message("peer", topic, data, 10.0)
     assert (judged.verdict, judged.check, reader.verified_count) == (verdict, check, verified)
     assert judged.message or verdict is ACCEPT
 
 
 def test_a_message_is_verified_once_whoever_sends_it_again():
     reader = Reader()
-    admission = Admission(reader)
+    admission = GossipAdmission(reader)
     for data, again in ((message(), IGNORE), (message(signed=False), REJECT)):
-        admission.judge("a", HELLO, data, 10.0)
+        admission.judge_message("a", HELLO, data, 10.0)
         reader.verified_count = 0
-        judged = admission.judge("b", HELLO, data, 11.0)
+        judged = admission.judge_message("b", HELLO, data, 11.0)
         assert (judged.verdict, judged.check) == (again, "duplicate")
         assert reader.verified_count == 0
 
 
 def test_what_depends_on_the_moment_is_not_remembered():
-    admission = Admission(Reader())
+    admission = GossipAdmission(Reader())
     data = message(expires=700.0)
-    assert admission.judge("a", HELLO, data, 10.0).check == "expiry"
-    assert admission.judge("a", HELLO, data, 200.0).verdict is ACCEPT
+    assert admission.judge_message("a", HELLO, data, 10.0).check == "expiry"
+    assert admission.judge_message("a", HELLO, data, 200.0).verdict is ACCEPT
 
 
 def test_a_flood_on_one_topic_takes_nothing_from_others_nor_from_revocations():
-    admission = Admission(Reader())
+    admission = GossipAdmission(Reader())
     found = [
-        admission.judge("flooder", DEPLOYMENT, message(DEPLOYMENT, n=n), 10.0).check for n in range(2_000)
+        admission.judge_message("flooder", DEPLOYMENT, message(DEPLOYMENT, n=n), 10.0).check
+        for n in range(2_000)
     ]
     assert found.count("rate") > 1_500
-    assert admission.judge("flooder", REVOCATION, message(REVOCATION), 10.0).verdict is ACCEPT
-    assert admission.judge("other", DEPLOYMENT, message(DEPLOYMENT, author="other"), 10.0).verdict is ACCEPT
+    assert admission.judge_message("flooder", REVOCATION, message(REVOCATION), 10.0).verdict is ACCEPT
+    assert (
+        admission.judge_message("other", DEPLOYMENT, message(DEPLOYMENT, author="other"), 10.0).verdict
+        is ACCEPT
+    )
 
 
 def test_an_author_is_limited_through_whichever_neighbours_it_comes():
-    admission = Admission(Reader())
+    admission = GossipAdmission(Reader())
     found = [
-        admission.judge(f"neighbour{n}", HELLO, message(author="loud", n=n), 10.0).check for n in range(100)
+        admission.judge_message(f"neighbour{n}", HELLO, message(author="loud", n=n), 10.0).check
+        for n in range(100)
     ]
     assert found.count("author_rate") == 80
     # Nobody takes another's tokens with messages that the other has not signed.
     for n in range(100):
-        admission.judge(f"neighbour{n}", HELLO, message(author="victim", n=n, signed=False), 10.0)
-    assert admission.judge("x", HELLO, message(author="victim"), 10.0).verdict is ACCEPT
+        admission.judge_message(f"neighbour{n}", HELLO, message(author="victim", n=n, signed=False), 10.0)
+    assert admission.judge_message("x", HELLO, message(author="victim"), 10.0).verdict is ACCEPT
 
 
 def test_many_neighbours_together_are_limited_before_anything_is_verified():
     reader = Reader()
-    admission = Admission(reader)
+    admission = GossipAdmission(reader)
     for n in range(5_000):
-        admission.judge(f"sybil{n}", DEPLOYMENT, message(DEPLOYMENT, author=f"sybil{n}"), 10.0)
-    assert reader.verified_count == Limits().burst * Limits().everybody
+        admission.judge_message(f"sybil{n}", DEPLOYMENT, message(DEPLOYMENT, author=f"sybil{n}"), 10.0)
+    assert reader.verified_count == AdmissionLimits().burst * AdmissionLimits().everybody
 
 
 def test_few_messages_with_revocations_are_looked_into_whoever_has_signed_them():
     reader = Reader()
-    admission = Admission(reader)
-    limits = Limits()
+    admission = GossipAdmission(reader)
+    limits = AdmissionLimits()
     for n in range(1_000):
-        admission.judge("one", REVOCATION, message(REVOCATION, author=f"key{n}"), 10.0)
+        admission.judge_message("one", REVOCATION, message(REVOCATION, author=f"key{n}"), 10.0)
     assert reader.verified_count == limits.revocation_burst
-    judged = admission.judge("one", REVOCATION, message(REVOCATION, author="late"), 10.0)
+    judged = admission.judge_message("one", REVOCATION, message(REVOCATION, author="late"), 10.0)
     assert (judged.verdict, judged.check) == (IGNORE, "crowd")  # which is held against nobody
     for n in range(1_000):
-        admission.judge(f"sybil{n}", REVOCATION, message(REVOCATION, author=f"sybil{n}"), 10.0)
+        admission.judge_message(f"sybil{n}", REVOCATION, message(REVOCATION, author=f"sybil{n}"), 10.0)
     assert reader.verified_count == limits.revocation_burst * limits.everybody
 
 
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 50), st.binary(max_size=4), st.integers(0, 3)), max_size=80))
 def test_what_is_remembered_is_bounded(told):
-    admission = Admission(Reader(), Limits(seen_max=10, buckets_max=5))
+    admission = GossipAdmission(Reader(), AdmissionLimits(seen_max=10, buckets_max=5))
     now = 0.0
     for neighbour, data, pause in told:
-        admission.judge(f"n{neighbour}", HELLO, data, now)
+        admission.judge_message(f"n{neighbour}", HELLO, data, now)
         now += pause
-        assert admission.sizes()["seen"] <= 10
-        assert admission.sizes()["neighbours"] <= 5 * 4
-        assert admission.sizes()["authors"] <= 5
+        assert admission.count_table_entries()["seen"] <= 10
+        assert admission.count_table_entries()["neighbours"] <= 5 * 4
+        assert admission.count_table_entries()["authors"] <= 5
 
 
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.binary(max_size=1), st.integers(0, 9), st.floats(0, 5)), max_size=60))
 def test_seen_is_bounded_in_number_and_in_time(told):
-    seen, now, put = Seen[int](8, 10.0), 0.0, dict[bytes, float]()
+    seen, now, put = SeenCache[int](8, 10.0), 0.0, dict[bytes, float]()
     for key, value, pause in told:
         now += pause
         if seen.get(key, now) is None:
@@ -169,12 +174,12 @@ def test_seen_is_bounded_in_number_and_in_time(told):
 
 
 def test_what_is_seen_again_when_all_places_are_taken_keeps_its_age_and_pushes_out_nothing():
-    seen = Seen[int](2, 10.0)
+    seen = SeenCache[int](2, 10.0)
     for key, now in ((b"a", 0.0), (b"b", 1.0), (b"a", 5.0), (b"b", 5.0)):
         seen.put(key, 1, now)
     assert (seen.get(b"a", 10.0), seen.get(b"a", 10.5), seen.get(b"b", 10.5)) == (1, None, 1)
 
 
 def test_ids_tell_topics_and_contents_apart():
-    assert message_id("ab", b"c") != message_id("a", b"bc")
-    assert message_id("a", b"x") == message_id("a", b"x")
+    assert compute_message_id("ab", b"c") != compute_message_id("a", b"bc")
+    assert compute_message_id("a", b"x") == compute_message_id("a", b"x")

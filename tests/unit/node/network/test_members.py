@@ -8,13 +8,20 @@ import random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node.network.claims import Claim, State
-from node.network.members import Member, Pace, gone_at, least_s, liveness, suspicion_s
-from node.network.probing import Health
-from node.network.roster import PARTS, Roster, Turns
+from node.network.claims import MemberClaim, MemberState
+from node.network.members import (
+    MembershipConfig,
+    RosterMember,
+    compute_member_state,
+    compute_min_suspicion_s,
+    compute_suspicion_deadline,
+    compute_suspicion_timeout_s,
+)
+from node.network.probing import LocalHealth
+from node.network.roster import PARTS, Roster, ShuffledRoundRobin
 from node.network.rumours import Rumours
 
-PACE = Pace()
+PACE = MembershipConfig()
 SIZES = st.integers(1, 100_000)
 
 
@@ -22,76 +29,90 @@ SIZES = st.integers(1, 100_000)
 @given(SIZES, SIZES, st.integers(0, 10))
 def test_a_suspicion_lasts_longer_where_there_are_more_members(one, other, observers):
     few, many = sorted((one, other))
-    assert least_s(PACE, few) <= least_s(PACE, many)
-    assert suspicion_s(PACE, many, observers) >= least_s(PACE, many) - 1e-9
+    assert compute_min_suspicion_s(PACE, few) <= compute_min_suspicion_s(PACE, many)
+    assert compute_suspicion_timeout_s(PACE, many, observers) >= compute_min_suspicion_s(PACE, many) - 1e-9
 
 
 @settings(deadline=None)
 @given(st.integers(5, 100_000), st.integers(0, 10))
 def test_more_observers_shorten_it_and_bad_health_lengthens_it(size, observers):
-    assert suspicion_s(PACE, size, observers + 1) <= suspicion_s(PACE, size, observers)
-    assert suspicion_s(PACE, size, observers, 3) >= suspicion_s(PACE, size, observers)
-    assert math.isclose(suspicion_s(PACE, size, 1, 3), 4 * suspicion_s(PACE, size, 1))
+    assert compute_suspicion_timeout_s(PACE, size, observers + 1) <= compute_suspicion_timeout_s(
+        PACE, size, observers
+    )
+    assert compute_suspicion_timeout_s(PACE, size, observers, 3) >= compute_suspicion_timeout_s(
+        PACE, size, observers
+    )
+    assert math.isclose(
+        compute_suspicion_timeout_s(PACE, size, 1, 3), 4 * compute_suspicion_timeout_s(PACE, size, 1)
+    )
     # What enough others have seen is no fault of this node.
-    assert math.isclose(suspicion_s(PACE, size, size, 3), least_s(PACE, size))
+    assert math.isclose(compute_suspicion_timeout_s(PACE, size, size, 3), compute_min_suspicion_s(PACE, size))
 
 
 @settings(deadline=None)
 @given(st.floats(0, 1e6), st.floats(0, 1e3), st.floats(0, 100), st.integers(1, 10_000))
 def test_liveness_is_computed_from_timestamps(since, passed, forgiven, size):
-    member = Member(Claim("x", 1, State.SUSPECTED), since, "no answer", forgiven_s=forgiven)
-    over = since + passed >= gone_at(member, PACE, size)
-    assert (liveness(member, since + passed, PACE, size) is State.GONE) == over
-    for state in (State.ALIVE, State.GONE, State.LEFT):
-        assert liveness(Member(Claim("x", 1, state), since, ""), since + passed, PACE, size) is state
+    member = RosterMember(MemberClaim("x", 1, MemberState.SUSPECTED), since, "no answer", forgiven_s=forgiven)
+    over = since + passed >= compute_suspicion_deadline(member, PACE, size)
+    assert (compute_member_state(member, since + passed, PACE, size) is MemberState.GONE) == over
+    for state in (MemberState.ALIVE, MemberState.GONE, MemberState.LEFT):
+        assert (
+            compute_member_state(
+                RosterMember(MemberClaim("x", 1, state), since, ""), since + passed, PACE, size
+            )
+            is state
+        )
 
 
 def test_whom_this_node_hears_itself_has_more_time():
-    quiet = Member(Claim("x", 1, State.SUSPECTED), 10.0, "")
-    heard = Member(Claim("x", 1, State.SUSPECTED), 10.0, "", seen=15.0)
-    assert gone_at(heard, PACE, 5) == gone_at(quiet, PACE, 5) + 5
+    quiet = RosterMember(MemberClaim("x", 1, MemberState.SUSPECTED), 10.0, "")
+    heard = RosterMember(MemberClaim("x", 1, MemberState.SUSPECTED), 10.0, "", seen=15.0)
+    assert compute_suspicion_deadline(heard, PACE, 5) == compute_suspicion_deadline(quiet, PACE, 5) + 5
 
 
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 5), st.integers(0, 5)), max_size=50), st.integers(0, 10))
 def test_health_stays_in_its_bounds(events, most):
-    health = Health(most)
+    health = LocalHealth(most)
     for asked, told in events:
-        health.unanswered(asked, told)
+        health.record_unanswered_probe(asked, told)
         assert 0 <= health.score <= most
-        health.refuted()
-        health.answered()
-        health.stalled()
+        health.record_refutation()
+        health.record_answered_probe()
+        health.record_stall()
         assert 1 <= health.factor <= most + 1
 
 
 def test_others_that_cannot_reach_it_either_take_the_blame_off_this_node():
-    health = Health(8)
-    health.unanswered(3, 3)
-    health.unanswered(3, 1)
+    health = LocalHealth(8)
+    health.record_unanswered_probe(3, 3)
+    health.record_unanswered_probe(3, 1)
     assert health.score == 0
-    health.unanswered(3, 0)
+    health.record_unanswered_probe(3, 0)
     assert health.score == 3
 
 
 ENTRIES = st.lists(
-    st.tuples(st.sampled_from("abcdefgh"), st.integers(0, 3), st.sampled_from(State)), max_size=30
+    st.tuples(st.sampled_from("abcdefgh"), st.integers(0, 3), st.sampled_from(MemberState)), max_size=30
 )
 
 
 @settings(deadline=None)
 @given(ENTRIES)
 def test_two_tables_of_the_same_members_have_the_same_digests(entries):
-    last = {name: Member(Claim(name, incarnation, state), 0.0, "") for name, incarnation, state in entries}
+    last = {
+        name: RosterMember(MemberClaim(name, incarnation, state), 0.0, "")
+        for name, incarnation, state in entries
+    }
     grown, fresh = Roster(), Roster(last.values())
     for name, incarnation, state in entries:
-        grown.put(Member(Claim(name, incarnation, state), 0.0, ""))
+        grown.put(RosterMember(MemberClaim(name, incarnation, state), 0.0, ""))
     assert grown.digests() == fresh.digests()
     assert grown.there == sum(
-        member.claim.state in (State.ALIVE, State.SUSPECTED) for member in last.values()
+        member.claim.state in (MemberState.ALIVE, MemberState.SUSPECTED) for member in last.values()
     )
     assert set(grown.away) == {
-        key for key, one in last.items() if one.claim.state in (State.GONE, State.LEFT)
+        key for key, one in last.items() if one.claim.state in (MemberState.GONE, MemberState.LEFT)
     }
     for name in last:
         grown.drop(name)
@@ -99,15 +120,15 @@ def test_two_tables_of_the_same_members_have_the_same_digests(entries):
 
 
 def test_parts_are_all_of_the_table():
-    roster = Roster(Member(Claim(f"m{number}", 0), 0.0, "") for number in range(500))
-    assert len(roster.parts(set(range(PARTS)))) == 500
-    assert len(roster.parts({3})) < 50
+    roster = Roster(RosterMember(MemberClaim(f"m{number}", 0), 0.0, "") for number in range(500))
+    assert len(roster.list_partition_members(set(range(PARTS)))) == 500
+    assert len(roster.list_partition_members({3})) < 50
 
 
 @settings(deadline=None)
 @given(st.integers(0, 200), st.integers(0, 10), st.integers(0, 2**32))
 def test_picks_are_different_and_fit(size, count, seed):
-    roster = Roster(Member(Claim(f"m{number}", number), 0.0, "") for number in range(size))
+    roster = Roster(RosterMember(MemberClaim(f"m{number}", number), 0.0, "") for number in range(size))
     found = roster.pick(count, random.Random(seed), lambda member: member.claim.incarnation % 2 == 0)
     assert len({member.id for member in found}) == len(found) <= count
     assert all(member.claim.incarnation % 2 == 0 for member in found)
@@ -118,7 +139,7 @@ def test_picks_are_different_and_fit(size, count, seed):
 @settings(deadline=None)
 @given(st.integers(1, 300), st.integers(0, 2**32))
 def test_everybody_has_a_turn_in_each_round(size, seed):
-    turns = Turns(random.Random(seed))
+    turns = ShuffledRoundRobin(random.Random(seed))
     for _ in range(2):
         assert sorted(turns.next(size) for _ in range(size)) == list(range(size))
 
@@ -130,7 +151,7 @@ def test_everybody_has_a_turn_in_each_round(size, seed):
 def test_rumours_are_bounded_and_each_is_sent_so_often(told, most):
     rumours = Rumours(3, most)
     for name, incarnation in told:
-        rumours.add(Claim(name, incarnation))
+        rumours.add(MemberClaim(name, incarnation))
         assert len(rumours) <= most
     sent: dict[str, int] = {}
     while found := rumours.take(2):

@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node.network.claims import INCARNATION_MAX, Claim, State
-from node.network.members import Member, Pace
-from node.network.membership import Membership
-from node.network.messages import Kind, Message
+from node.network.claims import INCARNATION_MAX, MemberClaim, MemberState
+from node.network.members import MembershipConfig, RosterMember
+from node.network.membership import MembershipProtocol
+from node.network.messages import MemberMessage, MemberMessageKind
 from node.network.roster import Roster
-from node.network.updates import Knowledge
+from node.network.updates import MembershipState
 from tests.support.examples import examples
 from tests.unit.node.network.net import Net
 
@@ -36,15 +36,15 @@ def test_who_is_connected_anew_is_asked_for_its_whole_table_only_when_it_is_not_
     net = Net(5).joined()
     one = net.nodes["m0"]
     (again,) = one.met("m1", net.now)
-    assert (again.to, again.message.kind) == ("m1", Kind.DIGESTS)
+    assert (again.to, again.message.kind) == ("m1", MemberMessageKind.DIGESTS)
     assert one.me in again.message.claims
     assert not net.nodes["m1"].receive("m0", again.message, net.now)
     (first,) = one.met("stranger", net.now)
-    assert (first.address, first.message.kind) == ("stranger", Kind.JOIN)
+    assert (first.address, first.message.kind) == ("stranger", MemberMessageKind.JOIN)
     # Nor is one that was gone: what it knows may be old.
     net.dead.add("m2")
     net.run(30.0)
-    assert one.met("m2", net.now)[0].message.kind is Kind.JOIN
+    assert one.met("m2", net.now)[0].message.kind is MemberMessageKind.JOIN
 
 
 def test_one_that_dies_is_suspected_then_gone_everywhere_and_back_after_its_restart():
@@ -55,9 +55,9 @@ def test_one_that_dies_is_suspected_then_gone_everywhere_and_back_after_its_rest
     for _ in range(40):
         net.run(0.5)
         seen.add(net.sees("m0", "m3"))
-    assert seen == {State.ALIVE, State.SUSPECTED, State.GONE}
+    assert seen == {MemberState.ALIVE, MemberState.SUSPECTED, MemberState.GONE}
     member = net.nodes["m0"].roster.get("m3")
-    assert all(net.sees(name, "m3") is State.GONE for name in others)
+    assert all(net.sees(name, "m3") is MemberState.GONE for name in others)
     assert member is not None
     assert "answer" in member.evidence
     assert net.now - 20 < member.since < net.now
@@ -73,9 +73,9 @@ def test_one_that_says_goodbye_has_left_and_is_asked_no_more():
     net.post("m2", net.nodes["m2"].leave(net.now))
     net.run(2.0)
     net.dead.add("m2")
-    assert {net.sees(name, "m2") for name in net.nodes if name != "m2"} == {State.LEFT}
+    assert {net.sees(name, "m2") for name in net.nodes if name != "m2"} == {MemberState.LEFT}
     net.run(40.0)
-    assert {net.sees(name, "m2") for name in net.nodes if name != "m2"} == {State.LEFT}
+    assert {net.sees(name, "m2") for name in net.nodes if name != "m2"} == {MemberState.LEFT}
 
 
 def test_halves_of_a_cut_network_lose_each_other_and_find_together():
@@ -85,7 +85,7 @@ def test_halves_of_a_cut_network_lose_each_other_and_find_together():
     net.run(120.0)
     assert net.agreed(left)
     assert net.agreed(set(net.nodes) - left)
-    assert net.sees("m0", "m4") is State.GONE
+    assert net.sees("m0", "m4") is MemberState.GONE
     net.cut = lambda one, other: False
     net.run(15.0)
     assert net.agreed()
@@ -97,7 +97,7 @@ def test_a_slow_observer_declares_nobody_dead():
         net.stalled["m5"] = net.now + 9.0
         net.run(10.0)
         seen = {net.sees("m5", name) for name in net.nodes if name != "m5"}
-        assert State.GONE not in seen
+        assert MemberState.GONE not in seen
     assert net.nodes["m5"].knowledge.health.score > 0
 
 
@@ -106,7 +106,7 @@ def test_members_that_answer_are_never_gone_at_a_fifth_of_loss():
     for _ in range(60):
         net.run(2.0)
         for one in net.nodes:
-            assert State.GONE not in {net.sees(one, other) for other in net.nodes if other != one}
+            assert MemberState.GONE not in {net.sees(one, other) for other in net.nodes if other != one}
 
 
 def test_a_liar_makes_nobody_gone_who_answers():
@@ -115,27 +115,32 @@ def test_a_liar_makes_nobody_gone_who_answers():
         for victim in ("m1", "m2"):
             known = net.nodes["m5"].roster.get(victim)
             assert known is not None
-            lie = Claim(victim, known.claim.incarnation, State.GONE)
+            lie = MemberClaim(victim, known.claim.incarnation, MemberState.GONE)
             for name in ("m0", "m3", "m4"):
-                net.post(name, net.nodes[name].receive("m5", Message(Kind.GOSSIP, claims=(lie,)), net.now))
+                net.post(
+                    name,
+                    net.nodes[name].receive(
+                        "m5", MemberMessage(MemberMessageKind.GOSSIP, claims=(lie,)), net.now
+                    ),
+                )
         net.run(1.0)
         for name in ("m0", "m3", "m4"):
-            assert net.sees(name, "m1") is not State.GONE
-            assert net.sees(name, "m2") is not State.GONE
+            assert net.sees(name, "m1") is not MemberState.GONE
+            assert net.sees(name, "m2") is not MemberState.GONE
 
 
-def knowledge(proven=None, known: State = State.ALIVE, incarnation: int = 5) -> Knowledge:
-    roster = Roster([Member(Claim("x", incarnation, known), 0.0, "")])
+def knowledge(proven=None, known: MemberState = MemberState.ALIVE, incarnation: int = 5) -> MembershipState:
+    roster = Roster([RosterMember(MemberClaim("x", incarnation, known), 0.0, "")])
     for number in range(8):
-        roster.put(Member(Claim(f"o{number}", 0), 0.0, ""))
-    return Knowledge(Claim("me", 3), roster, Pace(), proven=proven)
+        roster.put(RosterMember(MemberClaim(f"o{number}", 0), 0.0, ""))
+    return MembershipState(MemberClaim("me", 3), roster, MembershipConfig(), verify=proven)
 
 
 CLAIMS = st.builds(
-    Claim,
+    MemberClaim,
     st.sampled_from(["x", "me", "o1", "strange"]),
     st.integers(0, 9),
-    st.sampled_from(State),
+    st.sampled_from(MemberState),
     by=st.lists(st.sampled_from(["o1", "o2", "o3"]), max_size=3, unique=True).map(sorted).map(tuple),
 )
 
@@ -147,28 +152,28 @@ def test_incarnations_only_grow_and_a_refuted_suspicion_never_ends_in_gone(told)
     now = 0.0
     for claim, pause in told:
         before, me = one.roster.get("x"), one.me
-        one.hear(claim, "o1", now)
-        one.expire(now)
+        one.handle_claim(claim, "o1", now)
+        one.expire_suspicions(now)
         after = one.roster.get("x")
         assert before is not None
         assert after is not None
         assert after.claim.rank >= before.claim.rank
         assert one.me.incarnation >= me.incarnation
-        assert one.me.state is State.ALIVE
+        assert one.me.state is MemberState.ALIVE
         now += pause
     # Refuted: whatever is said of the older incarnation, it is there.
     known = one.roster.get("x")
     assert known is not None
-    alive = Claim("x", known.claim.incarnation + 1)
-    one.hear(alive, "x", now)
+    alive = MemberClaim("x", known.claim.incarnation + 1)
+    one.handle_claim(alive, "x", now)
     for claim, pause in told:
         if claim.id == "x" and claim.incarnation <= known.claim.incarnation:
-            one.hear(claim, "o1", now)
-            one.expire(now + 1e6)
+            one.handle_claim(claim, "o1", now)
+            one.expire_suspicions(now + 1e6)
             now += pause
     after = one.roster.get("x")
     assert after is not None
-    assert after.claim.state is State.ALIVE
+    assert after.claim.state is MemberState.ALIVE
 
 
 @settings(deadline=None)
@@ -176,9 +181,9 @@ def test_incarnations_only_grow_and_a_refuted_suspicion_never_ends_in_gone(told)
 def test_what_was_told_twice_changes_nothing(told):
     one = knowledge()
     for claim in told:
-        one.hear(claim, "o1", 0.0)
+        one.handle_claim(claim, "o1", 0.0)
         state = {member.id: member.claim for member in one.roster}
-        one.hear(claim, "o1", 0.0)
+        one.handle_claim(claim, "o1", 0.0)
         assert {member.id: member.claim for member in one.roster} == state
 
 
@@ -191,88 +196,94 @@ def test_tables_that_heard_the_same_agree_whatever_the_order(told, chance):
     for order in (told, shuffled):
         one = knowledge()
         for claim in order:
-            if claim.state in (State.ALIVE, State.SUSPECTED) and claim.id != "me":
-                one.hear(claim, "o1", 0.0)
+            if claim.state in (MemberState.ALIVE, MemberState.SUSPECTED) and claim.id != "me":
+                one.handle_claim(claim, "o1", 0.0)
         tables.append({member.id: member.claim for member in one.roster})
     assert tables[0] == tables[1]
 
 
 def test_without_proof_nobody_raises_an_incarnation():
     one = knowledge(proven=lambda claim: claim.proof == "good")
-    for state in State:
-        assert not one.hear(Claim("x", INCARNATION_MAX, state, proof="forged"), "o1", 0.0)
-        assert not one.hear(Claim("stranger", 1, state, proof="forged"), "o1", 0.0)
-    assert not one.hear(Claim("x", 5, State.LEFT, proof="good"), "o1", 0.0)
-    assert one.hear(Claim("x", 6, State.LEFT, proof="good"), "o1", 0.0)
-    assert not one.hear(Claim("me", INCARNATION_MAX, State.SUSPECTED, proof="forged"), "o1", 0.0)
+    for state in MemberState:
+        assert not one.handle_claim(MemberClaim("x", INCARNATION_MAX, state, proof="forged"), "o1", 0.0)
+        assert not one.handle_claim(MemberClaim("stranger", 1, state, proof="forged"), "o1", 0.0)
+    assert not one.handle_claim(MemberClaim("x", 5, MemberState.LEFT, proof="good"), "o1", 0.0)
+    assert one.handle_claim(MemberClaim("x", 6, MemberState.LEFT, proof="good"), "o1", 0.0)
+    assert not one.handle_claim(
+        MemberClaim("me", INCARNATION_MAX, MemberState.SUSPECTED, proof="forged"), "o1", 0.0
+    )
     assert one.me.incarnation == 3
 
 
 def test_nobody_else_says_where_a_member_is():
     one = knowledge(proven=lambda claim: claim.proof == "good")
-    one.hear(Claim("x", 6, address="here", proof="good"), "x", 0.0)
-    for state in (State.ALIVE, State.SUSPECTED):
-        one.hear(Claim("x", 6, state, address="other", proof="made up", by=("o1",)), "o1", 0.0)
+    one.handle_claim(MemberClaim("x", 6, address="here", proof="good"), "x", 0.0)
+    for state in (MemberState.ALIVE, MemberState.SUSPECTED):
+        one.handle_claim(MemberClaim("x", 6, state, address="other", proof="made up", by=("o1",)), "o1", 0.0)
     held = one.roster.get("x")
     assert held is not None
-    assert (held.claim.state, held.claim.address, held.claim.proof) == (State.SUSPECTED, "here", "good")
+    assert (held.claim.state, held.claim.address, held.claim.proof) == (MemberState.SUSPECTED, "here", "good")
 
 
 def test_a_suspicion_of_this_node_is_refuted_and_costs_health():
     one = knowledge()
-    one.hear(Claim("me", 3, State.SUSPECTED, by=("o1",)), "o1", 0.0)
-    assert one.me == Claim("me", 4)
-    assert one.rumours.about("me") == one.me
+    one.handle_claim(MemberClaim("me", 3, MemberState.SUSPECTED, by=("o1",)), "o1", 0.0)
+    assert one.me == MemberClaim("me", 4)
+    assert one.rumours.find_claim("me") == one.me
     assert one.health.score == 1
 
 
 def test_members_are_bounded_and_those_long_gone_are_forgotten():
-    pace = Pace(members_max=3, gone_kept_s=100.0)
-    one = Knowledge(Claim("me", 0), Roster(), pace)
+    pace = MembershipConfig(members_max=3, gone_kept_s=100.0)
+    one = MembershipState(MemberClaim("me", 0), Roster(), pace)
     for number in range(10):
-        one.hear(Claim(f"m{number}", 0), "o1", 0.0)
+        one.handle_claim(MemberClaim(f"m{number}", 0), "o1", 0.0)
     assert len(one.roster) == 3
     one.suspect("m0", "no answer", 0.0)
-    one.expire(1e3)
-    one.forget(1e3 + 99)
+    one.expire_suspicions(1e3)
+    one.forget_departed_members(1e3 + 99)
     assert one.roster.get("m0") is not None
-    one.forget(1e3 + 101)
+    one.forget_departed_members(1e3 + 101)
     assert one.roster.get("m0") is None
 
 
 def test_made_up_members_keep_nobody_out_who_comes_itself_nor_push_out_who_was_heard():
-    one = Knowledge(Claim("me", 0), Roster(), Pace(members_max=5))
+    one = MembershipState(MemberClaim("me", 0), Roster(), MembershipConfig(members_max=5))
     for name in ("a", "b"):
-        assert one.hear(Claim(name, 0), name, 0.0)
+        assert one.handle_claim(MemberClaim(name, 0), name, 0.0)
     for number in range(10):
-        assert one.hear(Claim(f"made up {number}", 0), "liar", 1.0) is (number < 3)
+        assert one.handle_claim(MemberClaim(f"made up {number}", 0), "liar", 1.0) is (number < 3)
     changes = one.roster.changes
-    assert one.hear(Claim("c", 0), "c", 2.0)
+    assert one.handle_claim(MemberClaim("c", 0), "c", 2.0)
     assert {"a", "b", "c"} < {member.id for member in one.roster}
     assert len(one.roster) == 5
     assert one.roster.changes == changes + 2
 
 
 def test_who_is_gone_makes_room_for_whom_others_tell_of():
-    one = Knowledge(Claim("me", 0), Roster(), Pace(members_max=3))
+    one = MembershipState(MemberClaim("me", 0), Roster(), MembershipConfig(members_max=3))
     for name in ("a", "b", "c"):
-        one.hear(Claim(name, 0), name, 0.0)
-    assert not one.hear(Claim("d", 0), "a", 1.0)
-    one.hear(Claim("b", 1, State.LEFT), "b", 1.0)
-    assert one.hear(Claim("d", 0), "a", 2.0)
+        one.handle_claim(MemberClaim(name, 0), name, 0.0)
+    assert not one.handle_claim(MemberClaim("d", 0), "a", 1.0)
+    one.handle_claim(MemberClaim("b", 1, MemberState.LEFT), "b", 1.0)
+    assert one.handle_claim(MemberClaim("d", 0), "a", 2.0)
     assert {member.id for member in one.roster} == {"a", "c", "d"}
-    assert [one.roster.at(index) for index in range(3)] == ["a", "c", "d"]
+    assert [one.roster.get_id_by_index(index) for index in range(3)] == ["a", "c", "d"]
 
 
 @settings(max_examples=examples(200), deadline=None)
 @given(
-    st.lists(st.tuples(st.sampled_from(["o1", "strange"]), st.sampled_from(Kind), st.integers(0, 9), CLAIMS))
+    st.lists(
+        st.tuples(
+            st.sampled_from(["o1", "strange"]), st.sampled_from(MemberMessageKind), st.integers(0, 9), CLAIMS
+        )
+    )
 )
 def test_no_message_stops_a_member(told):
-    one = Membership(Claim("me", 3), random.Random(1), 0.0)
+    one = MembershipProtocol(MemberClaim("me", 3), random.Random(1), 0.0)
     for at, (sender, kind, sequence, claim) in enumerate(told):
-        digests = (1,) * 64 if kind in (Kind.DIGESTS, Kind.TABLE) else ()
-        one.receive(sender, Message(kind, sequence, "o1", claims=(claim,), digests=digests), float(at))
+        digests = (1,) * 64 if kind in (MemberMessageKind.DIGESTS, MemberMessageKind.TABLE) else ()
+        one.receive(sender, MemberMessage(kind, sequence, "o1", claims=(claim,), digests=digests), float(at))
         one.tick(float(at))
         assert one.next_at > at
 

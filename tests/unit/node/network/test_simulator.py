@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from bench.sim.roster import Common, SharedRoster
 from bench.sim.spreading import death, spread
-from node.network.claims import Claim, State
-from node.network.members import Member
+from node.network.claims import MemberClaim, MemberState
+from node.network.members import RosterMember
 from node.network.roster import Roster
 
 pytestmark = pytest.mark.slow
@@ -30,22 +30,25 @@ def test_a_death_is_noticed_by_all_and_nobody_else_is_held_for_gone():
     assert found.wrongly == 0
 
 
-ENTRIES = st.lists(st.tuples(st.integers(0, 9), st.integers(0, 3), st.sampled_from(State)), max_size=20)
+ENTRIES = st.lists(st.tuples(st.integers(0, 9), st.integers(0, 3), st.sampled_from(MemberState)), max_size=20)
 
 
 @settings(deadline=None)
 @given(ENTRIES)
 def test_a_shared_table_is_as_one_of_its_own(entries):
-    members = [Member(Claim(f"m{number}", 0), 0.0, "") for number in range(6)]
+    members = [RosterMember(MemberClaim(f"m{number}", 0), 0.0, "") for number in range(6)]
     shared = SharedRoster(Common(members), "m0")
     own = Roster(members[1:])
-    me = Claim("m0", 2)
+    me = MemberClaim("m0", 2)
     for number, incarnation, state in entries:
         if number:
             for roster in (shared, own):
-                roster.put(Member(Claim(f"m{number}", incarnation, state), 1.0, ""))
+                roster.put(RosterMember(MemberClaim(f"m{number}", incarnation, state), 1.0, ""))
     assert shared.there == own.there
-    assert shared.digests_with(me) == own.digests_with(me)
+    assert shared.compute_digests_including(me) == own.compute_digests_including(me)
     assert {member.id: member for member in shared} == {member.id: member for member in own}
     assert (set(shared.away), set(shared.suspected)) == (set(own.away), set(own.suspected))
-    assert {shared.at(index) for index in range(len(shared))} == {"m0", *(member.id for member in own)}
+    assert {shared.get_id_by_index(index) for index in range(len(shared))} == {
+        "m0",
+        *(member.id for member in own),
+    }

@@ -9,34 +9,34 @@ from collections.abc import Callable
 import pytest
 
 from bench.sim.members import Members
-from node.network.claims import THERE, Claim, State
-from node.network.members import Member, Pace
-from node.network.membership import Membership
-from node.network.neighbours import Fits, View
+from node.network.claims import PRESENT_STATES, MemberClaim, MemberState
+from node.network.members import MembershipConfig, RosterMember
+from node.network.membership import MembershipProtocol
+from node.network.neighbours import MemberPredicates, NeighbourView
 from node.network.roster import Roster
 
 pytestmark = pytest.mark.slow
 
-PACE = Pace(view=20)
+PACE = MembershipConfig(view=20)
 
 
 def roster(count: int) -> Roster:
-    return Roster(Member(Claim(f"m{number}", 0, address="a"), 0.0, "") for number in range(count))
+    return Roster(RosterMember(MemberClaim(f"m{number}", 0, address="a"), 0.0, "") for number in range(count))
 
 
-def view(members: Roster, seed: int, reached: Callable[[str], bool] = lambda _: True) -> View:
-    there = Fits(lambda member: member.claim.state in THERE, reached)
-    return View(members, PACE, random.Random(seed), there)
+def view(members: Roster, seed: int, reached: Callable[[str], bool] = lambda _: True) -> NeighbourView:
+    there = MemberPredicates(lambda member: member.claim.state in PRESENT_STATES, reached)
+    return NeighbourView(members, PACE, random.Random(seed), there)
 
 
-def ids(found: list[Member]) -> set[str]:
+def ids(found: list[RosterMember]) -> set[str]:
     return {member.id for member in found}
 
 
 def test_few_members_are_all_in_it_and_of_many_each_chooses_its_own():
-    assert len(view(roster(20), 1).members(0.0)) == 20
+    assert len(view(roster(20), 1).list_neighbours(0.0)) == 20
     members = roster(400)
-    chosen = Counter(one for seed in range(400) for one in ids(view(members, seed).members(0.0)))
+    chosen = Counter(one for seed in range(400) for one in ids(view(members, seed).list_neighbours(0.0)))
     assert sum(chosen.values()) == 400 * 20
     assert len(chosen) == 400
     assert max(chosen.values()) < 60
@@ -44,21 +44,21 @@ def test_few_members_are_all_in_it_and_of_many_each_chooses_its_own():
 
 def test_it_stays_as_it_is_but_for_one_now_and_then():
     one = view(roster(400), 1)
-    before = ids(one.members(0.0))
-    assert ids(one.members(PACE.view_look_s + 1)) == before
-    after = ids(one.members(PACE.view_swap_s * 1.3))
+    before = ids(one.list_neighbours(0.0))
+    assert ids(one.list_neighbours(PACE.view_look_s + 1)) == before
+    after = ids(one.list_neighbours(PACE.view_swap_s * 1.3))
     assert len(after) == 20
-    assert before - after == set(one.made_room())
+    assert before - after == set(one.take_evicted())
     assert len(before - after) == 1
-    assert one.made_room() == []
+    assert one.take_evicted() == []
 
 
 def test_who_is_chosen_again_at_once_has_made_no_room():
     one, now, left = view(roster(21), 1), 0.0, 0
     for _ in range(20):
         now += PACE.view_swap_s * 1.3
-        found = ids(one.members(now))
-        room = one.made_room()
+        found = ids(one.list_neighbours(now))
+        room = one.take_evicted()
         assert not found & set(room)
         left += len(room)
     assert 0 < left < 19
@@ -67,25 +67,25 @@ def test_who_is_chosen_again_at_once_has_made_no_room():
 def test_who_is_out_of_reach_is_not_judged_and_makes_room():
     one = view(roster(400), 1, reached=lambda member_id: member_id.endswith(("1", "2", "3")))
     for _ in range(40):
-        asked = one.next(0.0)
+        asked = one.choose_probe_target(0.0)
         assert asked is not None
         assert asked.id.endswith(("1", "2", "3"))
     now = 0.0
     while now < 20 * PACE.view_patience_s:
         now += PACE.view_look_s
-        found = one.members(now)
+        found = one.list_neighbours(now)
     assert sum(member.id.endswith(("1", "2", "3")) for member in found) > 15
 
 
 def test_who_was_lost_and_refutes_is_not_suspected_again():
     lost: set[str] = set()
     one = view(roster(400), 1, reached=lambda member_id: member_id not in lost)
-    victim = next(iter(ids(one.members(0.0))))
+    victim = next(iter(ids(one.list_neighbours(0.0))))
     lost.add(victim)
-    asked = {found.id for _ in range(20) if (found := one.next(1.0))}
+    asked = {found.id for _ in range(20) if (found := one.choose_probe_target(1.0))}
     assert victim in asked
-    one.silent(victim, 1.0)
-    assert victim not in {found.id for _ in range(60) if (found := one.next(1.0))}
+    one.record_silence(victim, 1.0)
+    assert victim not in {found.id for _ in range(60) if (found := one.choose_probe_target(1.0))}
 
 
 def test_news_and_deaths_go_round_among_members_that_are_not_all_connected():
@@ -101,7 +101,7 @@ def test_news_and_deaths_go_round_among_members_that_are_not_all_connected():
     world.dead.add("m1")
     world.loop.run(60.0)
     watching = [name for name in world.nodes if name != "m1"]
-    assert {world.holds(name, "m1") for name in watching} == {State.GONE}
+    assert {world.holds(name, "m1") for name in watching} == {MemberState.GONE}
     assert {key for name in watching for key in world.nodes[name].roster.away} == {"m1"}
 
 
@@ -113,23 +113,27 @@ class Cut(Members):
 
 
 def test_who_dies_before_anybody_has_chosen_it_is_gone_everywhere_all_the_same():
-    world = Cut(24, 1, pace=Pace(view=6))
+    world = Cut(24, 1, pace=MembershipConfig(view=6))
     world.loop.run(5.0)
     world.post("new", world.start("new").join("m0", 5.0))
     world.loop.run(15.0)
     others = [name for name in world.nodes if name != "new"]
-    assert {world.holds(name, "new") for name in others} == {State.ALIVE}
+    assert {world.holds(name, "new") for name in others} == {MemberState.ALIVE}
     assert not any("new" in world.nodes[name].view for name in others)
     world.dead.add("new")
-    world.loop.run(300.0, lambda: all(world.holds(name, "new") is State.GONE for name in others))
-    assert {world.holds(name, "new") for name in others} == {State.GONE}
+    world.loop.run(300.0, lambda: all(world.holds(name, "new") is MemberState.GONE for name in others))
+    assert {world.holds(name, "new") for name in others} == {MemberState.GONE}
     assert not any(world.nodes[name].roster.away.keys() - {"new"} for name in others)
 
 
 def test_news_that_cannot_be_sent_do_not_count_as_told():
     there: set[str] = set()
-    one = Membership(
-        Claim("me", 1), random.Random(1), 0.0, roster=roster(3), reached=lambda member_id: member_id in there
+    one = MembershipProtocol(
+        MemberClaim("me", 1),
+        random.Random(1),
+        0.0,
+        roster=roster(3),
+        reached=lambda member_id: member_id in there,
     )
     one.announce(0.0)
     now = 0.0
@@ -148,27 +152,35 @@ def test_with_whom_a_node_keeps_in_touch_is_asked_in_its_turn_however_many_membe
     members, kept = roster(5_000), {"m7", "m4711"}
     for one in kept:
         members.touch(one, 0.0)
-    there = Fits(
-        lambda member: member.claim.state in THERE, lambda member_id: member_id in kept, lambda: kept
+    there = MemberPredicates(
+        lambda member: member.claim.state in PRESENT_STATES, lambda member_id: member_id in kept, lambda: kept
     )
-    large = View(members, PACE, random.Random(1), there)
-    asked = {member.id for member in (large.next(0.0) for _ in range(PACE.view + len(kept))) if member}
+    large = NeighbourView(members, PACE, random.Random(1), there)
+    asked = {
+        member.id
+        for member in (large.choose_probe_target(0.0) for _ in range(PACE.view + len(kept)))
+        if member
+    }
     assert asked >= kept
 
 
 def test_whom_a_node_keeps_and_does_not_reach_is_suspected_once_and_asked_again_when_it_is_back():
     members, reached = roster(5_000), {"m7"}
     members.touch("m7", 0.0)
-    there = Fits(lambda member: member.claim.state in THERE, lambda one: one in reached, lambda: {"m7"})
-    large = View(members, PACE, random.Random(1), there)
+    there = MemberPredicates(
+        lambda member: member.claim.state in PRESENT_STATES, lambda one: one in reached, lambda: {"m7"}
+    )
+    large = NeighbourView(members, PACE, random.Random(1), there)
 
     def asked() -> bool:
-        return "m7" in {member.id for member in (large.next(0.0) for _ in range(PACE.view + 1)) if member}
+        return "m7" in {
+            member.id for member in (large.choose_probe_target(0.0) for _ in range(PACE.view + 1)) if member
+        }
 
     assert asked()
     reached.clear()
     assert asked()
-    large.silent("m7", 0.0)
+    large.record_silence("m7", 0.0)
     assert not asked()
     reached.add("m7")
     assert asked()

@@ -14,9 +14,9 @@ from dmsweb.accounts.mail import OWN
 from dmsweb.accounts.models import User
 from node.actors.invocation import invoke
 from node.models import Delivery
-from node.notice.deliveries import channels_due, deliver_next, notices_route
+from node.notice.deliveries import deliver_next_notice, list_due_channel_ids, route_new_notices
 from node.notice.rules.kinds import Kind
-from node.notice.services import notify
+from node.notice.services import notify_person
 from tests.support.receivers import HOST, Mails, Webhooks
 from tests.unit.dmsweb.conftest import People
 from tests.unit.dmsweb.conftest import people as people  # noqa: PLC0414 - a fixture
@@ -32,16 +32,18 @@ def ask(people: People, name: str, path: str, **members: Any) -> dict[str, Any]:
 
 def tell(people: People, name: str = "bob", key: str = "web", kind: Kind = Kind.FAILED) -> None:
     """Raise a notice."""
-    notify(people.identity(name), kind, key=key, title=f"{key} has failed", text="Größe: 2", path="/queue/")
+    notify_person(
+        people.identity(name), kind, key=key, title=f"{key} has failed", text="Größe: 2", path="/queue/"
+    )
 
 
 def work(later_s: float = 0) -> None:
     """Do all that a worker would do, that much later."""
     passed = timedelta(seconds=later_s)
     Delivery.objects.update(due_at=F("due_at") - passed, asked_at=F("asked_at") - passed)
-    notices_route()
-    for key in channels_due(timezone.now()):
-        while deliver_next(key, send):
+    route_new_notices()
+    for key in list_due_channel_ids(timezone.now()):
+        while deliver_next_notice(key, send):
             pass
 
 

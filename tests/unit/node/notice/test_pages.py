@@ -9,8 +9,8 @@ import pytest
 from dmsweb.sockets.live import allowed_groups
 from node.models import Channel, Delivery, Notice
 from node.notice.rules.kinds import Kind
-from node.notice.selectors import live_group
-from node.notice.services import notify
+from node.notice.selectors import format_notices_group
+from node.notice.services import notify_person
 from tests.unit.node.notice.conftest import ask, tell, work
 
 pytestmark = pytest.mark.slow
@@ -51,13 +51,13 @@ def test_marking_all_leaves_a_notice_that_came_after_the_page(people):
 
 
 def test_a_title_stays_text(people):
-    notify(people.identity("bob"), Kind.FAILED, key="a", title="<b>web</b>", text="<i>why</i>")
+    notify_person(people.identity("bob"), Kind.FAILED, key="a", title="<b>web</b>", text="<i>why</i>")
     page = people.client("bob").get("/notices/").text
     assert "&lt;b&gt;web" in page and "<b>web" not in page and "<i>why" not in page
 
 
 def test_only_the_person_follows_their_bell(people):
-    group = live_group(people.identity("bob").pk)
+    group = format_notices_group(people.identity("bob").pk)
     assert [allowed_groups(people.identity(name), [group]) for name in ("bob", "alice")] == [[group], []]
 
 

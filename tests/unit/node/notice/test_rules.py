@@ -7,9 +7,9 @@ import random
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from node.notice.rules.addresses import address_read, schemes_check
-from node.notice.rules.kinds import ABOUT, Kind
-from node.notice.rules.letters import pause_s
+from node.notice.rules.addresses import parse_channel_address, validate_scheme_list
+from node.notice.rules.kinds import NOTICE_KIND_INFO, Kind
+from node.notice.rules.outbound import compute_delivery_backoff_s
 
 
 @pytest.mark.parametrize(
@@ -31,11 +31,11 @@ from node.notice.rules.letters import pause_s
 )
 def test_a_wrong_address_is_refused_with_its_fault(text, said):
     with pytest.raises(Refusal, match=said):
-        address_read(text, ["slack"])
+        parse_channel_address(text, ["slack"])
 
 
 def test_an_administrator_may_use_every_scheme_and_option():
-    assert address_read("Slack://a/b/c?template=/a/file", None).shown == "slack://"
+    assert parse_channel_address("Slack://a/b/c?template=/a/file", None).shown == "slack://"
 
 
 def test_no_text_breaks_the_reader_or_shows_its_token():
@@ -46,7 +46,7 @@ def test_no_text_breaks_the_reader_or_shows_its_token():
         noise = ["".join(chance.choices(parts, k=chance.randrange(4))) for _ in range(2)]
         text = f"{chance.choice(['https', 'slack', 'json'])}://{noise[0]}host/hidden{noise[1]}"
         try:
-            shown = repr(address_read(text, ["slack"]))
+            shown = repr(parse_channel_address(text, ["slack"]))
             accepted += 1
         except Refusal as refusal:
             shown = refusal.detail_with_hint
@@ -55,16 +55,16 @@ def test_no_text_breaks_the_reader_or_shows_its_token():
 
 
 def test_the_list_of_schemes_gets_its_usual_form():
-    assert schemes_check("Slack://,tgram  slack") == "slack, tgram"
+    assert validate_scheme_list("Slack://,tgram  slack") == "slack, tgram"
     for wrong in ("https", "a/b"):
         with pytest.raises(Refusal):
-            schemes_check(wrong)
+            validate_scheme_list(wrong)
 
 
 def test_pauses_double_up_to_an_hour():
-    assert [pause_s(tries) for tries in (1, 2, 3, 11, 10_000)] == [5, 10, 20, 3600, 3600]
-    assert (pause_s(1, 60), pause_s(1, float("inf"))) == (60, 3600)
+    assert [compute_delivery_backoff_s(tries) for tries in (1, 2, 3, 11, 10_000)] == [5, 10, 20, 3600, 3600]
+    assert (compute_delivery_backoff_s(1, 60), compute_delivery_backoff_s(1, float("inf"))) == (60, 3600)
 
 
 def test_every_kind_has_its_words():
-    assert set(ABOUT) == set(Kind)
+    assert set(NOTICE_KIND_INFO) == set(Kind)

@@ -20,7 +20,7 @@ from dmsweb.accounts.services import user_switch
 from dmsweb.home import Home
 from dmsweb.setup.certificate import certificate_ensure
 from node.models import Channel, Delivery, Notice
-from node.notice.deliveries import deliver_next, notices_route
+from node.notice.deliveries import deliver_next_notice, route_new_notices
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_operators
 from node.workers.stopping import Interrupted
@@ -81,9 +81,9 @@ def test_a_worker_that_dies_after_sending_causes_a_repeat_with_the_same_id(peopl
         raise Interrupted
 
     tell(people)
-    notices_route()
+    route_new_notices()
     with pytest.raises(Interrupted):
-        deliver_next(Channel.objects.get().pk, dying)
+        deliver_next_notice(Channel.objects.get().pk, dying)
     work()
     assert len(hooks.got) == 1
     work(NUMBERS.notice_timeout_s + NUMBERS.notice_retry_s)
@@ -208,7 +208,7 @@ def test_no_row_answer_page_or_log_has_an_address_or_a_secret(people, hooks, sec
 
 def test_a_closed_account_gets_nothing_more(people, hooks, secret):
     tell(people)
-    notices_route()
+    route_new_notices()
     user_switch(people.bob, False)
     tell(people, key="db")
     work()
@@ -218,7 +218,7 @@ def test_a_closed_account_gets_nothing_more(people, hooks, secret):
 def test_a_former_operator_gets_and_sees_nothing_about_the_site(people, hooks, secret):
     role_assign(people.bob, "operator")
     notify_operators(Kind.NODE_LOST, key="n", title="lost")
-    notices_route()
+    route_new_notices()
     assert ask(people, "bob", "list")["Unread"] == 1
     role_assign(people.bob, "deployer")
     work()

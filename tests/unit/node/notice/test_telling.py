@@ -6,7 +6,12 @@ from dmsweb.accounts.roles import role_assign
 from dmsweb.accounts.services import user_create, user_switch
 from node.models import Notice
 from node.notice.rules.kinds import Kind
-from node.notice.services import mended, mended_except, notify, notify_operators
+from node.notice.services import (
+    mark_cause_resolved,
+    mark_causes_resolved_except,
+    notify_operators,
+    notify_person,
+)
 
 
 def told() -> list[tuple[str, str]]:
@@ -15,13 +20,13 @@ def told() -> list[tuple[str, str]]:
 
 def test_the_same_cause_tells_each_person_once(people):
     for name in ("bob", "bob", "alice"):
-        notify(people.identity(name), Kind.FAILED, key="k" * 500, title="web\nhas failed")
+        notify_person(people.identity(name), Kind.FAILED, key="k" * 500, title="web\nhas failed")
     assert told() == [("alice", "web has failed"), ("bob", "web has failed")]
 
 
 def test_an_identity_without_an_account_is_told_nothing(people):
-    notify(people.node.identity, Kind.FAILED, key="a", title="failed")
-    notify(None, Kind.FAILED, key="a", title="failed")
+    notify_person(people.node.identity, Kind.FAILED, key="a", title="failed")
+    notify_person(None, Kind.FAILED, key="a", title="failed")
     assert told() == []
 
 
@@ -39,8 +44,8 @@ def test_a_cause_that_comes_back_after_it_was_mended_is_a_new_notice(people):
             notify_operators(Kind.DISK_FULL, key=key, title=f"{title} {key}")
 
     sweep("first")
-    mended(Kind.DISK_FULL, key="disk:a")
-    mended_except(Kind.DISK_FULL, keys=["disk:c"], prefix="disk:")
+    mark_cause_resolved(Kind.DISK_FULL, key="disk:a")
+    mark_causes_resolved_except(Kind.DISK_FULL, keys=["disk:c"], prefix="disk:")
     sweep("again")
     assert [title for _, title in told() if "again" in title] == ["again disk:a", "again disk:b"]
 

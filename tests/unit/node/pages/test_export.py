@@ -6,7 +6,7 @@ import csv
 import io
 import json
 
-from node.pages.lists import comma_separated, json_lines
+from node.pages.lists import format_csv, format_json_lines
 
 ROWS = [
     {"at": "2026-01-31T12:00:00Z", "kind": "status", "text": "=cmd()", "data": {"to": "Running"}},
@@ -15,12 +15,12 @@ ROWS = [
 
 
 def test_json_lines_are_the_rows() -> None:
-    assert [json.loads(line) for line in json_lines(ROWS).splitlines()] == ROWS
+    assert [json.loads(line) for line in format_json_lines(ROWS).splitlines()] == ROWS
 
 
 def test_a_table_has_a_head_and_no_formulas() -> None:
-    head, first, second = csv.reader(io.StringIO(comma_separated(ROWS)))
+    head, first, second = csv.reader(io.StringIO(format_csv(ROWS)))
     assert head == ["at", "kind", "text", "data"]
     assert first[2:] == ["'=cmd()", '{"to": "Running"}']
     assert second[2] == 'said "ü",\nand more'
-    assert comma_separated([]) == ""
+    assert format_csv([]) == ""

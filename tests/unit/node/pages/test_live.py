@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.pages import live
-from node.pages.live import Publisher, changed
+from node.pages.live import LivePublisher, publish_live_update
 
 
 class Clock:
@@ -29,15 +29,15 @@ class Clock:
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.floats(0, 0.3)), max_size=60))
 def test_a_group_is_never_announced_faster_than_the_limit_and_the_last_change_is_announced(steps):
     clock, sent = Clock(), []
-    publisher = Publisher(lambda group: sent.append((group, clock.now)), interval_s=0.1, clock=clock)
+    publisher = LivePublisher(lambda group: sent.append((group, clock.now)), interval_s=0.1, clock=clock)
     last = {}
     for group, pause in steps:
         clock.now += pause
         publisher.announce((group,))
         last[group] = clock.now
-        publisher.publish(publisher.take()[0])
+        publisher.publish(publisher.take_due_groups()[0])
     while True:
-        due, pause_s = publisher.take()
+        due, pause_s = publisher.take_due_groups()
         publisher.publish(due)
         if not due and pause_s is None:
             break
@@ -55,7 +55,7 @@ def test_a_failing_broker_is_logged_once_and_never_raised(caplog):
         if broken:
             raise ConnectionError("away")
 
-    publisher = Publisher(send, interval_s=0.1)
+    publisher = LivePublisher(send, interval_s=0.1)
     publisher.publish(["a", "b", "c"])
     assert caplog.text.count(said) == 1
     broken = False
@@ -67,10 +67,10 @@ def test_a_failing_broker_is_logged_once_and_never_raised(caplog):
 
 def test_what_waits_is_bounded(monkeypatch):
     monkeypatch.setattr(live, "WAITING_MAX", 10)
-    publisher = Publisher(lambda group: None, interval_s=0.1)
+    publisher = LivePublisher(lambda group: None, interval_s=0.1)
     for number in range(100):
         publisher.announce((f"g{number}",))
-    assert len(publisher.take()[0]) == 10
+    assert len(publisher.take_due_groups()[0]) == 10
 
 
 class Recorder:
@@ -86,15 +86,15 @@ class Recorder:
 @pytest.mark.django_db(transaction=True)
 def test_nothing_is_announced_before_the_commit_or_after_a_rollback(monkeypatch):
     recorder = Recorder()
-    monkeypatch.setattr(live, "_publisher", lambda: recorder)
+    monkeypatch.setattr(live, "_get_publisher", lambda: recorder)
     with transaction.atomic():
-        changed("deployment.a", "node.b")
+        publish_live_update("deployment.a", "node.b")
         assert recorder.groups == []
     assert recorder.groups == ["deployment.a", "node.b"]
     with pytest.raises(RuntimeError), transaction.atomic():
-        changed("deployment.c")
+        publish_live_update("deployment.c")
         raise RuntimeError
-    changed()
+    publish_live_update()
     assert recorder.groups == ["deployment.a", "node.b"]
 
 
@@ -105,7 +105,9 @@ async def test_changes_from_threads_reach_a_subscriber_through_redis(redis_url, 
     monkeypatch.setattr(live, "_publishers", {})
     channel = await layer.new_channel()
     await layer.group_add("deployment.x", channel)
-    threads = [threading.Thread(target=changed, args=("deployment.x", "deployment.y")) for _ in range(20)]
+    threads = [
+        threading.Thread(target=publish_live_update, args=("deployment.x", "deployment.y")) for _ in range(20)
+    ]
     for thread in threads:
         thread.start()
     message = await asyncio.wait_for(layer.receive(channel), 10)

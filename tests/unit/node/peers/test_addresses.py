@@ -8,7 +8,12 @@ from hypothesis import strategies as st
 
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
-from node.peers.rules.addresses import AddressRecord, address_check, clock_offset_ns, clock_words
+from node.peers.rules.addresses import (
+    AddressRecord,
+    describe_clock_offset,
+    estimate_clock_offset_ns,
+    validate_site_url,
+)
 
 KEY = PrivateKey.generate()
 NOW = 1_700_000_000_000_000_000
@@ -32,7 +37,7 @@ def record() -> AddressRecord:
     ],
 )
 def test_an_address_is_kept_in_its_shortest_form(text, address):
-    assert address_check(text) == address
+    assert validate_site_url(text) == address
 
 
 @pytest.mark.parametrize(
@@ -52,16 +57,16 @@ def test_an_address_is_kept_in_its_shortest_form(text, address):
 )
 def test_what_is_no_address_is_refused(text):
     with pytest.raises(Refusal) as refused:
-        address_check(text)
+        validate_site_url(text)
     assert refused.value.code == "bad_address"
 
 
 def test_plain_http_stays_on_this_machine():
     with pytest.raises(Refusal) as refused:
-        address_check("http://192.0.2.1:8765")
+        validate_site_url("http://192.0.2.1:8765")
     assert refused.value.code == "plain_http"
     assert "DMS_PEER_PLAIN_HTTP" in refused.value.hint
-    assert address_check("http://192.0.2.1:8765", plain=True) == "http://192.0.2.1:8765"
+    assert validate_site_url("http://192.0.2.1:8765", allow_http=True) == "http://192.0.2.1:8765"
 
 
 def test_a_record_is_read_as_it_was_signed():
@@ -106,14 +111,14 @@ def test_an_old_record_and_one_of_the_future_are_refused_by_the_signers_clock():
 @given(st.integers(0, 2**62), st.integers(-(2**40), 2**40), st.integers(0, 2**33), st.integers(0, 2**33))
 def test_the_offset_is_right_within_half_of_what_the_ways_differ(sent, offset, there, back):
     read_there = sent + there + offset
-    found = clock_offset_ns(sent, read_there, sent + there + back)
+    found = estimate_clock_offset_ns(sent, read_there, sent + there + back)
     assert abs(found - offset) <= abs(there - back) / 2 + 1
 
 
 def test_a_clock_is_spoken_of_only_when_it_is_off():
-    assert clock_words(None) == clock_words(9_000) == clock_words(-10_000) == ""
-    assert clock_words(12_400) == "its clock is 12 s ahead of ours"
-    assert clock_words(-90_000) == "its clock is 90 s behind ours"
+    assert describe_clock_offset(None) == describe_clock_offset(9_000) == describe_clock_offset(-10_000) == ""
+    assert describe_clock_offset(12_400) == "its clock is 12 s ahead of ours"
+    assert describe_clock_offset(-90_000) == "its clock is 90 s behind ours"
 
 
 JSON = st.recursive(

@@ -12,7 +12,7 @@ from capabilities.rules.refusal import Refusal
 from node.actors.rules.handle import Handle
 from node.network.admission import HELLO, REVOCATION
 from node.peers.services import broadcasts
-from node.peers.services.broadcasts import gathered
+from node.peers.services.broadcasts import gather_broadcast_replies
 from tests.unit.node.doorway import Sender, house
 from tests.unit.node.host_seen import HostSeen, host_sees
 
@@ -36,8 +36,12 @@ def test_a_broadcast_is_published_for_this_sites_people_alone(monkeypatch: pytes
 
         def broadcast(who: Sender, topic: str = HELLO) -> list[object]:
             # Where it says that it comes from is a claim of whoever sends it.
-            sender = replace(Handle.of_key(who.key.public, "user-1"), host=here.handle.host)
-            return list(gathered(who.message(None, "/broadcast/hello", {}, topic=topic, sender=sender)))
+            sender = replace(Handle.from_key(who.key.public, "user-1"), host=here.handle.host)
+            return list(
+                gather_broadcast_replies(
+                    who.message(None, "/broadcast/hello", {}, topic=topic, sender=sender)
+                )
+            )
 
         assert broadcast(stranger) == []
         assert broadcast(own.trusted(), REVOCATION) == []

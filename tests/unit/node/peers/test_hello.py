@@ -25,7 +25,7 @@ from node.actors.rules.handle import Handle
 from node.models import NodeEvent, Outgoing, Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import hello, outgoing
-from node.peers.services.peers import peer_learn
+from node.peers.services.peers import upsert_peer
 from tests.unit.node.doorway import Sender, content, house
 from tests.unit.node.other_site import Other, reachable
 
@@ -66,7 +66,7 @@ def seconds(text: str) -> int:
 
 
 def known(other: Other) -> Peer:
-    return peer_learn(other.record(), Peer.Via.JOINED)
+    return upsert_peer(other.record(), Peer.Via.JOINED)
 
 
 def revoked_there(other: Other):
@@ -78,7 +78,7 @@ def greeting_from(here, other: Other, **changes) -> dict[str, Any]:
     payload = {"Time": other.now_ns(), "Record": other.record().document()} | changes
     sender = Sender(other.key).trusted()
     message = sender.message(
-        here.handle, hello.HELLO, payload, sender=Handle.of_key(other.key.public), now_ns=time.time_ns()
+        here.handle, hello.HELLO, payload, sender=Handle.from_key(other.key.public), now_ns=time.time_ns()
     )
     return content(invocation.receive(message.to_json()))
 
@@ -91,34 +91,38 @@ def test_a_hello_without_more_is_answered_as_the_reference_does(here):
 def test_whoever_says_hello_learns_the_clock_and_pulls(here, there):
     peer, revocation = known(there), revoked_there(there)
     there.answer = lambda envelope: said(there, revocation, cursor=7)
-    greeting = hello.greet(peer)
+    greeting = hello.greet_peer(peer)
     assert (greeting.revocations, greeting.clock) == (1, "")
     assert Anchor.objects.filter(kind="revoke", key=revocation.key).exists()
     peer.refresh_from_db()
     assert peer.revocations_seen == 7
     assert peer.clock_offset_ms is not None
     assert abs(peer.clock_offset_ms) < 5_000
-    hello.greet(peer)
+    hello.greet_peer(peer)
     assert there.seen[-1].payload()["Since"] == 7
 
 
 def test_both_sides_of_a_hello_learn_which_release_the_other_runs(here, there):
     peer = known(there)
-    assert not peer.reaches("0.1.0")
+    assert not peer.has_min_release("0.1.0")
     there.answer = lambda envelope: said(there) | {"Version": "0.2.0"}
-    hello.greet(peer)
+    hello.greet_peer(peer)
     assert there.seen[-1].payload()["Version"] == get_release_version()
     peer.refresh_from_db()
-    assert (peer.version, peer.reaches("0.2.0"), peer.reaches("0.2.1")) == ("0.2.0", True, False)
+    assert (peer.version, peer.has_min_release("0.2.0"), peer.has_min_release("0.2.1")) == (
+        "0.2.0",
+        True,
+        False,
+    )
     assert greeting_from(here, there, Version="0.1.0")["Version"] == get_release_version()
     peer.refresh_from_db()
-    assert not peer.reaches("0.2.0")
+    assert not peer.has_min_release("0.2.0")
 
 
 def test_pages_of_revocations_are_pulled_until_there_are_no_more(here, there):
     pages = [said(there, revoked_there(there), cursor=at, more=at < 3) for at in (1, 2, 3)]
     there.answer = lambda envelope: pages.pop(0)
-    assert hello.greet(known(there)).revocations == 3
+    assert hello.greet_peer(known(there)).revocations == 3
 
 
 def test_a_revocation_that_does_not_verify_keeps_no_other_out(here, there):
@@ -126,7 +130,7 @@ def test_a_revocation_that_does_not_verify_keeps_no_other_out(here, there):
     altered = bad.document()
     altered["dms"]["exp"] += 1
     there.answer = lambda envelope: said(there, good) | {"Revocations": {"tok": [altered, good.document()]}}
-    assert hello.greet(known(there)).revocations == 1
+    assert hello.greet_peer(known(there)).revocations == 1
     with pytest.raises(TokenError):
         accept_revocations([there.token("did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/x")])
 
@@ -145,7 +149,7 @@ def test_a_revocation_that_no_database_keeps_holds_up_no_other(here, there, odd)
     )
     peer, good = known(there), revoked_there(there)
     there.answer = lambda envelope: said(there, issue_revocation(there.key, token), good, cursor=7)
-    assert hello.greet(peer).revocations == 1
+    assert hello.greet_peer(peer).revocations == 1
     assert Anchor.objects.get(kind="revoke").key == good.key
     assert Peer.objects.get(pk=peer.pk).revocations_seen == 7
 
@@ -153,14 +157,14 @@ def test_a_revocation_that_no_database_keeps_holds_up_no_other(here, there, odd)
 @pytest.mark.parametrize("ahead_s", [15, -15, 3600, -3600])
 def test_a_clock_that_is_off_is_said_in_seconds_on_this_side(here, there, ahead_s):
     there.clock_ahead_ns = ahead_s * NS
-    greeting = hello.greet(known(there))
+    greeting = hello.greet_peer(known(there))
     (event,) = NodeEvent.objects.filter(kind="clock")
     for text in (greeting.clock, event.text):
         assert f"s {'ahead of' if ahead_s > 0 else 'behind'} ours" in text
         # What the message is on its way, on a machine with much to do, is in the number.
         assert abs(seconds(text) - abs(ahead_s)) <= 3
     there.clock_ahead_ns = 0
-    assert hello.greet(Peer.objects.get()).clock == ""
+    assert hello.greet_peer(Peer.objects.get()).clock == ""
     assert NodeEvent.objects.filter(kind="clock").count() == 2
 
 
@@ -188,11 +192,11 @@ def test_a_site_that_does_not_know_where_it_listens_tells_no_address(here, there
     """Else the others would forget the addresses that they know."""
     monkeypatch.delenv("DMS_ADVERTISE")
     peer = known(there)
-    hello.greet(peer)
+    hello.greet_peer(peer)
     assert "Record" not in there.seen[-1].payload()
     assert "Record" not in greeting_from(here, Other())
     there.answer = lambda envelope: said(there) | {"Record": None}
-    hello.greet(peer)
+    hello.greet_peer(peer)
     assert Peer.objects.get(pk=peer.pk).addresses == there.record().document()["addresses"]
 
 
@@ -225,16 +229,16 @@ def test_a_revocation_is_pushed_until_it_has_arrived(here, there):
     there.failures = [Unreachable("connect", "no connection", again=True)]
     services.revoke_issued_token(TokenRow.objects.latest("pk"))
     began = timezone.now()
-    assert outgoing.due(began) == [peer]
-    assert outgoing.deliver(peer) == 0
+    assert outgoing.list_peers_with_due_messages(began) == [peer]
+    assert outgoing.deliver_outgoing(peer) == 0
     row = Outgoing.objects.get()
     assert (row.attempts, row.last_error) == (1, "no connection")
     # The pause is a second, or a quarter less.
-    assert outgoing.due(began + timedelta(seconds=0.7)) == []
+    assert outgoing.list_peers_with_due_messages(began + timedelta(seconds=0.7)) == []
     # A site that was down says hello: it is told at once.
-    outgoing.send_now(peer)
-    assert outgoing.due(timezone.now()) == [peer]
-    assert outgoing.deliver(peer) == 1
+    outgoing.flush_outgoing(peer)
+    assert outgoing.list_peers_with_due_messages(timezone.now()) == [peer]
+    assert outgoing.deliver_outgoing(peer) == 1
     assert got[0].behavior == "/dms/cap/revoke/broadcast"
     assert len(got[0].payload()["Token"]["tok"]) == 1
     assert not Outgoing.objects.exists()
@@ -257,11 +261,11 @@ def test_a_no_is_asked_less_often_and_what_is_too_old_is_given_up(here, there):
 
     there.answer = no
     peer = known(there)
-    outgoing.revocation_out([revoked_there(Other())])
-    outgoing.deliver(peer)
+    outgoing.enqueue_revocations([revoked_there(Other())])
+    outgoing.deliver_outgoing(peer)
     assert Outgoing.objects.get().next_try_at > timezone.now() + timedelta(seconds=60)
     Outgoing.objects.update(expires_at=timezone.now())
-    assert outgoing.due(timezone.now()) == []
+    assert outgoing.list_peers_with_due_messages(timezone.now()) == []
     assert Outgoing.objects.get().state == "undelivered"
 
 
@@ -269,7 +273,7 @@ def test_a_no_is_asked_less_often_and_what_is_too_old_is_given_up(here, there):
 def test_numbers_that_no_clock_and_no_cursor_shows_do_no_harm(here, there, number):
     peer, revocation = known(there), revoked_there(there)
     there.answer = lambda envelope: said(there, revocation) | {"Time": number, "Cursor": number}
-    assert hello.greet(peer).revocations == 1
+    assert hello.greet_peer(peer).revocations == 1
     peer.refresh_from_db()
     assert (peer.clock_offset_ms, peer.revocations_seen) == (None, 0)
 
@@ -295,21 +299,23 @@ def test_what_the_other_site_has_given_anew_takes_the_place_of_the_old_and_nothi
     peer = known(there)
     for given in (others, (*others, fresh), (old,)):
         there.answer = giving(there, *given)
-        hello.greet(peer)
+        hello.greet_peer(peer)
         held = Anchor.objects.filter(kind="provide").values_list("key", flat=True)
         assert list(held) == [old.key if given is others else fresh.key]
     there.answer = lambda envelope: said(there) | {"Given": [7]}
-    assert hello.greet(peer).did == there.did
+    assert hello.greet_peer(peer).did == there.did
 
 
 def test_hello_that_times_out_is_retried_a_few_times_in_each_outage(here, there, monkeypatch):
     peer, retries = known(there), []
-    monkeypatch.setattr(hello, "wake", lambda *task, queue, after_s: retries.append((*task, after_s)))
+    monkeypatch.setattr(
+        hello, "enqueue_on_commit", lambda *task, queue, after_s: retries.append((*task, after_s))
+    )
 
     for _outage in range(2):
         for _ in range(6):
             there.failures = [Unreachable("answer", "no answer within 3 s")]
             with pytest.raises(Unreachable):
-                hello.greet(peer)
-        hello.greet(peer)
+                hello.greet_peer(peer)
+        hello.greet_peer(peer)
     assert retries == [(hello.GREET_BACK, peer.pk, pause_s) for pause_s in (2, 4, 8, 16)] * 2

@@ -12,25 +12,30 @@ from hypothesis import strategies as st
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
-from node.peers.rules.invitations import BASE, Link, offered, words_of
+from node.peers.rules.invitations import (
+    BASE_CAPABILITIES,
+    InvitationLink,
+    describe_site_capability,
+    validate_invitation_paths,
+)
 
 HOST, SECRET = PrivateKey.generate(), PrivateKey.generate()
-LINK = Link(
+LINK = InvitationLink(
     encode_did_key(HOST.public),
     "lab",
     ("https://dms.example.org", "http://127.0.0.1:8765"),
     SECRET,
     1_700_000_000_000_000_000,
     1_800_000_000_000_000_000,
-    BASE,
-    (*BASE, "/dms/node/resources"),
+    BASE_CAPABILITIES,
+    (*BASE_CAPABILITIES, "/dms/node/resources"),
 ).sign(HOST)
 TEXT = LINK.text()
 
 
 def test_a_link_is_read_as_it_was_written_also_when_it_was_broken_into_lines():
-    assert Link.parse(TEXT).text() == TEXT
-    assert Link.parse(f"  {TEXT[:80]}\n{TEXT[80:]} ").text() == TEXT
+    assert InvitationLink.parse(TEXT).text() == TEXT
+    assert InvitationLink.parse(f"  {TEXT[:80]}\n{TEXT[80:]} ").text() == TEXT
     assert TEXT.startswith("https://dms.example.org/join/#")
     assert LINK.holder == encode_did_key(SECRET.public)
 
@@ -39,7 +44,7 @@ def test_a_link_is_read_as_it_was_written_also_when_it_was_broken_into_lines():
 def test_no_letter_can_be_changed(position, letter):
     changed = TEXT[:position] + letter + TEXT[position + 1 :]
     try:
-        found = Link.parse(changed)
+        found = InvitationLink.parse(changed)
     except Refusal as refused:
         assert refused.code in ("bad_invitation", "bad_address", "plain_http")
     else:
@@ -54,7 +59,7 @@ def test_any_text_is_read_or_refused(text):
         "#" + base64.urlsafe_b64encode(text.encode()).decode(),
     ):
         with pytest.raises(Refusal):
-            Link.parse(candidate)
+            InvitationLink.parse(candidate)
 
 
 @given(
@@ -69,19 +74,22 @@ def test_any_member_of_another_form_is_refused(value):
             continue
         text = "#" + base64.urlsafe_b64encode(json.dumps(changed).encode()).decode()
         with pytest.raises(Refusal):
-            Link.parse(text)
+            InvitationLink.parse(text)
 
 
 def test_what_is_always_given_comes_first_and_nothing_twice():
-    assert offered([]) == BASE
-    assert offered(["/dms/node/resources", "/public/hello", "/public"]) == (*BASE, "/dms/node/resources")
+    assert validate_invitation_paths([]) == BASE_CAPABILITIES
+    assert validate_invitation_paths(["/dms/node/resources", "/public/hello", "/public"]) == (
+        *BASE_CAPABILITIES,
+        "/dms/node/resources",
+    )
     for path in ("dms", "/dms/", ""):
         with pytest.raises(Refusal):
-            offered([path])
+            validate_invitation_paths([path])
     with pytest.raises(Refusal):
-        offered([f"/x{number}" for number in range(40)])
+        validate_invitation_paths([f"/x{number}" for number in range(40)])
     with pytest.raises(Refusal, match="slash") as refused:
-        offered(["dms/node"], "Want")
+        validate_invitation_paths(["dms/node"], "Want")
     assert (refused.value.code, refused.value.reasons[0].path) == ("invalid_request", "Want")
 
 
@@ -103,11 +111,11 @@ def test_what_is_always_given_comes_first_and_nothing_twice():
 )
 def test_no_invitation_gives_power_over_who_may_do_what(path):
     with pytest.raises(Refusal) as refused:
-        offered([path])
+        validate_invitation_paths([path])
     assert refused.value.code == "too_much"
 
 
 def test_every_path_has_words():
-    for path in (*BASE, "/dms/node/resources"):
-        assert path not in words_of(path)
-    assert "/somewhere" in words_of("/somewhere")
+    for path in (*BASE_CAPABILITIES, "/dms/node/resources"):
+        assert path not in describe_site_capability(path)
+    assert "/somewhere" in describe_site_capability("/somewhere")

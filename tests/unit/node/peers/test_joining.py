@@ -26,7 +26,7 @@ from node.models import Invitation, Outgoing, Peer
 from node.peers.rules import invitations
 from node.peers.rules.addresses import AddressRecord
 from node.peers.rules.delivery import RefusedThere, Unreachable
-from node.peers.rules.invitations import Link
+from node.peers.rules.invitations import InvitationLink
 from node.peers.services import invitations as joining
 from node.peers.services import peers
 from tests.unit.node.doorway import Sender, content, house
@@ -55,28 +55,30 @@ def invoke(identity, path, **payload):
     return invocation.invoke(identity=identity, path=path, payload=payload, source="rest").wire()
 
 
-def invited(here, **payload) -> Link:
-    return Link.parse(invoke(here.root, INVITE, **payload)["Link"])
+def invited(here, **payload) -> InvitationLink:
+    return InvitationLink.parse(invoke(here.root, INVITE, **payload)["Link"])
 
 
-def accepting(here, link: Link, guest: Other, *, token: Token | None = None, **changes) -> dict[str, Any]:
+def accepting(
+    here, link: InvitationLink, guest: Other, *, token: Token | None = None, **changes
+) -> dict[str, Any]:
     """Use a link at the door, as the guest's site does."""
     record = changes.pop("record", None) or guest.record()
     token = token or guest.token(here.node.identity.did, *link.asks)
     payload = {
         "Record": record.document(),
         "Token": TokenList((token,)).document(),
-        "Proof": guest.key.sign(invitations.proof_bytes(link.holder, record.signature)).hex(),
+        "Proof": guest.key.sign(invitations.build_join_signing_bytes(link.holder, record.signature)).hex(),
     } | changes
     message = Sender(link.key).message(
-        here.handle, joining.ACCEPT, payload, sender=Handle.of_key(link.key.public)
+        here.handle, joining.ACCEPT, payload, sender=Handle.from_key(link.key.public)
     )
     return content(invocation.receive(message.to_json()))
 
 
 def hello(here, guest: Other) -> dict[str, Any]:
     message = Sender(guest.key).message(
-        here.handle, "/public/hello", None, sender=Handle.of_key(guest.key.public)
+        here.handle, "/public/hello", None, sender=Handle.from_key(guest.key.public)
     )
     return content(invocation.receive(message.to_json()))
 
@@ -144,13 +146,13 @@ def test_of_using_an_invitation_and_taking_it_back_at_once_one_counts(here, monk
     row = Invitation.objects.get(did=link.holder)
     end = INVITE + "/end"
     with monkeypatch.context() as patched:
-        between(patched, joining, "_received", lambda: invoke(here.root, end, ID=row.pk))
+        between(patched, joining, "_validate_received_token", lambda: invoke(here.root, end, ID=row.pk))
         assert problem(accepting(here, link, Other())) == "invitation_ended"
     assert not Peer.objects.exists()
     row = Invitation.objects.get(did=late.holder)
     Invitation.objects.filter(pk=row.pk).update(used_at=timezone.now(), used_by=Other().did)
     with pytest.raises(Refusal) as refused:
-        joining.invitation_end(Call(here.root, here.node, timezone.now()), row)
+        joining.withdraw_site_invitation(Call(here.root, here.node, timezone.now()), row)
     assert refused.value.code == "invitation_used"
     assert Invitation.objects.get(pk=row.pk).ended_at is None
 
@@ -158,7 +160,7 @@ def test_of_using_an_invitation_and_taking_it_back_at_once_one_counts(here, monk
 def test_an_invitation_counts_as_long_as_its_maker_may_give_what_it_offers(here):
     role_set("host", ["/dms/node/peers", "/test"])
     role_assign(here.person.user, "host")
-    link = Link.parse(invoke(here.person, INVITE, Can=["/test"])["Link"])
+    link = InvitationLink.parse(invoke(here.person, INVITE, Can=["/test"])["Link"])
     role_set("host", ["/dms/node/peers"])
     assert problem(accepting(here, link, Other())) == "invitation_ended"
     role_set("host", ["/dms/node/peers", "/test"])
@@ -177,7 +179,7 @@ def test_the_key_of_a_link_opens_nothing_else(here):
 def test_a_guest_that_gives_less_or_is_another_is_refused(here):
     link, guest = invited(here, Want=["/dms/node/hardware"]), Other()
     own = here.node.identity.did
-    short = guest.token(own, *invitations.BASE)
+    short = guest.token(own, *invitations.BASE_CAPABILITIES)
     assert "/dms/node/hardware" in accepting(here, link, guest, token=short)["detail"]
     other = Other().token(own, *link.asks)
     assert problem(accepting(here, link, guest, token=other)) == "bad_token"
@@ -185,7 +187,7 @@ def test_a_guest_that_gives_less_or_is_another_is_refused(here):
     assert problem(accepting(here, link, guest, token=elsewhere)) == "bad_token"
     assert problem(accepting(here, link, guest, Proof="00")) == "bad_proof"
     assert problem(accepting(here, link, guest, record=Other().record())) == "bad_proof"
-    own_record = peers.own_record()
+    own_record = peers.issue_own_address_record()
     assert isinstance(own_record, AddressRecord)
     assert problem(accepting(here, link, guest, record=own_record)) == "own_invitation"
     assert Invitation.objects.get().state == "open"
@@ -204,7 +206,7 @@ def test_nobody_gives_what_they_may_not_do_themselves(here):
         assert refused.value.code == "too_much"
 
 
-def link_of(host: Other, **changes) -> Link:
+def link_of(host: Other, **changes) -> InvitationLink:
     found: dict[str, Any] = {
         "did": host.did,
         "name": host.name,
@@ -212,10 +214,10 @@ def link_of(host: Other, **changes) -> Link:
         "key": PrivateKey.generate(),
         "expires_ns": time.time_ns() + DAY,
         "until_ns": time.time_ns() + 30 * DAY,
-        "offers": invitations.BASE,
-        "asks": invitations.BASE,
+        "offers": invitations.BASE_CAPABILITIES,
+        "asks": invitations.BASE_CAPABILITIES,
     } | changes
-    return Link(**found).sign(host.key)
+    return InvitationLink(**found).sign(host.key)
 
 
 def welcoming(host: Other, here, **changes):
@@ -224,7 +226,7 @@ def welcoming(host: Other, here, **changes):
     def answer(envelope: Envelope):
         if envelope.behavior != joining.ACCEPT:
             return {"DID": {"uri": host.did}}
-        token = host.token(here.node.identity.did, *invitations.BASE)
+        token = host.token(here.node.identity.did, *invitations.BASE_CAPABILITIES)
         return {"Record": host.record().document(), "Token": TokenList((token,)).document()} | changes
 
     return answer
@@ -234,7 +236,7 @@ def test_joining_writes_every_anchor_on_this_side(here, there):
     there.answer = welcoming(there, here)
     own = here.node.identity.did
     shown = invoke(here.root, JOIN + "/preview", Link=link_of(there).text())
-    assert [given["path"] for given in shown["We"]] == list(invitations.BASE)
+    assert [given["path"] for given in shown["We"]] == list(invitations.BASE_CAPABILITIES)
     assert all(given["words"] for given in shown["They"])
     assert not Peer.objects.exists() and not there.seen
     link = link_of(there)
@@ -353,7 +355,7 @@ def test_what_people_here_have_handed_on_to_it_ends_too(here):
     services.delegate_capabilities(here.person, guest.did, ["/test"], timedelta(days=1))
     assert invoke(here.root, END, DID=guest.did)["Revoked"] == 2
     message = Sender(guest.key).message(
-        here.handle, "/test/echo", {"Text": "x"}, sender=Handle.of_key(guest.key.public)
+        here.handle, "/test/echo", {"Text": "x"}, sender=Handle.from_key(guest.key.public)
     )
     assert problem(content(invocation.receive(message.to_json()))) == "peer_ended"
 
@@ -377,7 +379,7 @@ def test_a_membership_that_is_renewed_goes_on_for_all_who_rest_on_it(here):
     assert fresh.expires_ns > Token.parse(row.document).expires_ns
     # The other site hears of it with its next hello.
     message = Sender(guest.key).message(
-        here.handle, "/public/hello", {"Time": time.time_ns()}, sender=Handle.of_key(guest.key.public)
+        here.handle, "/public/hello", {"Time": time.time_ns()}, sender=Handle.from_key(guest.key.public)
     )
     said = content(invocation.receive(message.to_json()))
     assert TokenList.from_document(said["Given"]).tokens == (fresh,)

@@ -13,8 +13,8 @@ import pytest
 from node.models import Peer
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
-from node.peers.services.connections import bandwidth_to, rtt_to
-from node.peers.services.peers import peer_learn
+from node.peers.services.connections import measure_peer_bandwidth_kbps, measure_peer_rtt_ms
+from node.peers.services.peers import upsert_peer
 from tests.support.tls_proxy import tls_proxy
 from tests.unit.node.doorway import house
 from tests.unit.node.other_site import Other, reachable
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 class Wide(Other):
     """A way that can be measured."""
 
-    def width_kbps(self, address: str, timeout_s: float) -> float:
+    def measure_bandwidth_kbps(self, address: str, timeout_s: float) -> float:
         return 1_000.0 if address.startswith("http") else 1.0
 
 
@@ -34,7 +34,7 @@ class Wide(Other):
 def peer() -> Iterator[Peer]:
     other = Other()
     with house(), reachable(other):
-        found = peer_learn(other.record(), "https")
+        found = upsert_peer(other.record(), "https")
         multiaddr = f"/ip4/127.0.0.1/tcp/7/p2p/{other.key.public.peer_id()}"
         Peer.objects.filter(pk=found.pk).update(
             addresses=[multiaddr, "http://127.0.0.1:7"], used_address=multiaddr
@@ -48,14 +48,14 @@ def test_the_width_is_measured_by_https_even_where_messages_go_otherwise(
 ) -> None:
     monkeypatch.setitem(OUTSIDE.transports, "http", Wide())
     monkeypatch.setitem(OUTSIDE.transports, "https", Wide())
-    assert bandwidth_to(peer.did, 1.0) == 1_000.0
+    assert measure_peer_bandwidth_kbps(peer.did, 1.0) == 1_000.0
 
 
 def test_without_https_it_is_not_known_and_that_is_said(peer: Peer) -> None:
     with pytest.raises(Unreachable, match="only over HTTPS"):
-        bandwidth_to(peer.did, 1.0)
+        measure_peer_bandwidth_kbps(peer.did, 1.0)
     with pytest.raises(Unreachable, match="not known here"):
-        bandwidth_to("did:key:znobody", 1.0)
+        measure_peer_bandwidth_kbps("did:key:znobody", 1.0)
 
 
 class Answers(BaseHTTPRequestHandler):
@@ -93,6 +93,6 @@ def test_a_site_with_a_certificate_of_its_own_is_measured(
     with house(), answering() as upstream, tls_proxy(tmp_path) as proxy:
         proxy.upstream = upstream
         address = f"https://127.0.0.1:{proxy.port}"
-        peer_learn(other.record(addresses=[address], tls=proxy.fingerprint), "https")
-        assert rtt_to(other.did) > 0
-        assert bandwidth_to(other.did, 30.0) > 0
+        upsert_peer(other.record(addresses=[address], tls=proxy.fingerprint), "https")
+        assert measure_peer_rtt_ms(other.did) > 0
+        assert measure_peer_bandwidth_kbps(other.did, 30.0) > 0

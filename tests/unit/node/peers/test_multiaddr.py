@@ -7,8 +7,8 @@ import pytest
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import KeyType, PrivateKey
 from capabilities.rules.refusal import Refusal
-from node.peers.rules.addresses import AddressRecord, place_check
-from node.peers.rules.multiaddr import multiaddr_check, peer_of, way_of
+from node.peers.rules.addresses import AddressRecord, validate_peer_address
+from node.peers.rules.multiaddr import extract_peer_id, get_transport_name, multiaddr_check
 
 # A fixed one: it is in the names of the cases, which every worker must find alike.
 KEY = PrivateKey(KeyType.Ed25519, bytes(32))
@@ -27,8 +27,8 @@ PEER = KEY.public.peer_id()
 )
 def test_what_leads_to_a_peer_is_taken_as_it_is(text):
     assert multiaddr_check(f" {text}/ ", peer=True) == text
-    assert peer_of(text) == PEER
-    assert way_of(text) == "libp2p"
+    assert extract_peer_id(text) == PEER
+    assert get_transport_name(text) == "libp2p"
 
 
 @pytest.mark.parametrize(
@@ -65,4 +65,7 @@ def test_a_record_holds_addresses_of_its_own_site_alone():
     )
     with pytest.raises(Refusal, match="is not an address of"):
         AddressRecord.parse(wrong.document(), now_ns=1)
-    assert place_check("https://dms.example.org/", of=encode_did_key(KEY.public)) == "https://dms.example.org"
+    assert (
+        validate_peer_address("https://dms.example.org/", site_did=encode_did_key(KEY.public))
+        == "https://dms.example.org"
+    )

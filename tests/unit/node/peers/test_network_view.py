@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from node.models import NetworkHost, Peer
 from node.outside import OUTSIDE
-from node.peers.behaviors.peers import entry_of
+from node.peers.behaviors.peers import build_peer_entry
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import host
 
@@ -21,13 +21,13 @@ pytestmark = pytest.mark.django_db
 class Gone:
     """A host whose socket has nobody behind it."""
 
-    def seen(self, what: str, timeout_s: float) -> Any:
+    def query_host(self, what: str, timeout_s: float) -> Any:
         raise Unreachable("connect", "its connections end at once")
 
 
 def said(what: str) -> Refusal:
     with pytest.raises(Refusal) as caught:
-        host.seen(what)
+        host.query_p2p_host(what)
     assert (caught.value.code, caught.value.status) == ("no_libp2p_host", 409)
     return caught.value
 
@@ -53,4 +53,4 @@ def test_a_round_trip_is_the_pings_of_the_connection_where_there_is_one(
 ) -> None:
     # What a hello takes is mostly the work of both sites.
     live: dict[str, Any] = {"rtt_ms": pinged, "score": 1.0, "topics": [], "relay": ""}
-    assert entry_of(Peer(did="did:key:z6Mk", rtt_ms=90.0), live)["rtt_ms"] == told
+    assert build_peer_entry(Peer(did="did:key:z6Mk", rtt_ms=90.0), live)["rtt_ms"] == told

@@ -15,8 +15,8 @@ from node.actors import invocation
 from node.actors.rules.envelope import Envelope
 from node.models import Peer
 from node.peers.rules.delivery import RefusedThere, Unreachable
-from node.peers.selectors.sightings import look
-from node.peers.services.peers import peer_learn
+from node.peers.selectors.live_status import take_network_snapshot
+from node.peers.services.peers import upsert_peer
 from tests.unit.node.doorway import Sender, house
 from tests.unit.node.host_seen import host_sees, seen_of, sites_make
 from tests.unit.node.other_site import ADDRESS, Other, reachable
@@ -52,7 +52,7 @@ def test_this_site_says_who_and_where_it_is(here):
 
 
 def test_known_sites_are_listed_for_who_may_see_them(here, there):
-    peer_learn(there.record(), Peer.Via.JOINED)
+    upsert_peer(there.record(), Peer.Via.JOINED)
     (row,) = invoke(here.root, LIST)["Peers"]
     assert (row["did"], row["host"], row["state"], row["known_by"]) == (
         there.did,
@@ -75,7 +75,7 @@ def test_rest_says_of_a_site_what_the_pages_say(here):
     (peer,) = peers = sites_make(1)
     client = Client(headers={"authorization": f"Bearer {token_create(here.root.user, 'test')}"})
     with host_sees(seen_of(peers)):
-        expected = look().of(peer)
+        expected = take_network_snapshot().build_peer_status(peer)
         said = client.get(f"/api/v1/peers/{peer.did}").json()
         assert client.get("/api/v1/peers/").json()["items"] == [said]
     for name in ("state", "evidence", "way", "relay", "topics", "score", "rtt_ms"):
@@ -98,7 +98,7 @@ def test_ping_says_the_time_or_what_is_wrong(here, there):
     assert invoke(here.root, PING, Host=here.node.identity.did)["Error"] == "cannot ping self"
     assert "no address" in invoke(here.root, PING, Host=there.did)["Error"]
     assert invoke(here.root, PING, Host=ADDRESS)["RTT"] >= 0
-    peer_learn(there.record(), Peer.Via.JOINED)
+    upsert_peer(there.record(), Peer.Via.JOINED)
     answer = invoke(here.root, PING, Host=there.did)
     assert isinstance(answer["RTT"], int)
     assert answer["RTT"] - 1 <= answer["RTTMilliseconds"] <= answer["RTT"]
@@ -135,7 +135,7 @@ def test_an_envelope_of_somebody_else_is_carried_as_it_is(here, there):
 
 
 def test_a_broadcast_goes_to_every_known_site(here, there):
-    peer_learn(there.record(), Peer.Via.JOINED)
+    upsert_peer(there.record(), Peer.Via.JOINED)
     (reply,) = invoke(here.root, BROADCAST, Behavior="/broadcast/x", Topic="/t", Payload={"c": 3})["Replies"]
     assert (reply["did"], reply["payload"]) == (there.did, {"Heard": {"c": 3}})
     there.failures = [Unreachable("http", "not there")]

@@ -14,10 +14,10 @@ from capabilities.token.rules.tokens import TokenList
 from node.actors import invocation
 from node.models import Outgoing, Peer, PeerEvent
 from node.outside import OUTSIDE
-from node.peers.rules.delivery import Step, Unreachable
+from node.peers.rules.delivery import DeliveryStep, Unreachable
 from node.peers.services import hello, host, network, outgoing, sending
-from node.peers.services.broadcasts import broadcast
-from node.peers.services.peers import peer_learn
+from node.peers.services.broadcasts import broadcast_to_peers
+from node.peers.services.peers import upsert_peer
 from tests.unit.node.doorway import Sender, content, house
 from tests.unit.node.other_site import ADDRESS, NS, Other, reachable
 
@@ -56,13 +56,13 @@ def invoke(here, path, **payload):
 
 
 def known(other: Other) -> Peer:
-    return peer_learn(other.record(), Peer.Via.JOINED)
+    return upsert_peer(other.record(), Peer.Via.JOINED)
 
 
 def wakes(monkeypatch):
     seen = []
     monkeypatch.setattr(
-        "node.peers.services.hello.wake", lambda task, *args, queue: seen.append((task, args))
+        "node.peers.services.hello.enqueue_on_commit", lambda task, *args, queue: seen.append((task, args))
     )
     return seen
 
@@ -84,7 +84,7 @@ def test_a_new_site_is_connected_by_its_address_and_known_afterwards(here, there
 
 def test_who_connects_by_itself_is_known_once_its_own_hello_is_let_in(here, there, monkeypatch):
     monkeypatch.setattr(OUTSIDE, "network", None)
-    network.greet(there.actor.host)
+    network.greet_connected_peer(there.actor.host)
     assert there.seen[-1].payload()["Record"]["did"]["uri"] == here.node.identity.did
     assert not Peer.objects.exists()
     greets_here(here, there)
@@ -95,9 +95,9 @@ def test_sites_that_never_answered_are_wanted_last(here):
     never, seen = (Other() for _ in range(2))
     for other in (never, seen):
         address = f"/ip4/192.0.2.1/tcp/9000/p2p/{other.actor.host}"
-        peer_learn(other.record(addresses=[address]), Peer.Via.JOINED)
+        upsert_peer(other.record(addresses=[address]), Peer.Via.JOINED)
     Peer.objects.filter(did=seen.did).update(last_seen_at=timezone.now())
-    assert [peer_id for peer_id, _ in network.peers_to_connect()] == [seen.actor.host, never.actor.host]
+    assert [peer_id for peer_id, _ in network.list_peers_to_connect()] == [seen.actor.host, never.actor.host]
 
 
 def test_all_known_sites_are_told_to_the_host_however_many(here):
@@ -107,7 +107,7 @@ def test_all_known_sites_are_told_to_the_host_however_many(here):
     Peer.objects.bulk_create(
         Peer(did=f"did:key:{number}", addresses=told, via=one.via) for number, told in enumerate(addresses)
     )
-    assert sorted(told for _, told in network.peers_to_connect()) == sorted(map(tuple, addresses))
+    assert sorted(told for _, told in network.list_peers_to_connect()) == sorted(map(tuple, addresses))
 
 
 def test_each_failure_to_connect_says_its_step(here, there):
@@ -121,7 +121,7 @@ def test_each_failure_to_connect_says_its_step(here, there):
     assert "its peer id cannot be read" in why
     assert failed(there.did)[0] == "address"
     assert failed("https://user@there.example")[0] == "address"
-    steps: tuple[Step, ...] = ("resolve", "tls", "answer")
+    steps: tuple[DeliveryStep, ...] = ("resolve", "tls", "answer")
     for step in steps:
         known(there)
         there.failures = [Unreachable(step, f"at {step}", lasting=True)]
@@ -161,13 +161,13 @@ def test_a_hello_that_is_news_is_answered_by_one_of_ours(here, monkeypatch):
 
 def test_what_happens_with_a_site_is_its_history(here, there):
     peer = known(there)
-    hello.greet(peer)
+    hello.greet_peer(peer)
     for _ in range(2):
         there.failures = [Unreachable("answer", "it broke")]
         with pytest.raises(Unreachable):
-            hello.greet(peer)
+            hello.greet_peer(peer)
     there.answer = lambda envelope: {}
-    peer_learn(there.record(addresses=["http://127.0.0.1:8"]), Peer.Via.HELLO)
+    upsert_peer(there.record(addresses=["http://127.0.0.1:8"]), Peer.Via.HELLO)
     kinds = [(event.kind, event.rtt_ms is not None) for event in PeerEvent.objects.order_by("pk")]
     assert kinds == [("hello", True), ("failed", False), ("learned", False)]
     assert "http://127.0.0.1:8" in PeerEvent.objects.latest("pk").text
@@ -185,11 +185,13 @@ def test_a_blocked_site_is_refused_with_words_and_neither_asked_nor_greeted(here
     seen = len(there.seen)
     for name in (there.did, "there", ADDRESS):
         with pytest.raises(Refusal) as held:
-            sending.ask(sending.destination(name), "/x", None)
+            sending.invoke_peer(sending.resolve_peer_destination(name), "/x", None)
         assert held.value.code == "peer_blocked"
-    assert broadcast("/broadcast/x", "/t", None, timeout_s=1.0) == []
-    outgoing.revocation_out([there.token("did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/x")])
-    assert outgoing.due(timezone.now()) == []
+    assert broadcast_to_peers("/broadcast/x", "/t", None, timeout_s=1.0) == []
+    outgoing.enqueue_revocations(
+        [there.token("did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/x")]
+    )
+    assert outgoing.list_peers_with_due_messages(timezone.now()) == []
     assert len(there.seen) == seen
     with pytest.raises(Refusal):
         invoke(here, BLOCK, DID=there.did)
@@ -207,7 +209,7 @@ def test_a_blocked_site_is_refused_with_words_and_neither_asked_nor_greeted(here
 def test_who_is_blocked_takes_no_other_site_along(here, there):
     """A site says itself which nodes it has, and may name anybody's."""
     innocent = Other(name="innocent")
-    peer_learn(there.record(peers={innocent.actor.host: innocent.did}), Peer.Via.JOINED)
+    upsert_peer(there.record(peers={innocent.actor.host: innocent.did}), Peer.Via.JOINED)
     assert "DID" in greets_here(here, innocent)
     invoke(here, BLOCK, DID=there.did)
     assert greets_here(here, there)["type"].endswith("peer_blocked")
@@ -218,21 +220,21 @@ def test_what_could_not_be_delivered_stays_until_somebody_looks_at_it(here, ther
     peer = known(there)
     issuer = Other()
     token = issuer.token("did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK", "/x")
-    outgoing.revocation_out([token])
+    outgoing.enqueue_revocations([token])
     there.failures = [Unreachable("connect", "no connection", again=True)]
-    outgoing.deliver(peer)
+    outgoing.deliver_outgoing(peer)
     later = timezone.now() + timedelta(days=400)
-    assert outgoing.due(later) == []
+    assert outgoing.list_peers_with_due_messages(later) == []
     (entry,) = invoke(here, OUTGOING, State="undelivered")["Messages"]
     assert (entry["did"], entry["why"], entry["tries"]) == (there.did, "no connection", 1)
     assert entry["ended_at"]
     assert invoke(here, OUTGOING, State="waiting")["Messages"] == []
-    outgoing.send_now(peer)
-    assert outgoing.due(timezone.now()) == []
+    outgoing.flush_outgoing(peer)
+    assert outgoing.list_peers_with_due_messages(timezone.now()) == []
     assert invoke(here, f"{OUTGOING}/again", ID=entry["id"]) == {"OK": True}
-    assert outgoing.due(timezone.now()) == [peer]
+    assert outgoing.list_peers_with_due_messages(timezone.now()) == [peer]
     there.answer = lambda envelope: {"OK": True}
-    assert outgoing.deliver(peer) == 1
+    assert outgoing.deliver_outgoing(peer) == 1
     with pytest.raises(Refusal) as gone:
         invoke(here, f"{OUTGOING}/again", ID=entry["id"])
     assert gone.value.status == 404
@@ -247,7 +249,7 @@ def test_nothing_is_sent_again_that_nobody_needs_and_what_is_discarded_is_gone(h
         peer=peer, key="k", behavior=outgoing.REVOKE, payload=old.document(), expires_at=timezone.now()
     )
     assert TokenList((old,)).tokens
-    outgoing.due(timezone.now() + timedelta(seconds=1))
+    outgoing.list_peers_with_due_messages(timezone.now() + timedelta(seconds=1))
     while time.time_ns() <= old.expires_ns:
         time.sleep(0.05)
     with pytest.raises(Refusal, match="nobody needs"):
@@ -263,7 +265,7 @@ def test_other_messages_go_one_by_one_after_their_own_behavior(here, there):
         Outgoing.objects.create(
             peer=peer, key=f"n{n}", behavior="/x/notice", payload={"n": n}, expires_at=ends
         )
-    assert outgoing.deliver(peer) == 2
+    assert outgoing.deliver_outgoing(peer) == 2
     assert [(one.behavior, one.payload()) for one in there.seen] == [
         ("/x/notice", {"n": n}) for n in range(2)
     ]
@@ -271,9 +273,9 @@ def test_other_messages_go_one_by_one_after_their_own_behavior(here, there):
 
 def test_of_a_large_network_some_say_hello_to_everybody_each_time(monkeypatch):
     members: dict[str, dict[str, str]] = {}
-    monkeypatch.setattr(host, "members", lambda: members)
+    monkeypatch.setattr(host, "fetch_network_members", lambda: members)
     members |= {str(number): {} for number in range(NUMBERS.p2p_gossip_hellos)}
-    assert all(network.announce_is_due() for _ in range(200))
+    assert all(network.is_announcement_due() for _ in range(200))
     members |= {str(number): {} for number in range(100 * NUMBERS.p2p_gossip_hellos)}
-    turns = sum(network.announce_is_due() for _ in range(5_000))
+    turns = sum(network.is_announcement_due() for _ in range(5_000))
     assert 10 < turns < 120

@@ -18,7 +18,7 @@ from capabilities.token.revocations import accept_revocations
 from capabilities.token.rules.tokens import Token, TokenList, issue_revocation
 from node.actors import invocation
 from node.actors.rules.envelope import Envelope
-from node.network.admission import REVOCATION, Admission, Limits, Verdict
+from node.network.admission import REVOCATION, AdmissionLimits, GossipAdmission, GossipVerdict
 from node.outside import OUTSIDE
 from node.peers.services import revocations as revoking
 from node.peers.services.outgoing import REVOKE
@@ -64,7 +64,7 @@ def here():
 def woken(monkeypatch):
     seen: list[tuple[list[str], float]] = []
     monkeypatch.setattr(
-        revoking, "wake", lambda task, keys, *, queue, after_s=0.0: seen.append((keys, after_s))
+        revoking, "enqueue_on_commit", lambda task, keys, *, queue, after_s=0.0: seen.append((keys, after_s))
     )
     return seen
 
@@ -99,7 +99,7 @@ def test_what_is_told_is_taken_in_by_who_hears_it(here, topic):
     tokens = [revoked_by(Other()) for _ in range(3)]
     accept_revocations(tokens)
     keys = [token.key for token in tokens]
-    assert revoking.revocations_tell(keys) == 3
+    assert revoking.gossip_revocations(keys) == 3
     assert len(topic.told) == 1
     assert topic.keys() == keys
     topic.told[0].verify()
@@ -110,14 +110,14 @@ def test_what_was_heard_there_is_not_told_again(here, topic):
     token = revoked_by(Other())
     SiteCalls(lambda addresses: None).gossip(gossip(token).to_json(), "12D3KooWx")
     assert Anchor.objects.filter(kind=Anchor.Kind.REVOKE, key=token.key).exists()
-    assert revoking.revocations_tell([token.key]) == 0
+    assert revoking.gossip_revocations([token.key]) == 0
     assert topic.told == []
 
 
 def test_what_is_told_once_is_not_told_again(here, topic):
     token = revoked_by(Other())
     accept_revocations([token])
-    assert [revoking.revocations_tell([token.key]) for _ in range(2)] == [1, 0]
+    assert [revoking.gossip_revocations([token.key]) for _ in range(2)] == [1, 0]
 
 
 def test_what_came_from_a_stranger_is_neither_taken_in_nor_kept_from_others(here, topic):
@@ -126,28 +126,30 @@ def test_what_came_from_a_stranger_is_neither_taken_in_nor_kept_from_others(here
     SiteCalls(lambda addresses: None).gossip(stranger.to_json(), "12D3KooWx")
     assert not Anchor.objects.filter(key=token.key).exists()
     accept_revocations([token])
-    assert revoking.revocations_tell([token.key]) == 1
+    assert revoking.gossip_revocations([token.key]) == 1
 
 
 def judged(envelope: Envelope):
-    return Admission(Envelopes(), Limits()).judge("peer", REVOCATION, envelope.to_json(), time.time())
+    return GossipAdmission(Envelopes(), AdmissionLimits()).judge_message(
+        "peer", REVOCATION, envelope.to_json(), time.time()
+    )
 
 
 def test_a_forged_one_is_rejected_where_it_comes_in_and_goes_no_further(here):
     good = revoked_by(Other())
-    assert judged(gossip(good)).verdict is Verdict.ACCEPT
+    assert judged(gossip(good)).verdict is GossipVerdict.ACCEPT
     forged = replace(good, issuer=Other().did)
     found = judged(gossip(good, forged))
-    assert (found.verdict, found.check) == (Verdict.REJECT, "content")
+    assert (found.verdict, found.check) == (GossipVerdict.REJECT, "content")
     grant = Other().token(SUBJECT, "/public")
     assert "not a revocation" in judged(gossip(grant)).message
 
 
 def test_more_than_fit_are_told_in_several(here, topic, monkeypatch):
-    monkeypatch.setattr(revoking, "MOST", 2)
+    monkeypatch.setattr(revoking, "BATCH_MAX", 2)
     tokens = [revoked_by(Other()) for _ in range(5)]
     accept_revocations(tokens)
-    assert revoking.revocations_tell([token.key for token in tokens]) == 5
+    assert revoking.gossip_revocations([token.key for token in tokens]) == 5
     assert len(topic.told) == 3
     assert sorted(topic.keys()) == sorted(token.key for token in tokens)
 

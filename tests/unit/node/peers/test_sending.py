@@ -14,10 +14,10 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from node.models import Peer, PeerEvent
-from node.peers.rules.addresses import AddressRecord, pinned
-from node.peers.rules.delivery import Carried, RefusedThere, Unreachable
+from node.peers.rules.addresses import AddressRecord, append_certificate_pin
+from node.peers.rules.delivery import RefusedThere, ResponseBytes, Unreachable
 from node.peers.services import sending
-from node.peers.services.peers import peer_learn
+from node.peers.services.peers import upsert_peer
 from tests.support.tls_proxy import tls_proxy
 from tests.unit.node.doorway import house
 from tests.unit.node.other_site import ADDRESS, Other, reachable
@@ -62,13 +62,13 @@ def only_pauses_take_time(monkeypatch):
 
 
 def known(other: Other) -> Peer:
-    return peer_learn(other.record(), Peer.Via.JOINED)
+    return upsert_peer(other.record(), Peer.Via.JOINED)
 
 
 def test_a_known_site_answers_and_is_noted(there):
     peer = known(there)
     for name in (there.did, there.actor.host, "there", str(there.actor), ADDRESS):
-        answer = sending.ask(sending.destination(name), "/test/x", {"a": 1})
+        answer = sending.invoke_peer(sending.resolve_peer_destination(name), "/test/x", {"a": 1})
         assert (answer.payload, answer.did, answer.address) == ({"Heard": {"a": 1}}, there.did, ADDRESS)
     peer.refresh_from_db()
     assert (peer.state, peer.used_address, peer.last_error) == ("reachable", ADDRESS, "")
@@ -77,17 +77,17 @@ def test_a_known_site_answers_and_is_noted(there):
 def test_who_is_not_known_has_no_address(here):
     stranger = Other()
     with pytest.raises(Unreachable) as missing:
-        sending.destination(stranger.did)
+        sending.resolve_peer_destination(stranger.did)
     assert missing.value.step == "address"
     assert "join" in missing.value.hint
     for nonsense in ("", "nobody", "did:key:nonsense", "{}x", '{"id": 1}'):
         with pytest.raises(Refusal):
-            sending.destination(nonsense)
+            sending.resolve_peer_destination(nonsense)
 
 
 def test_the_site_itself_is_not_asked_as_its_own_node(here):
     with pytest.raises(Refusal) as refused:
-        sending.ask(sending.destination(here.node.identity.did), "/test/echo", {})
+        sending.invoke_peer(sending.resolve_peer_destination(here.node.identity.did), "/test/echo", {})
     assert refused.value.code == "own_site"
 
 
@@ -97,7 +97,7 @@ def test_a_no_from_there_says_what_is_missing(there):
 
     there.answer = no
     with pytest.raises(RefusedThere) as refused:
-        sending.ask(sending.of_peer(known(there)), "/x", {})
+        sending.invoke_peer(sending.build_peer_destination(known(there)), "/x", {})
     assert (refused.value.code, refused.value.status) == ("not_authorized", 403)
     assert refused.value.members["capability"] == "/x"
     assert refused.value.members["signed"] is True
@@ -108,7 +108,7 @@ def test_an_answer_of_somebody_else_is_none(there):
     peer = known(there)
     there.key = PrivateKey.generate()
     with pytest.raises(Unreachable, match="somebody else answers"):
-        sending.ask(sending.of_peer(peer), "/x", {})
+        sending.invoke_peer(sending.build_peer_destination(peer), "/x", {})
     assert Peer.objects.get().state == "unreachable"
 
 
@@ -118,15 +118,15 @@ def test_what_was_not_handled_is_sent_again_and_nothing_else(there, only_pauses_
         Unreachable("connect", "no connection", again=True),
         Unreachable("http", "503", again=True),
     ]
-    assert sending.ask(sending.of_peer(peer), "/x", {}).payload == {"Heard": {}}
+    assert sending.invoke_peer(sending.build_peer_destination(peer), "/x", {}).payload == {"Heard": {}}
     there.failures = [Unreachable("answer", "it did not answer")]
     with pytest.raises(Unreachable) as lost:
-        sending.ask(sending.of_peer(peer), "/x", {})
+        sending.invoke_peer(sending.build_peer_destination(peer), "/x", {})
     assert (lost.value.code, lost.value.status) == ("no_answer", 504)
     assert len(there.seen) == 1
     there.failures = [Unreachable("connect", "no connection", again=True)] * 100
     with pytest.raises(Unreachable):
-        sending.ask(sending.of_peer(peer), "/x", {}, timeout_s=1.0)
+        sending.invoke_peer(sending.build_peer_destination(peer), "/x", {}, timeout_s=1.0)
     assert 90 < len(there.failures) < 98
 
 
@@ -136,48 +136,50 @@ def test_a_try_cut_short_by_the_end_hides_nothing_of_what_is_wrong(there):
         *[Unreachable("connect", "it took more than 0.1 s", again=True)] * 20,
     ]
     with pytest.raises(Unreachable, match="another peer answers there") as found:
-        sending.ask(sending.of_peer(known(there)), "/x", {}, timeout_s=1.0)
+        sending.invoke_peer(sending.build_peer_destination(known(there)), "/x", {}, timeout_s=1.0)
     assert found.value.step == "tls"
 
 
 def test_tries_go_on_until_the_message_expires_with_uneven_pauses(there, only_pauses_take_time):
     there.failures = [Unreachable("connect", "no connection", again=True)] * 4
-    assert sending.ask(sending.of_peer(known(there)), "/x", {}, timeout_s=8.0).payload == {"Heard": {}}
-    pauses = [[sending.pause_before(attempt) for attempt in range(12)] for _ in range(20)]
+    assert sending.invoke_peer(
+        sending.build_peer_destination(known(there)), "/x", {}, timeout_s=8.0
+    ).payload == {"Heard": {}}
+    pauses = [[sending.compute_send_backoff_s(attempt) for attempt in range(12)] for _ in range(20)]
     assert all(0.125 <= series[0] <= 0.25 and 2.5 <= series[11] <= 5.0 for series in pauses)
     assert len({series[3] for series in pauses}) > 1
 
 
 def test_an_address_that_cannot_work_is_given_up_at_once(there, monkeypatch):
-    peer = peer_learn(there.record(addresses=["http://127.0.0.1:1", ADDRESS]), Peer.Via.JOINED)
+    peer = upsert_peer(there.record(addresses=["http://127.0.0.1:1", ADDRESS]), Peer.Via.JOINED)
     there.failures = [Unreachable("tls", "another certificate", again=True, lasting=True)]
-    assert sending.ask(sending.of_peer(peer), "/x", {}).address == ADDRESS
+    assert sending.invoke_peer(sending.build_peer_destination(peer), "/x", {}).address == ADDRESS
     rounds: list[int] = []
 
     def pause(attempt):
         rounds.append(attempt)
         return 0.1
 
-    monkeypatch.setattr(sending, "pause_before", pause)
+    monkeypatch.setattr(sending, "compute_send_backoff_s", pause)
     there.failures = [Unreachable("resolve", "no such name", again=True, lasting=True)] * 2
     with pytest.raises(Unreachable) as nowhere:
-        sending.ask(sending.of_peer(peer), "/x", {})
+        sending.invoke_peer(sending.build_peer_destination(peer), "/x", {})
     assert nowhere.value.step == "resolve"
     assert rounds == [0]
 
 
 def test_the_next_address_is_tried(there):
-    peer = peer_learn(there.record(addresses=["http://127.0.0.1:1", ADDRESS]), Peer.Via.JOINED)
+    peer = upsert_peer(there.record(addresses=["http://127.0.0.1:1", ADDRESS]), Peer.Via.JOINED)
     there.failures = [Unreachable("connect", "no connection", again=True)]
-    assert sending.ask(sending.of_peer(peer), "/x", {}).address == ADDRESS
+    assert sending.invoke_peer(sending.build_peer_destination(peer), "/x", {}).address == ADDRESS
     peer.refresh_from_db()
-    assert sending.of_peer(peer).addresses[0] == ADDRESS
+    assert sending.build_peer_destination(peer).addresses[0] == ADDRESS
 
 
 def test_an_older_record_replaces_no_newer_one(there):
     old, new = there.record(name="old"), there.record(name="new")
-    peer_learn(new, Peer.Via.JOINED)
-    peer_learn(old, Peer.Via.HELLO)
+    upsert_peer(new, Peer.Via.JOINED)
+    upsert_peer(old, Peer.Via.HELLO)
     assert Peer.objects.get().name == "new"
 
 
@@ -215,7 +217,7 @@ def http(status: str, body: bytes = b"", *headers: str) -> bytes:
 
 def failure(address: str, timeout_s: float = PATIENCE_S) -> Unreachable:
     with pytest.raises(Unreachable) as found:
-        Https().carry(b"{}", address, "invoke", timeout_s, PATIENCE_S)
+        Https().send_envelope(b"{}", address, "invoke", timeout_s, PATIENCE_S)
     return found.value
 
 
@@ -227,7 +229,7 @@ def test_each_step_that_fails_is_named():
     assert (refused.step, refused.again) == ("connect", True)
     assert refused.detail.endswith("cannot be reached: no connection (Connection refused)")
     with pytest.raises(Refusal, match="plain HTTP"):
-        Https().carry(b"{}", "http://192.0.2.1", "invoke", 1.0, 3.0)
+        Https().send_envelope(b"{}", "http://192.0.2.1", "invoke", 1.0, 3.0)
 
 
 @pytest.mark.parametrize(
@@ -270,7 +272,7 @@ def test_a_certificate_counts_when_its_authority_does(tmp_path, monkeypatch):
         address = f"https://localhost:{proxy.port}"
         assert failure(address).step == "tls"
         monkeypatch.setenv("DMS_PEER_CA", str(proxy.certificate))
-        assert Https().carry(b"{}", address, "invoke", PATIENCE_S, PATIENCE_S) == b"{}"
+        assert Https().send_envelope(b"{}", address, "invoke", PATIENCE_S, PATIENCE_S) == b"{}"
         assert failure(f"https://127.0.0.1:{proxy.port}").step == "tls"
     served.close()
 
@@ -278,20 +280,30 @@ def test_a_certificate_counts_when_its_authority_does(tmp_path, monkeypatch):
 def test_an_answer_knows_the_address_from_which_it_came():
     served = Served(http("200 OK", b"{}"))
     try:
-        answer = Https().carry(b"{}", f"http://localhost:{served.port}", "invoke", PATIENCE_S, PATIENCE_S)
+        answer = Https().send_envelope(
+            b"{}", f"http://localhost:{served.port}", "invoke", PATIENCE_S, PATIENCE_S
+        )
     finally:
         served.close()
     assert (answer.host, answer.source) == ("localhost", "127.0.0.1")
 
 
 def test_only_the_sites_own_signed_answer_shows_where_it_is(there, monkeypatch):
-    peer, signed = known(there), there.carry
-    monkeypatch.setattr(there, "carry", lambda *given: Carried.of(Other().carry(*given), "nas", "10.0.0.9"))
+    peer, signed = known(there), there.send_envelope
+    monkeypatch.setattr(
+        there,
+        "send_envelope",
+        lambda *given: ResponseBytes.from_origin(Other().send_envelope(*given), "nas", "10.0.0.9"),
+    )
     with pytest.raises(Unreachable, match="somebody else answers"):
-        sending.ask(sending.of_peer(peer), "/test/x", {})
+        sending.invoke_peer(sending.build_peer_destination(peer), "/test/x", {})
     assert Peer.objects.get().answered_from == ""
-    monkeypatch.setattr(there, "carry", lambda *given: Carried.of(signed(*given), "Lab.example", "10.0.0.5"))
-    sending.ask(sending.of_peer(peer), "/test/x", {})
+    monkeypatch.setattr(
+        there,
+        "send_envelope",
+        lambda *given: ResponseBytes.from_origin(signed(*given), "Lab.example", "10.0.0.5"),
+    )
+    sending.invoke_peer(sending.build_peer_destination(peer), "/test/x", {})
     assert list(Peer.objects.values_list("answered_as", "answered_from")) == [("lab.example", "10.0.0.5")]
 
 
@@ -301,7 +313,7 @@ def test_an_unsigned_no_is_told_as_such():
     )
     try:
         with pytest.raises(RefusedThere) as refused:
-            Https().carry(b"{}", f"http://127.0.0.1:{served.port}", "invoke", PATIENCE_S, PATIENCE_S)
+            Https().send_envelope(b"{}", f"http://127.0.0.1:{served.port}", "invoke", PATIENCE_S, PATIENCE_S)
     finally:
         served.close()
     assert (refused.value.code, refused.value.members["signed"]) == ("unknown_receiver", False)
@@ -313,10 +325,12 @@ def test_a_certificate_that_the_site_made_itself_counts_by_its_fingerprint(tmp_p
         proxy.upstream = ("127.0.0.1", served.port)
         address = f"https://127.0.0.1:{proxy.port}"
         assert (
-            Https().carry(b"{}", pinned(address, proxy.fingerprint), "invoke", PATIENCE_S, PATIENCE_S)
+            Https().send_envelope(
+                b"{}", append_certificate_pin(address, proxy.fingerprint), "invoke", PATIENCE_S, PATIENCE_S
+            )
             == b"{}"
         )
-        wrong = failure(pinned(address, "0" * 64))
+        wrong = failure(append_certificate_pin(address, "0" * 64))
         assert (wrong.step, wrong.lasting) == ("tls", True)
         assert "the one in its signed record is 0000" in wrong.detail
         assert "newer record" in wrong.detail
@@ -326,16 +340,17 @@ def test_a_certificate_that_the_site_made_itself_counts_by_its_fingerprint(tmp_p
 def test_a_changed_certificate_counts_with_a_newer_signed_record_only(there):
     first, second = "1" * 64, "2" * 64
     old = there.record(tls=first)
-    peer = peer_learn(old, Peer.Via.JOINED)
-    assert (peer.pin, sending.of_peer(peer).certificate) == (first, first)
+    peer = upsert_peer(old, Peer.Via.JOINED)
+    assert (peer.pin, sending.build_peer_destination(peer).certificate) == (first, first)
     newer = there.record(tls=second)
     altered = newer.document() | {"tls": "3" * 64}
     with pytest.raises(Refusal, match="signature"):
         AddressRecord.parse(altered, now_ns=time.time_ns())
     assert (
-        peer_learn(AddressRecord.parse(newer.document(), now_ns=time.time_ns()), Peer.Via.HELLO).pin == second
+        upsert_peer(AddressRecord.parse(newer.document(), now_ns=time.time_ns()), Peer.Via.HELLO).pin
+        == second
     )
-    peer_learn(old, Peer.Via.HELLO)
+    upsert_peer(old, Peer.Via.HELLO)
     assert Peer.objects.get().pin == second
     assert "2222" in PeerEvent.objects.latest("pk").text
     with pytest.raises(Refusal, match="not a SHA-256"):
@@ -344,37 +359,39 @@ def test_a_changed_certificate_counts_with_a_newer_signed_record_only(there):
 
 def test_the_pin_goes_with_the_address_to_the_transport(there, monkeypatch):
     seen: list[str] = []
-    carry = there.carry
+    carry = there.send_envelope
 
     def watched(data: bytes, address: str, verb: str, timeout_s: float, connect_s: float) -> bytes:
         seen.append(address)
         answer: bytes = carry(data, address, verb, timeout_s, connect_s)
         return answer
 
-    monkeypatch.setattr(there, "carry", watched)
-    peer = peer_learn(there.record(tls="1" * 64, addresses=["https://127.0.0.1:7"]), Peer.Via.JOINED)
-    assert sending.ask(sending.of_peer(peer), "/x", None).address == "https://127.0.0.1:7"
+    monkeypatch.setattr(there, "send_envelope", watched)
+    peer = upsert_peer(there.record(tls="1" * 64, addresses=["https://127.0.0.1:7"]), Peer.Via.JOINED)
+    assert (
+        sending.invoke_peer(sending.build_peer_destination(peer), "/x", None).address == "https://127.0.0.1:7"
+    )
     assert seen == ["https://127.0.0.1:7#sha256=" + "1" * 64]
 
 
 def test_what_was_reached_over_a_connection_keeps_an_address_that_can_be_dialled(here, there):
     own = f"/ip4/192.0.2.1/tcp/9000/p2p/{there.actor.host}"
-    peer = peer_learn(there.record(addresses=["https://127.0.0.1:7", own]), Peer.Via.HELLO)
-    sending.ask(sending.Destination(there.actor, (f"/p2p/{there.actor.host}",), peer), "/x", None)
+    peer = upsert_peer(there.record(addresses=["https://127.0.0.1:7", own]), Peer.Via.HELLO)
+    sending.invoke_peer(sending.Destination(there.actor, (f"/p2p/{there.actor.host}",), peer), "/x", None)
     peer.refresh_from_db()
     assert (peer.used_address, peer.way) == (own, "libp2p")
 
 
 def test_the_next_try_begins_elsewhere_than_where_no_answer_came(here, there):
     own = f"/ip4/192.0.2.1/tcp/9000/p2p/{there.actor.host}"
-    peer = peer_learn(there.record(addresses=["https://127.0.0.1:7", own]), Peer.Via.HELLO)
+    peer = upsert_peer(there.record(addresses=["https://127.0.0.1:7", own]), Peer.Via.HELLO)
     assert (
-        sending.ask(sending.Destination(there.actor, tuple(peer.addresses), peer), "/x", None).address
+        sending.invoke_peer(sending.Destination(there.actor, tuple(peer.addresses), peer), "/x", None).address
         == "https://127.0.0.1:7"
     )
     there.failures = [Unreachable("answer", "silence", address="https://127.0.0.1:7")]
     with pytest.raises(Unreachable):
-        sending.ask(sending.Destination(there.actor, tuple(peer.addresses), peer), "/x", None)
+        sending.invoke_peer(sending.Destination(there.actor, tuple(peer.addresses), peer), "/x", None)
     assert Peer.objects.get().used_address == own
 
 
@@ -396,7 +413,7 @@ def test_a_kept_connection_to_a_vanished_machine_ends_before_the_message_expires
     transport, address, link = kept
     link.setsockopt(socket.IPPROTO_IP, IP_MINTTL, 255)
     with pytest.raises(Unreachable, match="did not answer") as lost:
-        transport.carry(b"{}", address, "invoke", PATIENCE_S, PATIENCE_S)
+        transport.send_envelope(b"{}", address, "invoke", PATIENCE_S, PATIENCE_S)
     assert f"within {PATIENCE_S:.0f} s" not in lost.value.detail
     assert not lost.value.again
 
@@ -404,4 +421,4 @@ def test_a_kept_connection_to_a_vanished_machine_ends_before_the_message_expires
 def test_a_site_that_is_only_slow_gets_all_the_time_of_the_message(kept):
     transport, address, _ = kept
     with pytest.raises(Unreachable, match="did not answer within 2 s"):
-        transport.carry(b"{}", address, "invoke", 2.0, PATIENCE_S)
+        transport.send_envelope(b"{}", address, "invoke", 2.0, PATIENCE_S)

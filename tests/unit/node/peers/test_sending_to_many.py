@@ -14,9 +14,9 @@ from node.models import Peer
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.services import parallel, sending
-from node.peers.services.broadcasts import broadcast
-from node.peers.services.peers import peer_learn, peer_seen
-from node.peers.services.sending import Answer, Ask, ask_many, of_peer
+from node.peers.services.broadcasts import broadcast_to_peers
+from node.peers.services.peers import record_peer_seen, upsert_peer
+from node.peers.services.sending import PeerRequest, PeerResponse, ask_many, build_peer_destination
 from tests.unit.node.doorway import house
 from tests.unit.node.other_site import Other
 
@@ -31,11 +31,13 @@ class Street:
         self.gate: threading.Barrier | None = None
         self.connections: set[bool] = set()
 
-    def carry(self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float) -> bytes:
+    def send_envelope(
+        self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float
+    ) -> bytes:
         site = self.sites[int(address.rpartition(":")[2])]
         if self.gate is not None:
             self.gate.wait(timeout=30.0)
-        answer = site.carry(envelope, address, verb, timeout_s, connect_s)
+        answer = site.send_envelope(envelope, address, verb, timeout_s, connect_s)
         self.connections.add(connections["default"].connection is not None)
         return answer
 
@@ -44,7 +46,7 @@ class Street:
 
     def known(self) -> list[Peer]:
         return [
-            peer_learn(site.record(addresses=[f"http://127.0.0.1:{i}"]), Peer.Via.JOINED)
+            upsert_peer(site.record(addresses=[f"http://127.0.0.1:{i}"]), Peer.Via.JOINED)
             for i, site in enumerate(self.sites)
         ]
 
@@ -64,10 +66,10 @@ def no(envelope):
 
 def test_all_are_asked_at_the_same_time_and_no_thread_keeps_a_connection(street):
     street.gate = threading.Barrier(6)
-    asks = [Ask(peer, "/x", {"n": i}) for i, peer in enumerate(street.known())]
+    asks = [PeerRequest(peer, "/x", {"n": i}) for i, peer in enumerate(street.known())]
     found = dict(ask_many(asks, timeout_s=30.0))
     assert set(found) == set(asks)
-    assert all(isinstance(answer, Answer) for answer in found.values())
+    assert all(isinstance(answer, PeerResponse) for answer in found.values())
     assert street.connections == {False}
     assert {peer.state for peer in Peer.objects.all()} == {"reachable"}
 
@@ -81,7 +83,7 @@ def test_answers_come_as_they_arrive_and_each_failure_says_why(street):
     street.sites[3].failures = [Unreachable("connect", "no connection", again=True)] * 100
     Peer.objects.filter(pk=peers[4].pk).update(addresses=[])
     peers[4].refresh_from_db()
-    asks = [Ask(peer, "/x") for peer in peers]
+    asks = [PeerRequest(peer, "/x") for peer in peers]
     # Enough for those that answer, however busy the machine is; the one that is held takes all of it.
     ends = {asks.index(one): end for one, end in ask_many(asks, timeout_s=6.0)}
     order = list(ends)
@@ -95,7 +97,7 @@ def test_answers_come_as_they_arrive_and_each_failure_says_why(street):
         "connect",
         "address",
     ]
-    assert isinstance(ends[5], Answer)
+    assert isinstance(ends[5], PeerResponse)
     assert Peer.objects.get(pk=peers[3].pk).state == "unreachable"
 
 
@@ -103,8 +105,8 @@ def test_whoever_has_enough_waits_for_no_one(street):
     held = threading.Event()
     street.sites[0].answer = lambda envelope: held.wait(20.0) or {}
     begin = time.monotonic()
-    for _one, end in ask_many([Ask(peer, "/x") for peer in street.known()], timeout_s=20.0):
-        if isinstance(end, Answer):
+    for _one, end in ask_many([PeerRequest(peer, "/x") for peer in street.known()], timeout_s=20.0):
+        if isinstance(end, PeerResponse):
             break
     assert time.monotonic() - begin < 20.0  # which the one that is held takes
     held.set()
@@ -119,7 +121,7 @@ def test_what_has_come_while_the_one_before_was_taken_counts_when_the_time_is_ov
     monkeypatch.setattr(parallel, "as_completed", over)
     held = threading.Event()
     work = [lambda: "first", lambda: "second", lambda: str(held.wait(30.0))]
-    found = {index: done and done.result() for index, done in parallel.at_once(work, 30.0)}
+    found = {index: done and done.result() for index, done in parallel.run_concurrently(work, 30.0)}
     held.set()
     assert found == {0: "first", 1: "second", 2: None}
 
@@ -131,9 +133,9 @@ def test_many_askers_at_once_do_not_mix_their_answers(street):
 
     def asker(number):
         try:
-            asks = [Ask(peer, "/x", {"n": [number, i]}) for i, peer in enumerate(peers)]
+            asks = [PeerRequest(peer, "/x", {"n": [number, i]}) for i, peer in enumerate(peers)]
             found = ask_many(asks, timeout_s=10.0)
-            return all(isinstance(end, Answer) and end.payload == one.payload for one, end in found)
+            return all(isinstance(end, PeerResponse) and end.payload == one.payload for one, end in found)
         finally:
             connections.close_all()
 
@@ -146,7 +148,7 @@ def test_a_broadcast_is_at_all_sites_at_once_and_tells_how_it_ended(street):
     street.gate = threading.Barrier(6)
     street.sites[1].answer = no
     street.sites[2].failures = [Unreachable("answer", "the connection broke")]
-    entries = broadcast("/broadcast/x", "/t", {"c": 3}, timeout_s=30.0)
+    entries = broadcast_to_peers("/broadcast/x", "/t", {"c": 3}, timeout_s=30.0)
     assert [entry["did"] for entry in entries] == [peer.did for peer in peers]
     assert [entry["outcome"] for entry in entries] == ["delivered", "refused", "unreachable"] + 3 * [
         "delivered"
@@ -157,10 +159,10 @@ def test_a_broadcast_is_at_all_sites_at_once_and_tells_how_it_ended(street):
 
 def test_a_site_that_answers_all_the_time_is_not_written_each_time(street, django_assert_num_queries):
     peer = street.known()[0]
-    peer_seen(peer, address="http://127.0.0.1:0", rtt_ms=3.0)
+    record_peer_seen(peer, address="http://127.0.0.1:0", rtt_ms=3.0)
     with django_assert_num_queries(0):
-        peer_seen(peer, address="http://127.0.0.1:0", rtt_ms=4.0)
+        record_peer_seen(peer, address="http://127.0.0.1:0", rtt_ms=4.0)
     Peer.objects.filter(pk=peer.pk).update(last_error="lost", last_error_at=peer.last_seen_at)
     peer.refresh_from_db()
-    sending.ask(of_peer(peer), "/x", None)
+    sending.invoke_peer(build_peer_destination(peer), "/x", None)
     assert Peer.objects.get(pk=peer.pk).state == "reachable"

@@ -9,9 +9,9 @@ import pytest
 from capabilities.models import Identity
 from capabilities.services import ensure_peer_identity
 from node.models import Node, Peer
-from node.peers.selectors.names import SiteNames, identity_name, site_name
-from node.peers.services.peers import peer_learn
-from node.peers.services.remote_nodes import node_name
+from node.peers.selectors.names import SiteNames, derive_peer_identity_name, get_site_name
+from node.peers.services.peers import upsert_peer
+from node.peers.services.remote_nodes import choose_remote_node_name
 from tests.unit.node.doorway import House, house
 from tests.unit.node.other_site import Other
 
@@ -25,14 +25,14 @@ def here() -> Iterator[House]:
 
 
 def learned(name: str) -> Peer:
-    return peer_learn(Other(name=name).record(), Peer.Via.JOINED)
+    return upsert_peer(Other(name=name).record(), Peer.Via.JOINED)
 
 
 def test_a_site_is_called_as_it_says_and_by_its_did_where_it_says_nothing(here: House) -> None:
     lab, nameless = learned("lab"), learned("")
-    assert (site_name(lab.did), site_name(nameless.did)) == ("lab", nameless.did)
-    assert (site_name("did:key:zNobody"), site_name("")) == ("did:key:zNobody", "")
-    assert identity_name("did:key:zNobodyKnownHere") == "odyKnownHere"
+    assert (get_site_name(lab.did), get_site_name(nameless.did)) == ("lab", nameless.did)
+    assert (get_site_name("did:key:zNobody"), get_site_name("")) == ("did:key:zNobody", "")
+    assert derive_peer_identity_name("did:key:zNobodyKnownHere") == "odyKnownHere"
 
 
 def test_sites_of_one_name_are_told_apart_and_from_this_one(here: House) -> None:
@@ -42,22 +42,24 @@ def test_sites_of_one_name_are_told_apart_and_from_this_one(here: House) -> None
     assert names.name(one.did) == f"lab (…{one.did[-6:]})"
     assert names.name(other.did) == f"Lab (…{other.did[-6:]})"
     assert names.name(same.did) == f"{own} (…{same.did[-6:]})"
-    assert node_name(Peer(did=other.did, name="lab"), "12D3KooWabcdefghijkl") == "lab abcdefghijkl"
+    assert (
+        choose_remote_node_name(Peer(did=other.did, name="lab"), "12D3KooWabcdefghijkl") == "lab abcdefghijkl"
+    )
 
 
 def test_what_a_site_owns_here_is_owned_by_its_name(here: House) -> None:
     other = Other(name="lab")
-    assert ensure_peer_identity(other.did, identity_name).name == other.did[-12:]
-    peer_learn(other.record(), Peer.Via.HELLO)
+    assert ensure_peer_identity(other.did, derive_peer_identity_name).name == other.did[-12:]
+    upsert_peer(other.record(), Peer.Via.HELLO)
     assert Identity.objects.get(did=other.did).name == "lab"
-    peer_learn(other.record(name="physics"), Peer.Via.HELLO)
+    upsert_peer(other.record(name="physics"), Peer.Via.HELLO)
     assert Identity.objects.get(did=other.did).name == "physics"
     known = learned("chemistry")
-    assert ensure_peer_identity(known.did, identity_name).name == "chemistry"
+    assert ensure_peer_identity(known.did, derive_peer_identity_name).name == "chemistry"
 
 
 def test_no_site_renames_a_person_or_a_node(here: House) -> None:
     other = Other(name="admin")
     Identity.objects.create(did=other.did, kind=Identity.Kind.USER, name="alice")
-    peer_learn(other.record(), Peer.Via.JOINED)
+    upsert_peer(other.record(), Peer.Via.JOINED)
     assert Identity.objects.get(did=other.did).name == "alice"

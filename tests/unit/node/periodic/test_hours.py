@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from node.periodic.hours import Hours
+from node.periodic.hours import WeeklyHours
 
 SATURDAY = datetime(2027, 3, 27, 12, tzinfo=UTC)  # summer time begins in the night after it
 
@@ -26,7 +26,7 @@ SATURDAY = datetime(2027, 3, 27, 12, tzinfo=UTC)  # summer time begins in the ni
     ],
 )
 def test_the_first_period_is_the_present_or_the_next_one(text, first):
-    period = Hours.parse(text, "Europe/Berlin").periods(SATURDAY)[0]
+    period = WeeklyHours.parse(text, "Europe/Berlin").list_periods(SATURDAY)[0]
     assert f"{period.begin:%a %H:%M} {period.end:%a %H:%M}" == first
 
 
@@ -41,7 +41,7 @@ def test_the_first_period_is_the_present_or_the_next_one(text, first):
 )
 def test_wrong_hours_are_refused_with_their_fault(text, told):
     with pytest.raises(Refusal, match=told):
-        Hours.parse(text)
+        WeeklyHours.parse(text)
 
 
 CLOCKS = st.sampled_from(["00:00", "02:10", "02:30", "03:00", "8:00", "24:00", "25:00"])
@@ -54,11 +54,11 @@ SPANS = st.builds(
 def test_any_text_is_refused_or_has_periods_with_breaks_between_them(text, hours):
     moment = SATURDAY + timedelta(hours=hours - 200)
     try:
-        found = Hours.parse(text, "Europe/Berlin")
+        found = WeeklyHours.parse(text, "Europe/Berlin")
     except Refusal as refusal:
         assert refusal.hint
         return
-    periods = found.periods(moment)
+    periods = found.list_periods(moment)
     assert found.words
     assert periods[0].end > moment
     assert all(one.begin < one.end < other.begin for one, other in pairwise(periods))

@@ -50,10 +50,10 @@ def test_a_wrong_recurrence_is_refused_with_its_fault(text, zone, told):
 
 def test_a_time_that_summer_time_skips_or_repeats_is_due_once():
     nightly = Recurrence.parse("30 2 * * *", "Europe/Berlin")
-    assert list(nightly.between(SPRING, SPRING + DAY / 2)) == [SPRING + timedelta(hours=1)]
-    assert list(nightly.between(AUTUMN, AUTUMN + DAY / 2)) == [AUTUMN + timedelta(minutes=30)]
+    assert list(nightly.iter_due_between(SPRING, SPRING + DAY / 2)) == [SPRING + timedelta(hours=1)]
+    assert list(nightly.iter_due_between(AUTUMN, AUTUMN + DAY / 2)) == [AUTUMN + timedelta(minutes=30)]
     second_pass = AUTUMN + timedelta(hours=1, minutes=10)
-    assert nightly.after(second_pass) == AUTUMN + DAY + timedelta(hours=1, minutes=30)
+    assert nightly.compute_next_due(second_pass) == AUTUMN + DAY + timedelta(hours=1, minutes=30)
 
 
 FIELDS = st.sampled_from(["*", "0", "2", "1-3", "*/2", "0,5", "L", "5#2", "mon", "99", "-", "*/0", "²", "5L"])
@@ -67,7 +67,7 @@ def test_any_text_is_refused_or_has_words_and_a_next_time(text):
         assert refusal.hint
     else:
         assert found.words
-        assert found.after(SPRING) > SPRING
+        assert found.compute_next_due(SPRING) > SPRING
 
 
 @given(
@@ -77,6 +77,8 @@ def test_any_text_is_refused_or_has_words_and_a_next_time(text):
 )
 def test_the_due_times_are_the_same_wherever_one_stops_and_goes_on(text, begin, seconds):
     found, cut = Recurrence.parse(text, "Europe/Berlin"), begin + timedelta(seconds=seconds)
-    before = list(found.between(begin, cut))
-    assert [*before, *found.between(cut, begin + DAY)] == list(found.between(begin, begin + DAY))
-    assert found.latest(begin, cut) == max(before, default=None)
+    before = list(found.iter_due_between(begin, cut))
+    assert [*before, *found.iter_due_between(cut, begin + DAY)] == list(
+        found.iter_due_between(begin, begin + DAY)
+    )
+    assert found.find_latest_due(begin, cut) == max(before, default=None)

@@ -17,8 +17,8 @@ from node.machine.services import ledger
 from node.machine.services.ledger import LedgerItem
 from node.models import Node, Volume
 from node.volume import services as volumes
-from node.volume.people import folder_name, keeper
-from node.volume.rules import charged, settled
+from node.volume.person_keys import build_keeper_id, derive_keeper_folder
+from node.volume.rules import compute_settled_bytes, distribute_volume_charges
 from tests.unit.node.machines import GIB, make_node
 
 MIB = 1 << 20
@@ -29,26 +29,29 @@ charges = st.dictionaries(st.sampled_from("abcd"), st.integers(-100, 1_000), min
 def test_what_a_volume_grows_by_is_charged_once(
     change: int, before: dict[str, int], written: dict[str, int]
 ) -> None:
-    after = charged(change, before, written)
+    after = distribute_volume_charges(change, before, written)
     assert sum(after.values()) - sum(before.values()) == change
     assert after.keys() == before.keys()
 
 
 def test_who_reads_beside_a_writer_pays_for_nobody() -> None:
-    assert charged(500, {"reader": 0, "writer": 0}, {"reader": 0, "writer": 700}) == {
+    assert distribute_volume_charges(500, {"reader": 0, "writer": 0}, {"reader": 0, "writer": 700}) == {
         "reader": 0,
         "writer": 500,
     }
     # One of whom nothing is known any more, since it has ended, is the one who wrote.
-    assert charged(500, {"reader": 0, "ended": 0}, {"reader": 0}) == {"reader": 0, "ended": 500}
-    assert charged(500, {"one": 0, "other": 0}) == {"one": 250, "other": 250}
-    assert charged(-600, {"reader": 0, "writer": 500}) == {"reader": -50, "writer": -50}
+    assert distribute_volume_charges(500, {"reader": 0, "ended": 0}, {"reader": 0}) == {
+        "reader": 0,
+        "ended": 500,
+    }
+    assert distribute_volume_charges(500, {"one": 0, "other": 0}) == {"one": 250, "other": 250}
+    assert distribute_volume_charges(-600, {"reader": 0, "writer": 500}) == {"reader": -50, "writer": -50}
 
 
 def test_who_deletes_what_it_found_may_write_as_much_again() -> None:
-    after = charged(300, charged(-200, {"one": 0}))
+    after = distribute_volume_charges(300, distribute_volume_charges(-200, {"one": 0}))
     assert after == {"one": 100}
-    assert settled(1_100, after) == 1_000
+    assert compute_settled_bytes(1_100, after) == 1_000
 
 
 @pytest.fixture
@@ -64,11 +67,11 @@ def commit(node: Node, name: str, disk: int) -> None:
         items=[LedgerItem(name, Resources(1, MIB, disk))],
         expires_at=timezone.now() + timedelta(minutes=5),
     )
-    ledger.allocate(name)
+    ledger.allocate_reservation(name)
 
 
 def volume(node: Node, name: str, owner: Identity | None = None) -> Volume:
-    return volumes.volume_mounted(
+    return volumes.record_volume_mount(
         node, owner=owner or node.identity, folder="f", name=name, now=timezone.now()
     )
 
@@ -76,14 +79,14 @@ def volume(node: Node, name: str, owner: Identity | None = None) -> Volume:
 def test_what_a_job_leaves_in_a_volume_stays_in_the_ledger(node: Node) -> None:
     commit(node, "job", 20 * GIB)
     row = volume(node, "data")
-    volumes.volume_measured(row.pk, 0, timezone.now())
-    volumes.volume_begin(row.pk, "job")
-    volumes.volume_measured(row.pk, 15 * GIB, timezone.now())
+    volumes.record_volume_size(row.pk, 0, timezone.now())
+    volumes.start_volume_charge(row.pk, "job")
+    volumes.record_volume_size(row.pk, 15 * GIB, timezone.now())
     view = ledger.ledger(node)
     # While the job runs it is charged, within what it was granted.
     assert (view.volumes.disk_bytes, view.free.disk_bytes) == (0, 30 * GIB)
-    assert volumes.charges_on(node) == {"job": 15 * GIB}
-    ledger.release(["job"])
+    assert volumes.sum_charges_by_allocation(node) == {"job": 15 * GIB}
+    ledger.release_reservations(["job"])
     view = ledger.ledger(node)
     assert (view.volumes.disk_bytes, view.free.disk_bytes) == (15 * GIB, 35 * GIB)
     assert view.view()["volumes"]["disk_bytes"] == 15 * GIB
@@ -96,31 +99,34 @@ def test_what_a_job_leaves_in_a_volume_stays_in_the_ledger(node: Node) -> None:
 
 def test_what_a_job_finds_is_not_its_writing(node: Node) -> None:
     row = volume(node, "data")
-    volumes.volume_begin(row.pk, "reader")
+    volumes.start_volume_charge(row.pk, "reader")
     # Nobody had measured it before: a folder of an earlier release, or one that was too large.
-    volumes.volume_measured(row.pk, 2 * GIB, timezone.now())
-    assert volumes.charges_on(node) == {"reader": 0}
-    assert volumes.volumes_bytes(node) == 2 * GIB
-    volumes.volume_measured(row.pk, 3 * GIB, timezone.now())
-    assert volumes.charges_on(node) == {"reader": GIB}
+    volumes.record_volume_size(row.pk, 2 * GIB, timezone.now())
+    assert volumes.sum_charges_by_allocation(node) == {"reader": 0}
+    assert volumes.sum_settled_volume_bytes(node) == 2 * GIB
+    volumes.record_volume_size(row.pk, 3 * GIB, timezone.now())
+    assert volumes.sum_charges_by_allocation(node) == {"reader": GIB}
 
 
 def test_a_walk_that_began_before_another_one_changes_nothing(node: Node) -> None:
     row, began = volume(node, "data"), timezone.now()
-    volumes.volume_measured(row.pk, 5 * GIB, timezone.now())
-    volumes.volume_measured(row.pk, GIB, began)
-    assert volumes.volumes_bytes(node) == 5 * GIB
+    volumes.record_volume_size(row.pk, 5 * GIB, timezone.now())
+    volumes.record_volume_size(row.pk, GIB, began)
+    assert volumes.sum_settled_volume_bytes(node) == 5 * GIB
 
 
 def test_folders_without_a_row_get_one_and_rows_without_a_folder_are_missing(node: Node) -> None:
     gone = volume(node, "gone")
-    volumes.volumes_found(
+    volumes.sync_volume_rows(
         node,
-        {(folder_name(keeper(Identity.objects.get().did, "a" * 16)), "old"), ("h2", "lost")},
+        {
+            (derive_keeper_folder(build_keeper_id(Identity.objects.get().did, "a" * 16)), "old"),
+            ("h2", "lost"),
+        },
         timezone.now(),
     )
     rows = {row.name: row.owner for row in Volume.objects.all()}
     assert rows["lost"] is None and rows["old"] is not None
     assert Volume.objects.get(pk=gone.pk).missing_at is not None
-    volumes.volumes_found(node, {(gone.folder, gone.name)}, timezone.now())
+    volumes.sync_volume_rows(node, {(gone.folder, gone.name)}, timezone.now())
     assert Volume.objects.get(pk=gone.pk).missing_at is None

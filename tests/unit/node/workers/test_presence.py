@@ -9,11 +9,11 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from node.machine.rules.resources import Resources
-from node.machine.services.capacity import Fitting
+from node.machine.services.capacity import CapacityChecker
 from node.models import Node, NodeEvent
 from node.peers.services.hello import GREET
-from node.workers.selectors import away_since, node_state
-from node.workers.services import beat, leave, newly_lost
+from node.workers.selectors import compute_node_state, find_absence_start
+from node.workers.services import mark_lost_nodes, mark_node_offline, record_heartbeat
 from tests.unit.node.machines import GIB, make_node
 
 pytestmark = pytest.mark.django_db
@@ -26,7 +26,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Node:
     host = make_node("host")
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     further = make_node("further")
-    beat(further, timezone.now(), starting=True)
+    record_heartbeat(further, timezone.now(), starting=True)
     return fresh(further)
 
 
@@ -46,13 +46,13 @@ def seen(node: Node, at: datetime) -> None:
 
 def test_a_vanished_worker_is_noticed_once_and_its_return_too(node: Node) -> None:
     now = timezone.now()
-    assert newly_lost(now) == []
-    assert [lost.pk for lost in newly_lost(now + LATE)] == [node.pk]
-    assert newly_lost(now + LATE) == []
-    assert node_state(fresh(node), now + LATE) == "node lost"
-    assert beat(node, now + LATE) is True
-    assert beat(node, now + LATE) is False
-    assert node_state(fresh(node), now + LATE) == "ready"
+    assert mark_lost_nodes(now) == []
+    assert [lost.pk for lost in mark_lost_nodes(now + LATE)] == [node.pk]
+    assert mark_lost_nodes(now + LATE) == []
+    assert compute_node_state(fresh(node), now + LATE) == "node lost"
+    assert record_heartbeat(node, now + LATE) is True
+    assert record_heartbeat(node, now + LATE) is False
+    assert compute_node_state(fresh(node), now + LATE) == "ready"
     assert [text[:4] for text in told(node)] == ["lost", "back"]
 
 
@@ -61,38 +61,38 @@ def test_other_sites_are_told_at_once_of_a_machine_that_is_new(
 ) -> None:
     """Before they know of it nobody there can pin it."""
     woken: list[str] = []
-    monkeypatch.setattr("node.workers.services.wake", lambda task, **_: woken.append(task))
+    monkeypatch.setattr("node.workers.services.enqueue_on_commit", lambda task, **_: woken.append(task))
     new = make_node("new")
-    beat(new, timezone.now(), starting=True)
+    record_heartbeat(new, timezone.now(), starting=True)
     assert woken == [GREET]
     for known in (fresh(new), node):
-        beat(known, timezone.now(), starting=True)
-        beat(known, timezone.now())
+        record_heartbeat(known, timezone.now(), starting=True)
+        record_heartbeat(known, timezone.now())
     assert woken == [GREET]
 
 
 def test_a_lost_node_is_said_and_offers_nothing(node: Node) -> None:
     amount = Resources(100, GIB, GIB)
-    assert Fitting(node).lacks([amount]) == ()
+    assert CapacityChecker(node).list_shortages([amount]) == ()
     seen(node, timezone.now() - LATE)
-    (reason,) = Fitting(node).lacks([amount])
+    (reason,) = CapacityChecker(node).list_shortages([amount])
     assert (reason.check, reason.available) == ("presence", "further is lost")
-    assert away_since(fresh(node)) is not None
+    assert find_absence_start(fresh(node)) is not None
 
 
 def test_who_stops_is_offline_and_a_late_sign_of_life_does_not_change_that(node: Node) -> None:
     now = timezone.now()
-    leave(node, now)
-    assert beat(node, now) is False
-    assert node_state(fresh(node), now + LATE) == "offline"
-    assert newly_lost(now + LATE) == []
-    (reason,) = Fitting(node).lacks([Resources(100, GIB, GIB)])
+    mark_node_offline(node, now)
+    assert record_heartbeat(node, now) is False
+    assert compute_node_state(fresh(node), now + LATE) == "offline"
+    assert mark_lost_nodes(now + LATE) == []
+    (reason,) = CapacityChecker(node).list_shortages([Resources(100, GIB, GIB)])
     assert reason.available == "further is offline"
-    assert beat(node, now, starting=True) is False
-    assert node_state(fresh(node), now) == "ready"
+    assert record_heartbeat(node, now, starting=True) is False
+    assert compute_node_state(fresh(node), now) == "ready"
 
 
 def test_a_node_does_not_refuse_itself(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     seen(node, timezone.now() - LATE)
     monkeypatch.setenv("DMS_NODE_ID", str(node.pk))
-    assert Fitting(node).lacks([Resources(100, GIB, GIB)]) == ()
+    assert CapacityChecker(node).list_shortages([Resources(100, GIB, GIB)]) == ()

@@ -20,12 +20,12 @@ from capabilities.selectors import list_held_tokens
 from node.actors.registry import Call
 from node.models import Invitation, Node
 from node.outside import OUTSIDE
-from node.peers.rules.invitations import Link
+from node.peers.rules.invitations import InvitationLink
 from node.peers.services import invitations
 from node.workers import rules
 from node.workers import services as workers
 from node.workers.behaviors import WorkerInviteRequest, workers_invite
-from node.workers.services import REDEEM, worker_invite, worker_redeem
+from node.workers.services import REDEEM, invite_worker_node, issue_worker_credentials
 
 pytestmark = pytest.mark.django_db
 GIVEN: dict[str, Any] = {
@@ -51,12 +51,12 @@ def host(monkeypatch: pytest.MonkeyPatch) -> Iterator[Call]:
     custody.clear_key_cache()
 
 
-def invited(host: Call, hours: float = 1.0) -> Link:
-    _, link, _ = worker_invite(host, name="two", lifetime=timedelta(hours=hours))
-    return Link.parse(link.text())
+def invited(host: Call, hours: float = 1.0) -> InvitationLink:
+    _, link, _ = invite_worker_node(host, name="two", lifetime=timedelta(hours=hours))
+    return InvitationLink.parse(link.text())
 
 
-def as_holder(host: Call, link: Link) -> Call:
+def as_holder(host: Call, link: InvitationLink) -> Call:
     holder, _ = Identity.objects.get_or_create(
         did=link.holder, defaults={"kind": Identity.Kind.PEER, "name": "link"}
     )
@@ -72,30 +72,30 @@ def test_the_link_holds_no_secret_but_its_key_and_gives_one_behavior(host: Call)
 
 
 def test_it_is_good_for_one_machine_and_opens_for_its_key_alone(host: Call) -> None:
-    link, key = invited(host), rules.new_key()
-    answer = worker_redeem(as_holder(host, link), rules.public_hex(key))
-    assert rules.unseal(answer, key, link.holder) == {
+    link, key = invited(host), rules.generate_exchange_key()
+    answer = issue_worker_credentials(as_holder(host, link), rules.format_public_key_hex(key))
+    assert rules.unseal_worker_credentials(answer, key, link.holder) == {
         "database_url": GIVEN["database_url"],
         "redis_url": GIVEN["redis_url"],
         "host_did": host.node.identity.did,
         "release": "",
     }
-    for other, holder in ((rules.new_key(), link.holder), (key, "did:key:zOther")):
+    for other, holder in ((rules.generate_exchange_key(), link.holder), (key, "did:key:zOther")):
         with pytest.raises(Refusal, match="cannot decrypt"):
-            rules.unseal(answer, other, holder)
+            rules.unseal_worker_credentials(answer, other, holder)
     with pytest.raises(Refusal) as refused:
-        worker_redeem(as_holder(host, link), rules.public_hex(key))
+        issue_worker_credentials(as_holder(host, link), rules.format_public_key_hex(key))
     assert refused.value.code == "invitation_used"
 
 
 def test_it_expires_and_can_be_taken_back(host: Call) -> None:
-    key = rules.public_hex(rules.new_key())
+    key = rules.format_public_key_hex(rules.generate_exchange_key())
     late, ended = invited(host), invited(host)
     Invitation.objects.filter(did=late.holder).update(expires_at=timezone.now())
     Invitation.objects.filter(did=ended.holder).update(ended_at=timezone.now())
     for link, code in ((late, "invitation_expired"), (ended, "invitation_ended")):
         with pytest.raises(Refusal) as refused:
-            worker_redeem(as_holder(host, link), key)
+            issue_worker_credentials(as_holder(host, link), key)
         assert refused.value.code == code
 
 
@@ -110,19 +110,24 @@ def test_what_is_taken_back_while_it_is_used_hands_nothing_over(
 
     monkeypatch.setattr(OUTSIDE, "shared", ending)
     with pytest.raises(Refusal) as refused:
-        worker_redeem(as_holder(host, link), rules.public_hex(rules.new_key()))
+        issue_worker_credentials(
+            as_holder(host, link), rules.format_public_key_hex(rules.generate_exchange_key())
+        )
     assert refused.value.code == "invitation_ended"
     assert Invitation.objects.get().used_at is None
 
 
 def test_it_counts_only_while_whoever_made_it_is_an_administrator(host: Call) -> None:
     maker = Identity.objects.create(did="did:key:zMaker", kind=Identity.Kind.USER, name="maker")
-    link, key = invited(replace(host, invoker=maker)), rules.public_hex(rules.new_key())
+    link, key = (
+        invited(replace(host, invoker=maker)),
+        rules.format_public_key_hex(rules.generate_exchange_key()),
+    )
     with pytest.raises(Refusal, match="may no longer grant") as refused:
-        worker_redeem(as_holder(host, link), key)
+        issue_worker_credentials(as_holder(host, link), key)
     assert refused.value.code == "invitation_ended"
     services.add_root_anchor(maker.did)
-    assert worker_redeem(as_holder(host, link), key)
+    assert issue_worker_credentials(as_holder(host, link), key)
 
 
 def test_only_an_administrator_invites_a_machine(host: Call) -> None:
@@ -143,7 +148,9 @@ def test_an_invitation_of_a_site_is_none_of_a_machine(host: Call) -> None:
     link = invited(host)
     Invitation.objects.filter(did=link.holder).update(offers=["/public"])
     with pytest.raises(Refusal) as refused:
-        worker_redeem(as_holder(host, link), rules.public_hex(rules.new_key()))
+        issue_worker_credentials(
+            as_holder(host, link), rules.format_public_key_hex(rules.generate_exchange_key())
+        )
     assert refused.value.code == "invitation_unknown"
 
 
@@ -151,7 +158,7 @@ def test_a_site_that_cannot_be_shared_says_what_to_set(host: Call, monkeypatch: 
     faults = [("the database is SQLite", "DATABASE_URL=postgresql://..")]
     monkeypatch.setattr(OUTSIDE, "shared", lambda: GIVEN | {"faults": faults})
     with pytest.raises(Refusal) as refused:
-        worker_invite(host, name="two", lifetime=timedelta(hours=1))
+        invite_worker_node(host, name="two", lifetime=timedelta(hours=1))
     assert "SQLite" in refused.value.detail
     assert "DATABASE_URL=" in refused.value.hint
     assert not Invitation.objects.exists()
@@ -160,7 +167,7 @@ def test_a_site_that_cannot_be_shared_says_what_to_set(host: Call, monkeypatch: 
 def test_a_key_that_is_none_is_refused_and_uses_nothing_up(host: Call) -> None:
     link = invited(host)
     with pytest.raises(Refusal) as refused:
-        workers.worker_redeem(as_holder(host, link), "zz")
+        workers.issue_worker_credentials(as_holder(host, link), "zz")
     assert refused.value.code == "bad_key"
     assert Invitation.objects.get(did=link.holder).used_at is None
 
@@ -169,7 +176,7 @@ def test_a_site_cannot_join_by_the_link_of_a_machine(host: Call, monkeypatch: py
     link = invited(host)
     monkeypatch.setattr(invitations, "get_site_identity", lambda: Identity(did="did:key:zElsewhere"))
     with pytest.raises(Refusal) as refused:
-        invitations.read(link.text())
+        invitations.parse_site_invitation(link.text())
     assert "./dms worker --join" in refused.value.hint
 
 

@@ -10,7 +10,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from node.image.rules import Layer
-from node.machine.rules.engines import Traits
+from node.machine.rules.engines import EngineTraits
 from workers.executors.docker.dialects.podman import facts_of, parted
 from workers.images.stock import spread
 
@@ -21,12 +21,20 @@ PATHS = st.lists(st.sampled_from(["a", "b", "é" * 60]), min_size=1, max_size=3)
 def test_images_fill_the_folder_of_the_machines_containerd(tmp_path: Path) -> None:
     settings = tmp_path / "config.toml"
     machines = {"Containerd": {"Address": "/run/containerd/containerd.sock"}}
-    assert Traits.of({}, STORE | machines).folders(settings) == ("/docker", "/var/lib/containerd")
+    assert EngineTraits.from_engine_info({}, STORE | machines).list_data_folders(settings) == (
+        "/docker",
+        "/var/lib/containerd",
+    )
     settings.write_text('version = 2\nroot = "/large/containerd"\n')
-    assert Traits.of({}, STORE | machines).folders(settings) == ("/docker", "/large/containerd")
+    assert EngineTraits.from_engine_info({}, STORE | machines).list_data_folders(settings) == (
+        "/docker",
+        "/large/containerd",
+    )
     own = {"Containerd": {"Address": "/var/run/docker/containerd/containerd.sock"}}
-    assert Traits.of({}, STORE | own).folders(settings) == ("/docker",)
-    assert Traits.of({}, {"DockerRootDir": "/docker"} | machines).folders(settings) == ("/docker",)
+    assert EngineTraits.from_engine_info({}, STORE | own).list_data_folders(settings) == ("/docker",)
+    assert EngineTraits.from_engine_info({}, {"DockerRootDir": "/docker"} | machines).list_data_folders(
+        settings
+    ) == ("/docker",)
 
 
 def test_podman_knows_the_gpus_of_nvidias_cdi_file(tmp_path: Path) -> None:
@@ -35,8 +43,8 @@ def test_podman_knows_the_gpus_of_nvidias_cdi_file(tmp_path: Path) -> None:
     )
     (tmp_path / "nvidia.yaml").write_text(f"{devices}kind: nvidia.com/gpu\n")
     (tmp_path / "other.json").write_text('{"kind": "example.com/card", "devices": [{"name": "1"}]}')
-    assert Traits(podman=True).nvidia_names([tmp_path]) == {"0", "GPU-1a"}
-    assert not Traits().nvidia_names([tmp_path])
+    assert EngineTraits(podman=True).list_nvidia_cdi_names([tmp_path]) == {"0", "GPU-1a"}
+    assert not EngineTraits().list_nvidia_cdi_names([tmp_path])
 
 
 def test_the_layers_of_the_containerd_store_add_up_to_the_image() -> None:

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.hosts import is_public
-from node.firewall.rules.egress import Egress, Opening, Reach
+from node.firewall.rules.egress import Egress, FirewallOpening, Reach
 from workers.network.firewall import rules
 from workers.network.firewall.files import Files, Loaded, Order
 
@@ -80,7 +80,7 @@ def test_the_name_of_an_interface_cannot_add_rules():
 
 def test_a_damaged_file_gives_no_order_and_no_trust_in_the_table(tmp_path: Path):
     files = Files(tmp_path)
-    order = Order(Egress(Reach.NOTHING, (Opening(IPv4Network("10.1.0.0/16"), 445, "tcp"),)))
+    order = Order(Egress(Reach.NOTHING, (FirewallOpening(IPv4Network("10.1.0.0/16"), 445, "tcp"),)))
     files.put("one", order)
     files.note(Loaded("shift", "digest", {"network": "digest"}))
     assert (files.order("one"), files.deployments()) == (order, ["one"])

@@ -26,7 +26,7 @@ def router(monkeypatch):
     monkeypatch.setattr(OUTSIDE, "probe", None)
     host, other = (with_engine(world.make_node()) for _ in range(2))
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
-    monkeypatch.setattr(joining, "local_ids", lambda: (host.pk, host.identity.did))
+    monkeypatch.setattr(joining, "get_local_node_ids", lambda: (host.pk, host.identity.did))
     node_beat(other, timezone.now(), starting=True)
     deployment = world.submit(host, world.make_owner(), spread({"web": host.peer_id, "db": other.peer_id}))
     while not Router.objects.exists():

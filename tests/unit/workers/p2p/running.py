@@ -20,10 +20,10 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import KeyType, PrivateKey
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules import tokens
-from node.actors.rules.envelope import Envelope, compose
+from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
-from node.network.membership import Membership
-from node.network.messages import Message, Send
+from node.network.membership import MembershipProtocol
+from node.network.messages import MemberMessage, OutboundMemberMessage
 from tests.support.services import PATIENCE_S, free_port
 from workers.p2p.control import Control
 from workers.p2p.loop import main, members
@@ -104,7 +104,7 @@ class Running:
 
     @property
     def handle(self) -> Handle:
-        return Handle.of_key(self.key.public)
+        return Handle.from_key(self.key.public)
 
     @property
     def control(self) -> Control:
@@ -118,7 +118,7 @@ class Running:
         self.nonce += 1
         options: dict[str, Any] = {"payload": {}, "timeout_s": 30.0} | more
         return (
-            compose(
+            compose_envelope(
                 to=to,
                 behavior=behavior,
                 sender=more.pop("sender", self.handle),
@@ -135,7 +135,7 @@ class Running:
         more.setdefault("capabilities", allowed(self.key))
         return self.envelope(EMPTY, "/broadcast/hello", reply=reply, topic=topic, **more)
 
-    def carry(
+    def send_envelope(
         self,
         address: str,
         envelope: bytes,
@@ -264,16 +264,16 @@ def engines(monkeypatch: Any) -> Iterator[list[Any]]:
     """Give the engines of the hosts that are made, each with a count of the messages it has taken in."""
     made: list[Any] = []
 
-    class Counted(Membership):
+    class Counted(MembershipProtocol):
         taken = 0
 
         def __init__(self, *args: Any, **options: Any) -> None:
             super().__init__(*args, **options)
             made.append(self)
 
-        def receive(self, sender: str, message: Message, now: float) -> list[Send]:
+        def receive(self, sender: str, message: MemberMessage, now: float) -> list[OutboundMemberMessage]:
             self.taken += 1
             return super().receive(sender, message, now)
 
-    monkeypatch.setattr(members, "Membership", Counted)
+    monkeypatch.setattr(members, "MembershipProtocol", Counted)
     yield made

@@ -13,7 +13,7 @@ pytest.importorskip("libp2p")
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
-from node.network.scores import Deed, Scores
+from node.network.scores import PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import Running, engines, patient_goodbyes, running
@@ -26,9 +26,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 
 def banning(path: Path, banned: Running) -> Path:
     """Return what a host has kept that has banned this one."""
-    scores, now = Scores(), time.time()
-    scores.note(banned.peer_id, Deed.INVALID, now, 10)
-    scores_write(path, scores.rows(now))
+    scores, now = PeerScores(), time.time()
+    scores.record_event(banned.peer_id, ScoreEvent.INVALID, now, 10)
+    scores_write(path, scores.list_scores_to_store(now))
     return path
 
 
@@ -41,13 +41,13 @@ def test_a_banned_site_answers_what_it_is_asked_and_is_heard_with_nothing_else(t
         def asks_back(data: bytes, peer_id: str) -> Said:
             # While it is waited for its answer.
             with pytest.raises(Unreachable) as refused:
-                banned.carry(host.addresses[0], banned.envelope(host.handle))
+                banned.send_envelope(host.addresses[0], banned.envelope(host.handle))
             said.append(refused.value)
             return answers(data, peer_id)
 
         answers = banned.receive
         monkeypatch.setattr(banned, "receive", asks_back)
-        Envelope.parse(host.carry(banned.addresses[0], host.envelope(banned.handle))).verify()
+        Envelope.parse(host.send_envelope(banned.addresses[0], host.envelope(banned.handle))).verify()
         assert ["is banned here" in refusal.detail for refusal in said] == [True]
         assert not host.seen
 

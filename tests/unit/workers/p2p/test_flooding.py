@@ -29,7 +29,7 @@ FLOOD_S, MEMORY_MIB = 20.0, 128
 @pytest.mark.long
 def test_others_are_answered_while_two_peers_flood_and_both_are_banned_with_the_reason(monkeypatch):
     # A busy machine reads hardly more in a second than a neighbour may send in it.
-    monkeypatch.setattr(gossip, "Limits", functools.partial(gossip.Limits, per_s=1.0))
+    monkeypatch.setattr(gossip, "AdmissionLimits", functools.partial(gossip.AdmissionLimits, per_s=1.0))
     with running() as make:
         host = make()
         other = make(bootstrap=(host.addresses[0],))
@@ -54,7 +54,7 @@ def test_others_are_answered_while_two_peers_flood_and_both_are_banned_with_the_
             heard_s, took = time.monotonic() - begun, list[float]()
             while flood.poll() is None:
                 begun = time.monotonic()
-                Envelope.parse(other.carry(host.addresses[0], other.envelope(host.handle))).verify()
+                Envelope.parse(other.send_envelope(host.addresses[0], other.envelope(host.handle))).verify()
                 took.append(time.monotonic() - begun)
                 if other.handle not in heard():
                     other.publish("/nunet/revocation", other.broadcast("/nunet/revocation"))

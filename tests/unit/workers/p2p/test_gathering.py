@@ -36,7 +36,7 @@ def asked(key: PrivateKey, host: str, timeout_s: float = 20.0) -> bytes:
             "/broadcast/hello",
             {},
             cont="/public/user/7",
-            sender=replace(Handle.of_key(key.public, "user-7"), host=host),
+            sender=replace(Handle.from_key(key.public, "user-7"), host=host),
             topic="/nunet/hello",
             capabilities=allowed(key),
             timeout_s=timeout_s,

@@ -14,7 +14,12 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from node.models import NetworkHost
 from node.peers.services import host
-from node.peers.services.host import LEASE, host_leave, host_say, host_take
+from node.peers.services.host import (
+    LEASE,
+    acquire_p2p_host_lease,
+    record_p2p_host_state,
+    release_p2p_host_lease,
+)
 
 pytest.importorskip("trio")
 from workers.p2p import hosting
@@ -60,28 +65,28 @@ def second(monkeypatch: pytest.MonkeyPatch) -> Iterator[Worker]:
 
 def test_one_holds_it_and_goes_on_until_it_lets_go() -> None:
     now = timezone.now()
-    assert host_take("first", now)
-    assert host_take("first", now + 2 * LEASE)
-    assert not host_take("second", now + 2 * LEASE)
-    host_say("second", NetworkHost.State.FAILED, "not its business")
+    assert acquire_p2p_host_lease("first", now)
+    assert acquire_p2p_host_lease("first", now + 2 * LEASE)
+    assert not acquire_p2p_host_lease("second", now + 2 * LEASE)
+    record_p2p_host_state("second", NetworkHost.State.FAILED, "not its business")
     assert NetworkHost.objects.get().detail == ""
-    host_leave("second")
-    assert not host_take("second", now + 2 * LEASE)
-    host_leave("first")
-    assert host_take("second", now + 2 * LEASE)
+    release_p2p_host_lease("second")
+    assert not acquire_p2p_host_lease("second", now + 2 * LEASE)
+    release_p2p_host_lease("first")
+    assert acquire_p2p_host_lease("second", now + 2 * LEASE)
 
 
 def test_another_takes_it_a_lease_after_the_last_beat_and_the_first_has_lost_it() -> None:
     now = timezone.now()
-    assert host_take("first", now)
-    assert not host_take("second", now + LEASE)
+    assert acquire_p2p_host_lease("first", now)
+    assert not acquire_p2p_host_lease("second", now + LEASE)
     later = now + LEASE + timedelta(milliseconds=1)
-    assert host_take("second", later)
-    assert not host_take("first", later)
+    assert acquire_p2p_host_lease("second", later)
+    assert not acquire_p2p_host_lease("first", later)
 
 
 def test_a_worker_that_waits_begins_when_the_one_that_holds_it_has_died(second: Worker) -> None:
-    assert host_take("first", timezone.now() + timedelta(hours=1))
+    assert acquire_p2p_host_lease("first", timezone.now() + timedelta(hours=1))
     second.start()
     assert second.looked.wait(20)
     assert not second.runs.is_set()
@@ -96,7 +101,7 @@ def test_without_its_database_no_host_begins_and_none_ends(
     def away(holder: str, now: datetime) -> bool:
         raise OperationalError("no connection")
 
-    monkeypatch.setattr(host, "host_take", away)
+    monkeypatch.setattr(host, "acquire_p2p_host_lease", away)
     second.start()
     assert second.looked.wait(20)
     second.stop()

@@ -43,7 +43,7 @@ def test_who_asks_everybody_is_answered_where_it_has_asked_from_and_nobody_else_
         token = author.token(here.key, "/broadcast/heard", action="broadcast", topics=("/test/topic",))
 
         def answered(published_by, *, host=own, **more):
-            sender = replace(Handle.of_key(author.key.public, "user-1"), host=host)
+            sender = replace(Handle.from_key(author.key.public, "user-1"), host=host)
             said: dict[str, Any] = {"capabilities": token, "sender": sender, "topic": "/test/topic"} | more
             question = author.message(None, "/broadcast/heard", {"Text": "x"}, **said)
             return site.gossip(question.to_json(), published_by)
@@ -60,8 +60,8 @@ def test_who_asks_everybody_is_answered_where_it_has_asked_from_and_nobody_else_
 def test_of_many_members_each_says_hello_to_everybody_once_and_then_leaves_it_to_others(monkeypatch):
     said: list[int] = []
     members: dict[str, dict[str, str]] = {}
-    monkeypatch.setattr(network, "announce", lambda: said.append(len(members)))
-    monkeypatch.setattr(network_view, "members", lambda: members)
+    monkeypatch.setattr(network, "publish_hello", lambda: said.append(len(members)))
+    monkeypatch.setattr(network_view, "fetch_network_members", lambda: members)
     site = inward.SiteCalls(lambda addresses: None)
     for _ in range(2):
         site._announce()

@@ -11,9 +11,9 @@ import pytest
 pytest.importorskip("libp2p")
 
 from node.actors.rules.envelope import Envelope
-from node.network.claims import Claim, State
-from node.network.members import Member, Pace, liveness
-from node.network.scores import Deed, PeerScore, Scores
+from node.network.claims import MemberClaim, MemberState
+from node.network.members import MembershipConfig, RosterMember, compute_member_state
+from node.network.scores import PeerScore, PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import gossiping, running
@@ -56,7 +56,7 @@ def test_who_was_banned_before_a_restart_is_banned_after_it_until_the_ban_ends(t
         before = told(host, other)
         # Nor is any other message of it taken in, and it is told so.
         with pytest.raises(Unreachable, match="banned here"):
-            other.carry(host.addresses[0], other.envelope(host.handle))
+            other.send_envelope(host.addresses[0], other.envelope(host.handle))
         assert not host.seen
         host.stop()
 
@@ -90,12 +90,12 @@ def test_who_was_banned_before_a_restart_is_banned_after_it_until_the_ban_ends(t
 
 
 def test_what_was_kept_comes_back_as_it_was_and_a_broken_file_is_begun_anew(tmp_path, caplog):
-    path, scores = tmp_path / "scores", Scores()
+    path, scores = tmp_path / "scores", PeerScores()
     for _ in range(2):
-        scores.note("peer", Deed.INVALID, 1_000.0)
-    scores.note("another", Deed.FLOOD, 1_000.0, 3)
-    rows = scores.rows(1_000.0)
-    assert rows[0].banned(1_000.0)
+        scores.record_event("peer", ScoreEvent.INVALID, 1_000.0)
+    scores.record_event("another", ScoreEvent.FLOOD, 1_000.0, 3)
+    rows = scores.list_scores_to_store(1_000.0)
+    assert rows[0].is_banned(1_000.0)
     assert scores_read(path) == []
     scores_write(path, rows)
     assert scores_read(path) == rows
@@ -110,23 +110,25 @@ def test_what_was_kept_comes_back_as_it_was_and_a_broken_file_is_begun_anew(tmp_
 
 def test_members_come_back_with_since_when_and_why_whatever_the_clock(tmp_path):
     path = tmp_path / "members"
-    gone = Member(Claim("a", 7, State.GONE, "/ip4/192.0.2.1/tcp/1", "proof"), 40.0, "no answer", seen=30.0)
-    suspected = Member(Claim("b", 1, State.SUSPECTED, by=("a",)), 95.0, "no answer")
+    gone = RosterMember(
+        MemberClaim("a", 7, MemberState.GONE, "/ip4/192.0.2.1/tcp/1", "proof"), 40.0, "no answer", seen=30.0
+    )
+    suspected = RosterMember(MemberClaim("b", 1, MemberState.SUSPECTED, by=("a",)), 95.0, "no answer")
     assert members_read(path, 0.0, 0.0) == []
     members_write(path, [gone, suspected], 100.0, 5_000.0)
     # An hour later, on a machine that has been started anew.
     back = members_read(path, 10.0, 8_600.0)
     assert back[0] == replace(gone, since=10.0 - 3_660.0, seen=10.0 - 3_670.0, forgiven_s=3_600.0)
-    assert liveness(back[1], 10.0, Pace(), 3) is State.SUSPECTED
+    assert compute_member_state(back[1], 10.0, MembershipConfig(), 3) is MemberState.SUSPECTED
     # By then the others have forgotten who has died since.
-    assert members_read(path, 10.0, 5_001.0 + Pace().gone_kept_s) == []
+    assert members_read(path, 10.0, 5_001.0 + MembershipConfig().gone_kept_s) == []
     path.write_text('{"form": 1, "at": 0, "members": [{"claim": 1}]}')
     assert members_read(path, 0.0, 0.0) == []
 
 
 def test_who_was_gone_before_a_restart_is_gone_after_it(tmp_path):
     kept = tmp_path / "p2p.members"
-    gone = Member(Claim("12D3KooWgone", 7, State.GONE), 0.0, "no answer in 4 tries")
+    gone = RosterMember(MemberClaim("12D3KooWgone", 7, MemberState.GONE), 0.0, "no answer in 4 tries")
     members_write(kept, [gone], 60.0, time.time())
     with running() as make:
         host = make(members=kept)

@@ -58,12 +58,12 @@ def hosts():
 def test_a_message_is_answered_over_either_transport(way):
     with running() as make:
         here, there = make(), make()
-        data = here.carry(there.addresses[way], here.envelope(there.handle))
+        data = here.send_envelope(there.addresses[way], here.envelope(there.handle))
         reply = Envelope.parse(data)
         reply.verify()
         assert (reply.sender, reply.payload()) == (there.handle, {"of": here.peer_id})
         # The other way round over what connects them already, without an address.
-        assert there.carry(f"/p2p/{here.peer_id}", there.envelope(here.handle))
+        assert there.send_envelope(f"/p2p/{here.peer_id}", there.envelope(here.handle))
         assert ("udp" in here.peers()[there.peer_id]["addresses"][0]) == (way == QUIC)
 
 
@@ -359,7 +359,7 @@ def test_who_comes_back_is_connected_again_without_waiting_for_the_librarys_minu
         there.stop()
         wait_for(lambda: there.peer_id not in here.peers())
         with pytest.raises(Unreachable) as fault:
-            here.carry(there.addresses[0], here.envelope(there.handle), timeout_s=2.0)
+            here.send_envelope(there.addresses[0], here.envelope(there.handle), timeout_s=2.0)
         assert fault.value.step == "connect"
         assert there.plan
         there.start(there.plan)
@@ -571,7 +571,7 @@ def test_a_host_ends_though_nobody_answers_its_goodbye(monkeypatch):
         first = make()
         second = make(bootstrap=(first.addresses[0],))
         all_hold((second,), first, "alive", 20)
-        monkeypatch.setattr(members.Membership, "receive", lambda *_: [])
+        monkeypatch.setattr(members.MembershipProtocol, "receive", lambda *_: [])
         second.stop()
         assert second.ended is None
         assert states(first).get(second.peer_id) != "left"

@@ -17,9 +17,9 @@ import trio
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import PrivateKey
-from node.network.claims import Claim, State
-from node.network.membership import Membership
-from node.network.messages import Kind, Message, Send
+from node.network.claims import MemberClaim, MemberState
+from node.network.membership import MembershipProtocol
+from node.network.messages import MemberMessage, MemberMessageKind, OutboundMemberMessage
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import noted, running
 from workers.p2p.loop.outside import Wanted
@@ -66,7 +66,7 @@ def sends_twice(host: Opening) -> None:
     async def within() -> None:
         one = members.Members(parts, connected, SEED, "")
         for _ in range(2):
-            await one._sent(Send(other, Message(Kind.PING, 1)))
+            await one._sent(OutboundMemberMessage(other, MemberMessage(MemberMessageKind.PING, 1)))
 
     trio.run(within)
 
@@ -180,15 +180,15 @@ def test_of_two_that_are_told_of_each_other_one_dials(monkeypatch):
 
 
 def test_a_table_is_told_in_messages_that_are_read_however_long_its_members_have_made_their_claims():
-    one = Membership(Claim("me", 1), random.Random(1), 0.0)
+    one = MembershipProtocol(MemberClaim("me", 1), random.Random(1), 0.0)
     for number in range(300):
         long = {"id": f'{number:"<160}', "inc": 2**53 - 1, "addr": "\\" * 512, "proof": '"' * 256}
         observers = [f'{letter:"<160}' for letter in "abcd"]
-        claim = Claim.parse(long | {"state": State.SUSPECTED.value, "by": observers})
+        claim = MemberClaim.parse(long | {"state": MemberState.SUSPECTED.value, "by": observers})
         assert len(json.dumps(claim.document())) + 2 <= claim.size
-        one.receive("other", Message(Kind.GOSSIP, claims=(claim,)), 0.0)
-    told = [send.message for send in one.receive("new", Message(Kind.JOIN), 0.0)]
+        one.receive("other", MemberMessage(MemberMessageKind.GOSSIP, claims=(claim,)), 0.0)
+    told = [send.message for send in one.receive("new", MemberMessage(MemberMessageKind.JOIN), 0.0)]
     assert sum(len(message.claims) for message in told) == 301
     for message in told:
         assert len(json.dumps(message.document())) < members.MESSAGE_MAX_BYTES
-        assert Message.parse(message.document()) == message
+        assert MemberMessage.parse(message.document()) == message

@@ -20,14 +20,14 @@ def test_hosts_of_one_key_talk_and_gossip_and_all_others_are_kept_out():
         one = make(psk=KEY, tcp_alone=True)
         two = make(psk=KEY, tcp_alone=True, bootstrap=(one.addresses[0],))
         wait_for(lambda: gossiping(one, two))
-        Envelope.parse(one.carry(two.addresses[0], one.envelope(two.handle))).verify()
+        Envelope.parse(one.send_envelope(two.addresses[0], one.envelope(two.handle))).verify()
         two.publish("/nunet/hello", two.broadcast())
         wait_for(lambda: one.gossiped)
 
         for stranger in (make(psk=ANOTHER, tcp_alone=True), make(tcp_alone=True)):
             for here, there in ((stranger, one), (one, stranger)):
                 with pytest.raises(Unreachable) as fault:
-                    here.carry(there.addresses[0], here.envelope(there.handle), connect_s=3.0)
+                    here.send_envelope(there.addresses[0], here.envelope(there.handle), connect_s=3.0)
                 assert (fault.value.step, fault.value.again) == ("tls", True), fault.value.detail
                 assert "swarm.key" in fault.value.detail
                 assert there.peer_id not in here.peers()

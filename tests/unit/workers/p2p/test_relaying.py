@@ -54,7 +54,9 @@ def sees(here: Running, there: Running) -> bool:
 
 
 def reach(here: Running, there: Running, **more: Any) -> Envelope:
-    return Envelope.parse(here.carry(f"{NOWHERE}/p2p/{there.peer_id}", here.envelope(there.handle), **more))
+    return Envelope.parse(
+        here.send_envelope(f"{NOWHERE}/p2p/{there.peer_id}", here.envelope(there.handle), **more)
+    )
 
 
 def reached(here: Running, there: Running) -> bool:
@@ -80,12 +82,12 @@ def test_two_that_do_not_reach_each_other_talk_through_a_third() -> None:
         assert row["addresses"] == [f"/p2p/{relay.peer_id}/p2p-circuit"]
         assert there.peers()[here.peer_id]["relay"] == relay.peer_id
         # Both ways, large things, refusals, and many at once.
-        assert there.carry(f"/p2p/{here.peer_id}", there.envelope(here.handle))
+        assert there.send_envelope(f"/p2p/{here.peer_id}", there.envelope(here.handle))
         large = here.envelope(there.handle, payload={"x": "y" * 700_000})
-        assert Envelope.parse(here.carry(f"/p2p/{there.peer_id}", large)).sender == there.handle
+        assert Envelope.parse(here.send_envelope(f"/p2p/{there.peer_id}", large)).sender == there.handle
         there.refuse["/no"] = Refusal("not_today", "come tomorrow", status=409)
         with pytest.raises(Refusal, match="come tomorrow"):
-            here.carry(f"/p2p/{there.peer_id}", here.envelope(there.handle, "/no"))
+            here.send_envelope(f"/p2p/{there.peer_id}", here.envelope(there.handle, "/no"))
         # A second circuit of the same peer ends, and the first one goes on.
         third = walled(make, relay)
         wait_for(lambda: reached(third, there), what="a second circuit")
@@ -226,7 +228,7 @@ def test_a_name_that_cannot_be_looked_up_ends_neither_the_host_nor_the_way_round
         here = walled(make, relay)
         for place in (named, "/dns4/nobody.example/tcp/1"):
             with pytest.raises(Unreachable, match="the name does not resolve") as fault:
-                here.carry(
+                here.send_envelope(
                     f"{place}/p2p/{PrivateKey.generate().public.peer_id()}", here.envelope(relay.handle)
                 )
             assert fault.value.step == "resolve"

@@ -58,7 +58,7 @@ def test_the_right_peer_is_found_among_others_and_by_the_way_that_works(
             f"/ip4/127.0.0.1/tcp/{silent.getsockname()[1]}{whose}",
             there.addresses[0],
         )
-        reply = Envelope.parse(here.carry(f"{NAME}{whose}", here.envelope(there.handle)))
+        reply = Envelope.parse(here.send_envelope(f"{NAME}{whose}", here.envelope(there.handle)))
         assert reply.sender == there.handle
         assert here.peers()[there.peer_id]["addresses"] == [place]
 
@@ -71,5 +71,5 @@ def test_a_name_that_lists_nothing_for_a_peer_is_said_to_lead_nowhere(
         whose = f"/p2p/{PrivateKey.generate().public.peer_id()}"
         here = host_with(make, monkeypatch, other.addresses[0], f"/ip4/127.0.0.1/tcp/1/wss{whose}")
         with pytest.raises(Unreachable, match="no address that can be dialled") as fault:
-            here.carry(f"{NAME}{whose}", here.envelope(other.handle))
+            here.send_envelope(f"{NAME}{whose}", here.envelope(other.handle))
         assert fault.value.step == "resolve"

@@ -19,8 +19,8 @@ import trio.testing
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.keys import PrivateKey
 from node.actors.rules.envelope import Envelope
-from node.network.claims import Claim, State
-from node.network.members import Member
+from node.network.claims import MemberClaim, MemberState
+from node.network.members import RosterMember
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import engines, noted, running
@@ -70,7 +70,7 @@ def test_whom_this_site_dials_has_a_place_when_others_have_taken_all_of_theirs(m
         wait_for(lambda: len(host.peers()) == 2)
         late = make()
         with pytest.raises(Unreachable):
-            late.carry(host.addresses[0], late.envelope(host.handle), timeout_s=3.0)
+            late.send_envelope(host.addresses[0], late.envelope(host.handle), timeout_s=3.0)
         assert len(host.peers()) == 2
         assert answers(late, host)
 
@@ -303,11 +303,11 @@ def test_what_a_stranger_says_of_other_topics_and_hosts_is_not_kept_nor_followed
 
 def test_a_members_proof_that_it_is_there_is_none_that_it_leaves():
     key = PrivateKey.generate()
-    here = Claim(key.public.peer_id(), 7, address="/ip4/192.0.2.1/tcp/9000")
+    here = MemberClaim(key.public.peer_id(), 7, address="/ip4/192.0.2.1/tcp/9000")
     here = replace(here, proof=members.prove(key, here))
     assert members.proven(here)
-    assert members.proven(replace(here, state=State.SUSPECTED))
-    left = replace(here, state=State.LEFT)
+    assert members.proven(replace(here, state=MemberState.SUSPECTED))
+    left = replace(here, state=MemberState.LEFT)
     assert not members.proven(left)
     assert members.proven(replace(left, proof=members.prove(key, left)))
 
@@ -326,7 +326,9 @@ def test_who_asks_for_the_whole_table_waits_as_long_as_for_what_it_draws(monkeyp
     with engines(monkeypatch) as made, running() as make:
         host = make()
         (engine,) = made
-        invented = [Member(Claim(f"m{n}", 1), 0.0, "") for n in range(20 * members.TOLD_A_MESSAGE)]
+        invented = [
+            RosterMember(MemberClaim(f"m{n}", 1), 0.0, "") for n in range(20 * members.TOLD_A_MESSAGE)
+        ]
         host.within(lambda: [engine.roster.put(one) for one in invented])
         wait_for(lambda: len(engine.roster) == len(invented))
         strangers.stranger(host.addresses[0], asks)

@@ -32,7 +32,7 @@ def test_a_message_of_three_windows_arrives() -> None:
         here = make(tcp_alone=True)
         there = make(tcp_alone=True, bootstrap=(here.addresses[0],))
         large = here.envelope(there.handle, payload={"x": "y" * 700_000})
-        assert Envelope.parse(here.carry(there.addresses[0], large)).sender == there.handle
+        assert Envelope.parse(here.send_envelope(there.addresses[0], large)).sender == there.handle
 
 
 def test_pings_go_over_one_stream_of_each_connection(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -71,7 +71,7 @@ def test_a_new_stream_names_its_protocol_with_the_greeting(monkeypatch: pytest.M
     with running() as make:
         here = make(tcp_alone=True)
         there = make(tcp_alone=True, bootstrap=(here.addresses[0],))
-        assert here.carry(there.addresses[0], here.envelope(there.handle))
+        assert here.send_envelope(there.addresses[0], here.envelope(there.handle))
     assert b"\x13/multistream/1.0.0\n\x1aactor/root/messages/0.0.1\n" in written
 
 
@@ -99,7 +99,7 @@ def test_a_writer_that_is_cancelled_at_any_step_leaves_the_connection_whole(monk
 
         here.within(lambda: trio.lowlevel.spawn_system_task(work))
         assert done.wait(30)
-        assert here.carry(there.addresses[0], here.envelope(there.handle))
+        assert here.send_envelope(there.addresses[0], here.envelope(there.handle))
         assert made[0].host.get_network().get_connections() == before
 
 

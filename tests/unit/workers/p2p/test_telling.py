@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
 def test_who_comes_and_what_is_refused_is_told():
     with running() as make:
         here, there = make(), make()
-        here.carry(there.addresses[0], here.envelope(there.handle))
+        here.send_envelope(there.addresses[0], here.envelope(there.handle))
         wait_for(lambda: here.changes and there.changes, timeout_s=20, what="the connection to be told")
 
         def refused() -> int:

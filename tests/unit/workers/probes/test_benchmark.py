@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from node.capability.rules import benchmark
-from node.capability.rules.benchmark import NAMES
+from node.capability.rules.benchmark import FIGURE_LABELS
 from workers.probes import gpu_copies
 from workers.probes.benchmark import measure
 
@@ -54,7 +54,7 @@ def test_every_figure_is_there_and_says_how(tmp_path: Path, tools: str) -> None:
             (tmp_path / name).write_text("#!/bin/sh\nexit 1\n")
             (tmp_path / name).chmod(0o755)
     found = measure(tmp_path / "not" / "yet", 1.1, 2, search=str(tmp_path), gpu_library=nvml())
-    assert set(found) == set(NAMES)
+    assert set(found) == set(FIGURE_LABELS)
     for name, item in found.items():
         assert item.get("value", 0) > 0, (name, item)
         if name != "gpu_memory":
@@ -80,12 +80,12 @@ def test_no_gpu_has_no_figure_and_a_silent_one_says_so(tmp_path: Path) -> None:
 
 
 def test_copies_in_the_gpus_memory_are_read_as_bandwidth_or_refused() -> None:
-    read = benchmark.gpu_copies('{"size_bytes": 1073741824, "copies": 1000, "seconds": 0.8}')
+    read = benchmark.parse_gpu_copy_output('{"size_bytes": 1073741824, "copies": 1000, "seconds": 0.8}')
     assert read["value"] == pytest.approx(2 * (1 << 30) * 1000 / 0.8)
     assert "1024 MiB" in read["method"]
     for text in ("", "{}", "[]", '{"size_bytes": 1, "copies": 1, "seconds": 0}', "warning"):
-        with pytest.raises(benchmark.Unreadable):
-            benchmark.gpu_copies(text)
+        with pytest.raises(benchmark.BenchmarkOutputError):
+            benchmark.parse_gpu_copy_output(text)
 
 
 def test_the_gpus_program_says_which_part_of_the_driver_refused(tmp_path: Path) -> None:
@@ -94,6 +94,6 @@ def test_the_gpus_program_says_which_part_of_the_driver_refused(tmp_path: Path) 
     program = [sys.executable, "-I", gpu_copies.__file__, "0.1"]
     done = subprocess.run(program, capture_output=True, text=True, timeout=60, check=False)
     if done.returncode == 0:  # a machine with a GPU
-        assert benchmark.gpu_copies(done.stdout)["value"] > 1e9
+        assert benchmark.parse_gpu_copy_output(done.stdout)["value"] > 1e9
     else:
         assert "cuda" in done.stderr.lower()

@@ -12,7 +12,7 @@ import psutil
 import pynvml
 import pytest
 
-from node.machine.rules.engines import Traits
+from node.machine.rules.engines import EngineTraits
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
 from workers.executors.base import ExecutorError
@@ -152,7 +152,7 @@ def test_slices_take_the_place_of_their_card(tmp_path: Path) -> None:
         (1, "GPU-1", 24),
     ]
     assert found[0].model == "NVIDIA A100 MIG 1g.5gb"
-    assert Gpu(pci_address="01:00.0").satisfied_by(found[0])
+    assert Gpu(pci_address="01:00.0").is_satisfied_by(found[0])
     (request,) = gpu_options([found[1].document()])["DeviceRequests"]
     assert request["DeviceIDs"] == ["MIG-2"]
 
@@ -181,7 +181,7 @@ def test_a_gpu_without_memory_of_its_own_has_that_of_the_machine(tmp_path: Path)
     assert (use.gpu.vram_bytes, use.vram_used_bytes) == (psutil.virtual_memory().total, GIB)
     assert Gpu.parse(use.gpu.document()) == use.gpu
     assert use.gpu.unified
-    assert Gpu(pci_address="000f:01:00.0").satisfied_by(use.gpu)
+    assert Gpu(pci_address="000f:01:00.0").is_satisfied_by(use.gpu)
 
 
 def test_a_lost_card_does_not_hide_the_other(tmp_path: Path) -> None:
@@ -249,7 +249,9 @@ def test_the_gpu_of_a_jetson_is_found_and_given_through_the_runtime_nvidia(tmp_p
     held, driver = [use.gpu.document()], nvidia.Driver(jetson=tmp_path)
 
     def options(*runtimes: str) -> Any:
-        engine = SimpleNamespace(is_local=True, runtimes=runtimes, traits=Traits.of({}, {}))
+        engine = SimpleNamespace(
+            is_local=True, runtimes=runtimes, traits=EngineTraits.from_engine_info({}, {})
+        )
         return gpu_options_on(engine, held, driver)
 
     assert options("runc", "nvidia") == {"Runtime": "nvidia"}

@@ -13,8 +13,8 @@ from deployments.placement.bids.rules.request import RequestedNode
 from deployments.placement.bids.services.bid_terms import Bidder
 from deployments.placement.bids.services.bidding import location_reasons
 from node.actors import invocation
-from node.capability.services import coordinates_of, place_of, source_of
-from node.machine.services.capacity import Fitting
+from node.capability.services import describe_location_source, find_node_coordinates, place_of
+from node.machine.services.capacity import CapacityChecker
 from node.models import NetworkHost, Node, NodeEvent
 from node.outside import OUTSIDE
 from tests.support.mmdb import written
@@ -76,7 +76,7 @@ class Seen:
     def __init__(self, address: str, count: int) -> None:
         self.rows = [[f"peer{index}", f"5.{index}.0.1", address] for index in range(count)]
 
-    def seen(self, what: str, timeout_s: float) -> Any:
+    def query_host(self, what: str, timeout_s: float) -> Any:
         assert what == "observed"
         return self.rows
 
@@ -100,13 +100,16 @@ def located(monkeypatch, address: str, count: int) -> Node:
 def test_enough_observers_tell_where_it_is_and_bids_use_that(here, file, monkeypatch):
     node = located(monkeypatch, "9.9.9.9", 2)
     assert place_of(node) == {}
-    assert "fewer than 3" in source_of(node)["detail"]
+    assert "fewer than 3" in describe_location_source(node)["detail"]
     assert location_reasons(node, "n", {"accept": [{"continent": "EU"}]})[0].available.startswith(
         "unknown: fewer"
     )
     node = located(monkeypatch, "9.9.9.9", 3)
     assert place_of(node) == SWISS
-    assert (source_of(node)["from"], source_of(node)["observers"]) == ("observed", 3)
+    assert (describe_location_source(node)["from"], describe_location_source(node)["observers"]) == (
+        "observed",
+        3,
+    )
     assert not location_reasons(node, "n", {"accept": [{"continent": "EU", "city": "Zürich"}]})
     assert location_reasons(node, "n", {"reject": [{"country": "CH"}]})
     (event,) = NodeEvent.objects.filter(text__contains="public address")
@@ -136,17 +139,19 @@ def test_coordinates_are_told_with_the_observed_place_and_with_no_other(here, fi
 
     def told() -> list[str]:
         asked = RequestedNode(name="n", parts=())
-        bid, _ = Bidder(node, "e", 1, timezone.now(), Fitting(node, None).spare(), "").offer(asked)
+        bid, _ = Bidder(
+            node, "e", 1, timezone.now(), CapacityChecker(node, None).compute_spare_capacity(), ""
+        ).offer(asked)
         coordinates: list[str] = bid["Terms"]["Coordinates"]
         return coordinates
 
-    assert (coordinates_of(node), told()) == ((47.4, 8.6), ["47.4", "8.6"])
+    assert (find_node_coordinates(node), told()) == ((47.4, 8.6), ["47.4", "8.6"])
     node.location = {"continent": "Europe", "country": "CH"}
-    assert (coordinates_of(node), told()) == (None, [])
+    assert (find_node_coordinates(node), told()) == (None, [])
     node.location = SWISS
-    assert coordinates_of(node) == (47.4, 8.6)
+    assert find_node_coordinates(node) == (47.4, 8.6)
     node.location = SWISS | {"coordinates": "nowhere"}
-    assert coordinates_of(node) is None
+    assert find_node_coordinates(node) is None
 
 
 @databases
@@ -158,13 +163,13 @@ def test_an_owner_sets_coordinates_with_their_city(here):
 
     registered = set_to(**SWISS, coordinates="47.3667, 8.55")["Registered"]
     assert (registered["Location"], registered["Located"]["coordinates"]) == (SWISS, [47.4, 8.6])
-    assert coordinates_of(Node.objects.get()) == (47.4, 8.6)
+    assert find_node_coordinates(Node.objects.get()) == (47.4, 8.6)
     for wrong in ("91,0", "nan,0", "5", "here"):
         with pytest.raises(Refusal, match="not coordinates"):
             set_to(**SWISS, coordinates=wrong)
     with pytest.raises(Refusal, match="need their city"):
         set_to(continent="Europe", coordinates="47.3667,8.55")
-    assert coordinates_of(Node.objects.get()) == (47.4, 8.6)
+    assert find_node_coordinates(Node.objects.get()) == (47.4, 8.6)
 
 
 @databases
@@ -172,7 +177,7 @@ def test_an_owner_sets_coordinates_with_their_city(here):
     ("address", "said"), [("10.0.0.1", "fewer than 3"), ("7.7.7.7", "does not know 7.7.7.7")]
 )
 def test_what_cannot_be_known_says_why_and_how_to_set_it(here, file, monkeypatch, address, said):
-    found = source_of(located(monkeypatch, address, 4))
+    found = describe_location_source(located(monkeypatch, address, 4))
     assert found["from"] == "unknown"
     assert said in found["detail"]
     assert "--location" in found["hint"]
@@ -181,4 +186,4 @@ def test_what_cannot_be_known_says_why_and_how_to_set_it(here, file, monkeypatch
 @databases
 def test_without_a_database_nothing_is_asked(here, monkeypatch):
     monkeypatch.delenv(geoip.VARIABLE, raising=False)
-    assert geoip.VARIABLE in source_of(located(monkeypatch, "9.9.9.9", 4))["detail"]
+    assert geoip.VARIABLE in describe_location_source(located(monkeypatch, "9.9.9.9", 4))["detail"]

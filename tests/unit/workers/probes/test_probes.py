@@ -11,7 +11,7 @@ import pytest
 
 from capabilities.rules.full_disk import record_engine_roots
 from dmsweb.home import Home
-from node.machine.rules.hardware import HardwareFacts, Usage
+from node.machine.rules.hardware import HardwareFacts, MachineUsage
 from tests.support.services import free_port
 from workers.probes import MachineProbe, cgroup, cpu, machine, ports
 from workers.probes.network import own_address, port_busy
@@ -21,14 +21,14 @@ from workers.probes.ports import in_use, port_holder, site_ports
 def test_the_machine_is_measured(tmp_path: Path) -> None:
     probe = MachineProbe(tmp_path / "not" / "yet")
     facts = HardwareFacts.parse(probe.hardware())
-    used = Usage.parse(probe.usage())
+    used = MachineUsage.parse(probe.usage())
     assert facts.cpu_centicores > 0
     assert facts.cpu.architectures
     assert 0 < used.ram_used_bytes <= facts.ram_bytes
     assert 0 < used.disk_free_bytes <= facts.disk_bytes
     assert 0 <= used.cpu_percent <= 100
     assert HardwareFacts.parse(facts.document()) == facts
-    assert Usage.parse(used.document()) == used
+    assert MachineUsage.parse(used.document()) == used
 
 
 def test_all_cores_are_no_more_than_busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -37,7 +37,7 @@ def test_all_cores_are_no_more_than_busy(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.setattr(probe, "_before", before)
     monkeypatch.setattr(psutil, "cpu_times", lambda: after)
     monkeypatch.setattr(machine, "CPU_WINDOW_S", 0.0)
-    assert Usage.parse(probe.usage()).cpu_percent == 100
+    assert MachineUsage.parse(probe.usage()).cpu_percent == 100
 
 
 def test_a_machine_is_found_at_the_address_that_it_was_given_or_has(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -161,9 +161,9 @@ def test_the_disk_with_less_room_counts_whether_volumes_or_containers_are_on_it(
     )
     probe = MachineProbe(home / "work")
     record_engine_roots(home, str(engine))
-    assert Usage.parse(probe.usage()).disk_free_bytes == 5
+    assert MachineUsage.parse(probe.usage()).disk_free_bytes == 5
     free[home / "work"] = 3
-    assert Usage.parse(probe.usage()).disk_free_bytes == 3
+    assert MachineUsage.parse(probe.usage()).disk_free_bytes == 3
     record_engine_roots(home, "")  # the engine is on another machine now
     free[engine] = 1
-    assert Usage.parse(probe.usage()).disk_free_bytes == 3
+    assert MachineUsage.parse(probe.usage()).disk_free_bytes == 3

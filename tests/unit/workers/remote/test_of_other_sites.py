@@ -28,8 +28,8 @@ from deployments.rules import states
 from node.actors.rules.envelope import Envelope
 from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable
-from node.peers.services.peers import peer_learn
-from node.peers.services.remote_nodes import node_learn
+from node.peers.services.peers import upsert_peer
+from node.peers.services.remote_nodes import upsert_remote_node
 from tests.support.rows import instance_row
 from tests.support.tls_proxy import TlsProxy, tls_proxy
 from tests.unit.deployments import world
@@ -105,8 +105,8 @@ def there(here: House) -> Iterator[Provider]:
 @pytest.fixture
 def row(here: House, there: Provider) -> Allocation:
     """An allocation of a running deployment of this site, on a node of that one."""
-    peer = peer_learn(there.record(), Peer.Via.JOINED)
-    node = node_learn(peer, there.key.public.peer_id(), there.actor, {})
+    peer = upsert_peer(there.record(), Peer.Via.JOINED)
+    node = upsert_remote_node(peer, there.key.public.peer_id(), there.actor, {})
     tree = world.ensemble({"one": world.allocation("service")})
     deployment = world.submit(here.node, here.person, tree)
     Deployment.objects.filter(pk=deployment.pk).update(
@@ -367,7 +367,7 @@ def test_a_terminal_goes_by_https_with_the_sites_own_certificate_where_messages_
 ) -> None:
     multiaddr = f"/ip4/127.0.0.1/tcp/7/p2p/{there.key.public.peer_id()}"
     dead, good = "https://127.0.0.1:1", f"https://127.0.0.1:{door.port}"
-    peer_learn(there.record(addresses=[multiaddr, dead, good], tls=door.fingerprint), Peer.Via.HELLO)
+    upsert_peer(there.record(addresses=[multiaddr, dead, good], tls=door.fingerprint), Peer.Via.HELLO)
     Peer.objects.update(used_address=multiaddr)
     there.answer = lambda envelope: {"Path": "/ws/site/exec/x/"}
     with host_sees(HostSeen()):
@@ -380,7 +380,7 @@ def test_a_terminal_that_needs_libp2p_says_that_the_host_does_not_run(
     row: Allocation, there: Provider
 ) -> None:
     multiaddr = f"/ip4/127.0.0.1/tcp/7/p2p/{there.key.public.peer_id()}"
-    peer_learn(there.record(addresses=[multiaddr]), Peer.Via.HELLO)
+    upsert_peer(there.record(addresses=[multiaddr]), Peer.Via.HELLO)
     there.answer = lambda envelope: {"Path": "/ws/site/exec/x/"}
     with (
         host_sees(HostSeen()),

@@ -54,7 +54,7 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
         made = Site(memory, happened, clock)
         sites.append(made)
         monkeypatch.setattr("uuid.uuid1", lambda: f"{next(numbers)}")
-        monkeypatch.setattr(live, "changed", lambda *_: None)
+        monkeypatch.setattr(live, "publish_live_update", lambda *_: None)
         monkeypatch.setattr("node.wake.current_app.send_task", lambda task, args, **_: made.send(task, *args))
         monkeypatch.setattr(ending, "keep_logs", lambda _: happened("log kept"))
         monkeypatch.setattr(reconciliation, "keep_logs", lambda _: happened("log kept"))

@@ -134,7 +134,7 @@ def test_who_uses_more_than_the_node_offers_ends_but_not_for_what_the_kernel_tak
     assert ledger(node).over_ram_bytes == 9 * world.GIB - 256 * 2**20
     assert "the 8 GiB of memory" in hungry.killed[0] and "256 MiB: 9 GiB" in hungry.killed[0]
     # Nobody is over: the offer does not matter, and is not read.
-    monkeypatch.delattr(samples, "onboarded")
+    monkeypatch.delattr(samples, "find_onboarded_resources")
     cached = Hungry(9 * world.GIB)
     samples.Sampler(node, {"process": cached}).turn()  # type: ignore[dict-item]
     assert cached.killed == []

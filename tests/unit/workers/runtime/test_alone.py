@@ -11,7 +11,7 @@ from contextlib import ExitStack
 import pytest
 from celery import Celery
 
-from node.workers.locks import is_locked, locked_if_free, locked_when_free
+from node.workers.locks import hold_file_lock_if_free, hold_file_lock_when_free, is_file_locked
 from workers.runtime.alone import alone, leftovers_remove
 
 HOLD = """
@@ -79,7 +79,7 @@ def test_a_run_that_fails_blocks_no_other() -> None:
 
 def test_the_files_that_a_killed_worker_has_left_go_after_a_day(settings) -> None:
     folder = settings.DMS_HOME.path("run", "tasks")
-    with locked_if_free(folder / "runs"):
+    with hold_file_lock_if_free(folder / "runs"):
         for name in ("killed", "killed.wanted", "new.wanted"):
             (folder / name).touch()
         for name in ("runs", "killed", "killed.wanted"):
@@ -92,8 +92,8 @@ def test_the_files_that_a_killed_worker_has_left_go_after_a_day(settings) -> Non
 def test_waiter_gets_the_lock_after_its_holder_and_leaves_no_file(tmp_path) -> None:
     path = tmp_path / "lock"
     with ExitStack() as holder:
-        assert holder.enter_context(locked_if_free(path))
-        with locked_when_free(path, wait=holder.close):
+        assert holder.enter_context(hold_file_lock_if_free(path))
+        with hold_file_lock_when_free(path, wait=holder.close):
             holder.close()  # it would delete the file now, had nobody waited for it
-            assert is_locked(path)
-    assert not is_locked(path) and not path.exists()
+            assert is_file_locked(path)
+    assert not is_file_locked(path) and not path.exists()

@@ -14,7 +14,7 @@ from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.nodes.services.loss import node_beat, note_lost_nodes
 from deployments.models import Allocation
 from node.models import Node
-from node.workers.selectors import PATIENCE
+from node.workers.selectors import NODE_LOST_TIMEOUT
 from tests.unit.deployments import world
 from workers.executors.base import Cause, Execution, ExecutorError, State
 from workers.runner import reconciliation
@@ -153,7 +153,7 @@ def test_it_removes_once_more_what_was_taken_from_it_while_it_came_back(
 ) -> None:
     node, engine = further
     assert heartbeat.beat_once(node, starting=True)
-    Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() - PATIENCE * 2)
+    Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() - NODE_LOST_TIMEOUT * 2)
     assert note_lost_nodes(timezone.now())
     real = node_beat
 
@@ -171,7 +171,7 @@ def test_a_worker_started_while_its_site_is_away_waits_for_it_and_keeps_to_the_l
     further: tuple[Node, Engine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, engine = further
-    fencing.FENCE.heard(node.identity.did, fencing.now_s() - LEASE_S - 1, ())
+    fencing.FENCE.heard(node.identity.did, fencing.read_boot_clock_s() - LEASE_S - 1, ())
     engine.running["moves-1"] = "moves"
     tries = iter([OperationalError("no route"), OperationalError("no route"), None])
 

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node import wake
-from node.logger.rules.context import bind, request_id
+from node.logger.rules.context import bind_log_ids, get_request_id
 from tests.support.services import wait_for
 from workers.runtime import pool, tracing
 from workers.runtime.pool import SPARE_THREADS, Call, Lane, Pool, send_once
@@ -44,7 +44,7 @@ def worker(monkeypatch: pytest.MonkeyPatch, transactional_db: None) -> Iterator[
 
     @SLOW(lambda name: (name[0],))
     def slow(name: str) -> None:
-        made.begun.append((name, request_id()))
+        made.begun.append((name, get_request_id()))
         made.free.wait(60)
         made.ended.append(name)
 
@@ -70,10 +70,10 @@ def worker(monkeypatch: pytest.MonkeyPatch, transactional_db: None) -> Iterator[
 
 def test_fifty_hanging_tasks_delay_nobody_else_and_all_run_in_the_end(worker: Worker) -> None:
     for number in range(50):
-        wake.send("hang", f"a{number}", queue=QUEUE)
+        wake.enqueue_now("hang", f"a{number}", queue=QUEUE)
     wait_for(lambda: len(worker.turned_away) == 48, what="all but her half of the part to be turned away")
-    wake.send("hang", "b", queue=QUEUE)
-    wake.send("short", "stop", queue=QUEUE)
+    wake.enqueue_now("hang", "b", queue=QUEUE)
+    wake.enqueue_now("short", "stop", queue=QUEUE)
     wait_for(lambda: worker.ended == ["stop"] and "b" in worker.names(), what="the work of the others")
     worker.free.set()
     wait_for(lambda: len(worker.ended) == 52, what="the waiting tasks")
@@ -81,12 +81,12 @@ def test_fifty_hanging_tasks_delay_nobody_else_and_all_run_in_the_end(worker: Wo
 
 
 def test_calls_during_the_same_call_become_one_more_run_with_the_id_of_its_request(worker: Worker) -> None:
-    with bind(request="r1"):
-        wake.send("hang", "a", queue=QUEUE)
+    with bind_log_ids(request="r1"):
+        wake.enqueue_now("hang", "a", queue=QUEUE)
     wait_for(lambda: worker.begun, what="the first run")
-    with bind(request="r2"):
+    with bind_log_ids(request="r2"):
         for _ in range(5):
-            wake.send("hang", "a", queue=QUEUE)
+            wake.enqueue_now("hang", "a", queue=QUEUE)
     wait_for(lambda: len(worker.turned_away) == 5, what="the repetitions")
     worker.free.set()
     wait_for(lambda: len(worker.ended) == 2 and not pool.POOL.has("hang", "a"), what="the second run")
@@ -95,7 +95,7 @@ def test_calls_during_the_same_call_become_one_more_run_with_the_id_of_its_reque
 
 def test_a_sweep_sends_nothing_for_what_the_worker_has(worker: Worker) -> None:
     for name in ("a1", "a2", "a3"):
-        wake.send("hang", name, queue=QUEUE)
+        wake.enqueue_now("hang", name, queue=QUEUE)
     wait_for(lambda: len(worker.begun) == 2 and worker.turned_away, what="two to run and one to wait")
     for name in ("a1", "a2", "a3", "a4"):
         send_once("hang", name, queue=QUEUE)

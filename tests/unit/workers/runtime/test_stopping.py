@@ -28,7 +28,7 @@ from node.capability import benchmark
 from node.models import BenchmarkRun, Outgoing, Peer
 from node.outside import OUTSIDE
 from node.peers.services import outgoing
-from node.workers.stopping import STOPPING, Interrupted, begin_stopping, leave_if_stopping
+from node.workers.stopping import STOPPING, Interrupted, raise_if_stopping, signal_worker_stop
 from tests.unit.deployments import world
 from tests.unit.node.machines import StillProbe
 from workers.probes import benchmark as probes
@@ -43,10 +43,10 @@ WAIT_S = 30
 
 @pytest.fixture(autouse=True)
 def next_worker() -> Iterator[None]:
-    actor.stop()  # it has the key of another test's node
+    actor.stop_local_actor()  # it has the key of another test's node
     yield
     STOPPING.clear()
-    actor.stop()
+    actor.stop_local_actor()
 
 
 @contextmanager
@@ -61,7 +61,7 @@ def silent_server(says: bytes = b"", heard: Callable[[], None] = lambda: None) -
                 link.recv(65_536)
                 link.sendall(says)
                 heard()
-                begin_stopping()
+                signal_worker_stop()
                 over.wait(WAIT_S)
 
         thread = threading.Thread(target=serve)
@@ -102,8 +102,11 @@ def test_a_message_to_a_silent_site_waits_without_an_attempt() -> None:
         peer, never = site_at(address), timezone.now().replace(year=2100, day=1)
         Outgoing.objects.create(peer=peer, key="one", behavior="/public/status", payload={}, expires_at=never)
         with pytest.raises(Interrupted):
-            outgoing.deliver(peer)
-    assert (Outgoing.objects.get().attempts, outgoing.due(timezone.now())) == (0, [peer])
+            outgoing.deliver_outgoing(peer)
+    assert (Outgoing.objects.get().attempts, outgoing.list_peers_with_due_messages(timezone.now())) == (
+        0,
+        [peer],
+    )
 
 
 @pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
@@ -142,28 +145,28 @@ def test_a_benchmark_is_wanted_again(tmp_path: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
     monkeypatch.setattr(StillProbe, "benchmark", lambda _, budget_s: probes.measure(tmp_path, budget_s, 1))
     node = world.make_node()
-    row = benchmark.ask(node)
-    begin_stopping()
+    row = benchmark.request_benchmark(node)
+    signal_worker_stop()
     with pytest.raises(Interrupted):
         benchmark.measure(row.pk)
-    assert benchmark.sweep(node, timezone.now()) == row
+    assert benchmark.sweep_benchmarks(node, timezone.now()) == row
 
 
 @pytest.mark.django_db
 def test_a_benchmark_that_was_given_up_stores_no_figures(monkeypatch: pytest.MonkeyPatch) -> None:
     def paused(probe: StillProbe, budget_s: float) -> dict[str, Any]:
-        benchmark.sweep(node, timezone.now().replace(year=2100, day=1))
+        benchmark.sweep_benchmarks(node, timezone.now().replace(year=2100, day=1))
         return {}
 
     monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
     monkeypatch.setattr(StillProbe, "benchmark", paused)
     node = world.make_node()
-    benchmark.measure(benchmark.ask(node).pk)
+    benchmark.measure(benchmark.request_benchmark(node).pk)
     assert BenchmarkRun.objects.get().status == "failed"
 
 
 def test_a_walk_of_a_volume_leaves(tmp_path: Path) -> None:
-    begin_stopping()
+    signal_worker_stop()
     with pytest.raises(Interrupted):
         used_bytes(tmp_path)
 
@@ -195,8 +198,8 @@ def test_a_volume_with_half_of_its_first_files_is_still_new(tmp_path: Path) -> N
 
 def test_a_message_whose_handler_leaves_is_refused_for_now() -> None:
     mailbox = Mailbox(8, 1)
-    begin_stopping()
+    signal_worker_stop()
     with pytest.raises(Refusal, match="stopping") as refused:
-        mailbox.put(leave_if_stopping).result(WAIT_S)
+        mailbox.put(raise_if_stopping).result(WAIT_S)
     mailbox.stop()
     assert refused.value.status == 503

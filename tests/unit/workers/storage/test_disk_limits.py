@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, DeploymentEvent
-from node.volume.services import volume_begin, volume_mounted
+from node.volume.services import record_volume_mount, start_volume_charge
 from tests.unit.deployments import world
 from workers.executors.base import Cause
 from workers.executors.docker.usage import fullest_folder
@@ -46,8 +46,8 @@ def row(db: None, monkeypatch: pytest.MonkeyPatch) -> Allocation:
     deployment = world.submit(node, owner, world.ensemble({"app": mounting}))
     deployment_advance(deployment.pk)
     found = deployment.allocations.get()
-    volume = volume_mounted(node, owner=owner, folder="f", name="data", now=timezone.now())
-    volume_begin(volume.pk, found.pk)
+    volume = record_volume_mount(node, owner=owner, folder="f", name="data", now=timezone.now())
+    start_volume_charge(volume.pk, found.pk)
     return found
 
 

@@ -19,7 +19,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import sized_chunks
 from dmsweb.cli.files.scan import scan
-from node.volume.people import keeper
+from node.volume.person_keys import build_keeper_id
 from workers.executors.order import Inside
 from workers.storage.files.fetching import obtain
 from workers.storage.files.store import Absent, Store
@@ -240,7 +240,7 @@ def test_the_people_of_a_site_have_a_store_each_and_one_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", 10)
-    alice, bob = (Store.of(tmp_path, keeper("did:key:site", key * 16)) for key in "ab")
+    alice, bob = (Store.of(tmp_path, build_keeper_id("did:key:site", key * 16)) for key in "ab")
     part = alice.add(b"123456")
     assert bob.missing([part]) == [part]
     with pytest.raises(Refusal, match="have 6 bytes"):

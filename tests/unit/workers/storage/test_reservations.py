@@ -19,7 +19,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from deployments.outside import Command
 from deployments.placement.quota.services import quota_set
-from node.volume.services import charges_on, volume_begin, volume_mounted
+from node.volume.services import record_volume_mount, start_volume_charge, sum_charges_by_allocation
 from tests.support.require import require
 from tests.unit.deployments import world
 from workers.executors.docker import browse
@@ -47,7 +47,7 @@ class Machine:
 
     def add_volume(self, name: str = "data") -> UploadTarget:
         made(self.folder / name)
-        row = volume_mounted(
+        row = record_volume_mount(
             self.node, owner=self.owner, folder=self.folder.name, name=name, now=timezone.now()
         )
         SIZES.measure(row)
@@ -65,7 +65,7 @@ class Machine:
         deployment.allocations.update(status=Allocation.Status.RUNNING)
         allocation = deployment.allocations.get()
         if volume:
-            volume_begin(volume.volume_id, allocation.pk)
+            start_volume_charge(volume.volume_id, allocation.pk)
         return allocation
 
     def write(self, path: str, mib: int) -> None:
@@ -152,7 +152,7 @@ def test_service_is_not_charged_for_what_an_upload_wrote_before_its_start(machin
     service = machine.add_service(None, size="16MiB")
     SIZES.begin(service, [Mount(machine.folder / "data", "/d")])
     volume.measure_volumes()
-    assert charges_on(machine.node) == {service.pk: 0}
+    assert sum_charges_by_allocation(machine.node) == {service.pk: 0}
 
 
 @pytest.mark.parametrize("helper", ["process", "container"])

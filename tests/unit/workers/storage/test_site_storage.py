@@ -25,10 +25,10 @@ from dmsweb.backup.rows import left_in_storage, mark_missing
 from dmsweb.cli.files.scan import scan
 from dmsweb.home import Home
 from node.models import Node, SiteStorage, StoredFile
-from node.storage.rules import Kind, Place, place_of
-from node.storage.selectors import storage_in_use, storage_place, stored_files
-from node.storage.services import storage_set
-from node.wake import unsent
+from node.storage.rules import StorageKind, StorageLocation, parse_storage_address
+from node.storage.selectors import is_storage_in_use, list_stored_files, load_storage_location
+from node.storage.services import configure_site_storage
+from node.wake import suppress_wakeups
 from node.workers.stopping import Interrupted
 from tests.support.backups import S3_KEYS, s3_bucket
 from tests.support.rows import deployment_row, instance_row
@@ -58,7 +58,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     own.create()
     monkeypatch.setattr(settings, "DMS_HOME", own)
     monkeypatch.setitem(NUMBERS.__dict__, "home_min_free_bytes", 0)
-    with unsent():
+    with suppress_wakeups():
         yield own.root
 
 
@@ -80,10 +80,10 @@ def address(request: pytest.FixtureRequest, share: Path) -> str:
 
 
 def move(address: object, *, abandon: bool = False) -> None:
-    storage_set(str(address), **KEYS, abandon=abandon)
+    configure_site_storage(str(address), **KEYS, abandon=abandon)
     tend()
     assert list(SiteStorage.objects.exclude(fault="").values_list("fault")) == []
-    assert not storage_place().moving
+    assert not load_storage_location().moving
 
 
 def uploads() -> Store:
@@ -128,12 +128,12 @@ def log_of(row: Allocation) -> bytes:
 
 
 def test_a_site_without_a_storage_asks_the_database_nothing(django_assert_num_queries) -> None:
-    assert not storage_in_use()
+    assert not is_storage_in_use()
     with django_assert_num_queries(0):
         assert mounted(upload(uploads())) == LARGE
         uploads().clean((), 0)
         own_folder()
-    assert storage_place() == Place(Kind.HOME)
+    assert load_storage_location() == StorageLocation(StorageKind.HOME)
 
 
 def test_an_empty_home_has_everything_after_a_move(home: Path, address: str) -> None:
@@ -141,8 +141,8 @@ def test_an_empty_home_has_everything_after_a_move(home: Path, address: str) -> 
     with changed_folder() as own:
         (own / "apps").mkdir(parents=True)
         (own / "apps" / "ä b.yaml").write_text("services: {}")
-    storage_set(address, **KEYS)
-    assert storage_place().moving
+    configure_site_storage(address, **KEYS)
+    assert load_storage_location().moving
     during = upload(uploads(), b"during")
     move(address)
     dataset = upload(DatasetStore.originals(OWNER))
@@ -167,7 +167,7 @@ def test_an_empty_home_moves_on_to_another_storage_and_back(home: Path, share: P
     assert list(share.iterdir()) == []
     empty(home)
     move("home")
-    assert not storage_in_use() and not StoredFile.objects.exists()
+    assert not is_storage_in_use() and not StoredFile.objects.exists()
     assert (mounted(digest), log_of(task)) == (LARGE, b"hello\n")
     assert (attempt_folder(task, 1) / RESULTS).read_bytes() == LARGE
     assert (home / "templates" / "own.yaml").read_text() == "mine"
@@ -176,7 +176,7 @@ def test_an_empty_home_moves_on_to_another_storage_and_back(home: Path, share: P
 @pytest.mark.parametrize("writes", [0, 1, 2, 3])
 def test_a_move_goes_on_after_a_kill(home: Path, share: Path, monkeypatch, writes: int) -> None:
     digest, task = upload(uploads()), ended_task()
-    storage_set(str(share))
+    configure_site_storage(str(share))
     real, left = objects.call, iter(range(writes + 1))
 
     def killed(*args, **options) -> None:
@@ -187,12 +187,12 @@ def test_a_move_goes_on_after_a_kill(home: Path, share: Path, monkeypatch, write
     with monkeypatch.context() as patch, pytest.raises(Interrupted):
         patch.setattr(objects, "call", killed)
         tend()
-    assert storage_place().moving
+    assert load_storage_location().moving
     monkeypatch.setitem(NUMBERS.__dict__, "storage_write_max_s", 0)
     tend()
     empty(home)
-    assert not storage_place().moving and (mounted(digest), log_of(task)) == (LARGE, b"hello\n")
-    assert len(objects_in(share)) == stored_files().count()
+    assert not load_storage_location().moving and (mounted(digest), log_of(task)) == (LARGE, b"hello\n")
+    assert len(objects_in(share)) == list_stored_files().count()
 
 
 def test_a_folder_that_is_not_mounted_confirms_nothing(share: Path) -> None:
@@ -222,19 +222,19 @@ def test_a_folder_that_hangs_is_refused_in_time(share: Path, monkeypatch: pytest
 def test_a_silent_server_is_refused_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "storage_answer_s", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(Refusal, match="does not answer"):
-        storage_set(f"s3:http://127.0.0.1:{silent.getsockname()[1]}/bucket", **KEYS)
-    assert storage_place() == Place(Kind.HOME)
+        configure_site_storage(f"s3:http://127.0.0.1:{silent.getsockname()[1]}/bucket", **KEYS)
+    assert load_storage_location() == StorageLocation(StorageKind.HOME)
 
 
 def test_s3_uses_only_what_it_is_given(bucket: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in S3_KEYS.items():
         monkeypatch.setenv(name, value)
     with pytest.raises(Refusal, match="needs an access key"):
-        storage_set(bucket)
+        configure_site_storage(bucket)
     with pytest.raises(Refusal, match="SignatureDoesNotMatch"):
-        storage_set(bucket, access_key=KEYS["access_key"], secret_key="wrong")
+        configure_site_storage(bucket, access_key=KEYS["access_key"], secret_key="wrong")
     with pytest.raises(Refusal, match="the bucket does not exist"):
-        storage_set(bucket.replace("/backups/", "/other/"), **KEYS)
+        configure_site_storage(bucket.replace("/backups/", "/other/"), **KEYS)
     with socket.create_server(("127.0.0.1", 0)) as other:
         for name in ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_METADATA_ENDPOINT"):
             monkeypatch.setenv(name, f"http://127.0.0.1:{other.getsockname()[1]}")
@@ -265,7 +265,7 @@ def test_logs_and_results_leave_the_storage(home: Path, share: Path, why: str) -
     move(share)
     empty(home)
     sweep(timezone.now())
-    assert stored_files().count() == 2
+    assert list_stored_files().count() == 2
     if why == "old":
         sweep(timezone.now() + timedelta(seconds=NUMBERS.log_kept_s + 60))
     else:
@@ -287,7 +287,7 @@ def test_a_home_that_was_away_does_not_bring_back_removed_templates(home: Path, 
     away.rename(own)
     with changed_folder():
         assert [path.name for path in own.glob("*.yaml")] == ["kept.yaml"]
-    assert stored_files().exclude(digest="").count() == 1
+    assert list_stored_files().exclude(digest="").count() == 1
 
 
 def test_the_limit_of_an_owner_counts_in_an_empty_home(home: Path, share: Path, monkeypatch) -> None:
@@ -340,9 +340,9 @@ def test_a_storage_that_is_gone_holds_a_move_until_it_is_abandoned(home: Path, s
     cached = upload(uploads())
     shutil.rmtree(share)
     (other := share.with_name("other")).mkdir()
-    storage_set(str(other))
+    configure_site_storage(str(other))
     tend()
-    assert storage_place().moving and str(share) in SiteStorage.objects.get(current=True).fault
+    assert load_storage_location().moving and str(share) in SiteStorage.objects.get(current=True).fault
     move(other, abandon=True)
     empty(home)
     assert mounted(cached) == LARGE and not uploads().has(lost)
@@ -363,11 +363,11 @@ def test_backup_and_restore_say_what_the_storage_has(home: Path, share: Path) ->
 @pytest.mark.parametrize("text", ["", "share", "sftp://a@b/c", "s3:http://key:secret@b/c", "s3:b/c/../d"])
 def test_other_addresses_are_refused(text: str) -> None:
     with pytest.raises(Refusal, match="not the address of a storage"):
-        place_of(text)
+        parse_storage_address(text)
 
 
 def test_a_folder_in_the_home_or_without_a_place_is_refused(home: Path) -> None:
     for folder in (home / "work", home.with_name("missing")):
         with pytest.raises(Refusal, match=r"in the site's home|No such file"):
-            storage_set(str(folder))
-        assert storage_place() == Place(Kind.HOME)
+            configure_site_storage(str(folder))
+        assert load_storage_location() == StorageLocation(StorageKind.HOME)

@@ -17,7 +17,7 @@ from deployments.remote.services.received_requests import request_answer
 from deployments.rules.paths import ensemble_path
 from node.models import Node, Onboarding, Peer
 from node.outside import OUTSIDE
-from node.peers.services.peers import peer_learn
+from node.peers.services.peers import upsert_peer
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import commit
 from tests.unit.deployments.world import parse_or_refuse
@@ -44,7 +44,7 @@ def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[House]:
 def orchestrator(here: House) -> Iterator[Other]:
     """A site that has had this one commit an ensemble of one allocation."""
     with reachable(Other(answer=lambda envelope: {"Wanted": True})) as other:
-        peer_learn(other.record(), Peer.Via.JOINED)
+        upsert_peer(other.record(), Peer.Via.JOINED)
         owner = ensure_peer_identity(other.did)
         tree = world.ensemble({"one": world.allocation("service")})
         ensemble, _ = parse_or_refuse(tree)

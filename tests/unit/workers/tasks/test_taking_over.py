@@ -21,7 +21,7 @@ def test_nothing_that_fails_keeps_the_executions_from_being_compared(monkeypatch
         raise OperationalError("away")
 
     monkeypatch.setattr(execute, "local_node", lambda: node)
-    for name in ("record_executors", "record_facts", "record_sample"):
+    for name in ("record_executors", "record_hardware_facts", "record_usage_sample"):
         monkeypatch.setattr(execute, name, fail)
     monkeypatch.setattr(reconciliation, "take_up", fail)
     monkeypatch.setattr(reconciliation, "compare", lambda node, runner: done.append(node))

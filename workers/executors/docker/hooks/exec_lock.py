@@ -16,7 +16,7 @@ from typing import Final
 
 from docker.errors import NotFound
 
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 
@@ -41,7 +41,7 @@ class ExecLock:
         """Let no pause begin. The block creates a command, and asks the engine to start it."""
         with ExitStack() as stack:
             with suppress(OSError):  # commands still run on a full disk, where no pause can write its mark
-                stack.enter_context(locked(self._path, shared=True))
+                stack.enter_context(hold_file_lock(self._path, shared=True))
             yield
 
     @contextmanager
@@ -50,7 +50,7 @@ class ExecLock:
 
         Raise ExecutorError if one takes too long: a failed backup is better than a frozen service.
         """
-        with locked(self._path):
+        with hold_file_lock(self._path):
             until = time.monotonic() + START_MAX_S
             for key in engine.client().inspect_container(container).get("ExecIDs") or ():
                 while (stage := _read_stage(engine, key)) is not _Stage.STARTED and time.monotonic() < until:

@@ -18,7 +18,7 @@ from typing import Final
 from docker.errors import APIError
 
 from capabilities.config.numbers import NUMBERS
-from node.workers.locks import lock_take
+from node.workers.locks import try_lock_file
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hooks.exec_lock import ExecLock
@@ -44,7 +44,7 @@ class Pause:
         self._told, self._late = False, False
         self._over, self._ending = threading.Event(), threading.Lock()
         engine.client()
-        if (mark := lock_take(self._path)) is None:
+        if (mark := try_lock_file(self._path)) is None:
             raise ExecutorError(Cause.START_FAILED, "another backup has just paused it")
         self._mark = mark
         mark.truncate(0)
@@ -143,7 +143,7 @@ def pauses_end(engine: Engine, home: Path) -> None:
             if path.name.endswith(OVER):
                 if path.stat().st_mtime < time.time() - OVER_KEPT_S:
                     path.unlink()
-            elif mark := lock_take(path):
+            elif mark := try_lock_file(path):
                 with mark:
                     if container := path.read_text():
                         _unpaused(engine, container, path)

@@ -17,7 +17,7 @@ from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import Piece
 from deployments.spec.ensemble.workload.hooks import HOOK_MAX_S, PRE_START, Hook, PreStartHook
 from deployments.storage.secret.rules.masking import Covers
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine, words
@@ -183,7 +183,8 @@ class Hooks:
             used = written_bytes(answer.json())
         if used > most > 0:
             raise HookFailed(
-                Cause.DISK_LIMIT, f"its {hook} wrote {show_bytes(used)}, and may write {show_bytes(most)}"
+                Cause.DISK_LIMIT,
+                f"its {hook} wrote {format_byte_size(used)}, and may write {format_byte_size(most)}",
             )
 
     def _exec(self, execution_id: str, hook: Hook, watch: Watch, covers: Covers) -> int:

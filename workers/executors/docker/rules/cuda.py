@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from deployments.rules.cuda import DISABLE_REQUIRE, find_declared_cuda
-from node.machine.rules.gpus import NVIDIA, Gpu, parse_version, vendor_name
+from node.machine.rules.gpus import NVIDIA, Gpu, normalize_gpu_vendor, parse_version
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
 
@@ -25,7 +25,7 @@ def check_cuda(request: ExecutionRequest, image_environment: Iterable[str]) -> C
     if declared is None or not request.gpus:
         return CudaFit()
     gpu, made_for = Gpu.parse(request.gpus[0]), f"the image is made for CUDA {declared[0]}.{declared[1]}"
-    if vendor_name(gpu.vendor) != NVIDIA:
+    if normalize_gpu_vendor(gpu.vendor) != NVIDIA:
         return CudaFit(notes=(f"{made_for}, which does not work on {gpu.kind}; ask for the vendor NVIDIA",))
     supported = parse_version(gpu.traits.cuda)
     if not gpu.traits.cuda or declared <= supported:

@@ -13,7 +13,7 @@ from deployments.lifecycle.rights.rules import DROPPED
 from deployments.rules.confinement import SAFE_SECURITY, USUAL_CAPABILITIES
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import HOST
-from node.allowance.rules import DEVICES, covers, for_device
+from node.allowance.rules import DEVICES, build_device_allowance, has_allowance
 from workers.executors.docker.rules.documents import HostConfig, merged
 
 ALL: Final = "ALL"
@@ -33,7 +33,9 @@ def rights(workload: Workload, allowances: Collection[str], *, default: bool = F
         found["Privileged"] = True
         if not default:
             found |= {"SecurityOpt": [], "CapDrop": []}
-    found |= _devices([text for text in workload.devices if covers(allowances, for_device(text))])
+    found |= _devices(
+        [text for text in workload.devices if has_allowance(allowances, build_device_allowance(text))]
+    )
     if DEVICES in allowances and (rules := list(workload.device_cgroup_rules)):
         found["DeviceCgroupRules"] = rules
     if workload.sysctls and "security_options" in allowances:

@@ -8,7 +8,7 @@ import signal
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from workers.executors.base import HEALTHCHECK, LABEL, NOTES, Cause, Execution, State
 from workers.executors.docker.rules.documents import AnyContainer, Container, ListedContainer
 
@@ -137,7 +137,7 @@ def why(code: int, *, oom: bool, error: str, memory_bytes: int) -> tuple[Cause, 
     if code == 0:
         return Cause.COMPLETED, "exit code 0"
     if code == KILLED_CODE and oom:
-        return Cause.OOM_KILLED, f"killed for memory: the limit is {show_bytes(memory_bytes)}"
+        return Cause.OOM_KILLED, f"killed for memory: the limit is {format_byte_size(memory_bytes)}"
     if code == KILLED_CODE:
         return Cause.KILLED, "killed (SIGKILL), but not by this node: from outside, or with the engine"
     detail = f"exit code {code}"

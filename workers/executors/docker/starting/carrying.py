@@ -18,7 +18,7 @@ from docker.errors import APIError
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.spec.formats.archives import BUFFER_BYTES, END, Broken, Item, gathered, opened, selected
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Container
@@ -126,7 +126,7 @@ class Carrier:
         """Refuse more than the allocation's disk. An archive has no holes, so a sparse file could fill the machine."""
         self._copied_bytes += size
         if self._copied_bytes > (most := max(self._request.disk_bytes, self._request.disk_limit_bytes)):
-            detail = f"{DOING}: they have more than its disk of {show_bytes(most)}"
+            detail = f"{DOING}: they have more than its disk of {format_byte_size(most)}"
             raise ExecutorError(Cause.START_FAILED, detail)
 
     def _watched(self, chunks: Iterable[bytes]) -> Iterator[bytes]:

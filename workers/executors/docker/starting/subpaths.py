@@ -21,7 +21,7 @@ from django.conf import settings
 from docker.errors import APIError, ImageNotFound
 
 from capabilities.config.numbers import NUMBERS
-from node.workers.locks import locked
+from node.workers.locks import hold_file_lock
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
@@ -109,7 +109,7 @@ def _unfit(one: Subpath, why: str, cause: Cause) -> ExecutorError:
 
 @contextmanager
 def _linked(subpaths: Sequence[Subpath]) -> Iterator[None]:
-    with locked(subpaths[0].link.with_name(".subpaths.lock")):
+    with hold_file_lock(subpaths[0].link.with_name(".subpaths.lock")):
         try:
             for one in subpaths:
                 one.link.unlink(missing_ok=True)
@@ -146,7 +146,7 @@ def _hold(engine: Engine, document: NewContainer, holding: ExitStack) -> bytes:
     try:
         holder = holding.enter_context(passing(engine, document))
     except ImageNotFound:
-        with locked(settings.DMS_HOME.path("run", "base-image.lock")):
+        with hold_file_lock(settings.DMS_HOME.path("run", "base-image.lock")):
             base.ensure(client, timeout_s=NUMBERS.docker_timeout_s)
         holder = holding.enter_context(passing(engine, document))
     connection, begun = hijacked(engine, f"/containers/{holder}/attach?stream=1&stdin=1&stdout=1", {})

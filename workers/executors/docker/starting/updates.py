@@ -37,7 +37,7 @@ def may_follow(engine: Engine, request: ExecutionRequest) -> bool:
 def renew(engine: Engine, container: Container, wanted: HostConfig) -> None:
     """Give an inspected container that does not run the limits in the HostConfig `wanted`."""
     limits = {key: value for key, value in wanted.items() if key in CHANGEABLE and isinstance(value, int)}
-    if not engine.traits.updates_limits or all(
+    if not engine.traits.can_update_limits or all(
         container["HostConfig"].get(key) == limits[key] for key in limits
     ):
         return

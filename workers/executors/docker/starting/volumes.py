@@ -13,7 +13,7 @@ from functools import cache
 from docker.errors import NotFound
 
 from deployments.spec.formats.paths import rooted
-from node.workers.stopping import leave_if_stopping
+from node.workers.stopping import raise_if_stopping
 from workers.executors.base import EXECUTOR, LABEL, ExecutorError, NotRescued
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import FOLDER, GO_FOLDER, PASSING
@@ -101,7 +101,7 @@ def _copy(
 
     def chunks() -> Iterator[bytes]:
         for chunk in content:
-            leave_if_stopping()
+            raise_if_stopping()
             alive()
             yield chunk
 

@@ -10,8 +10,8 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from capabilities.token.rules.chains import ChainCache, implies, verify_token
 from capabilities.token.rules.tokens import TokenError, TokenList
-from node.actors.rules.envelope import Envelope, EnvelopeFault
-from node.network.admission import REVOCATION, Broadcast
+from node.actors.rules.envelope import Envelope, EnvelopeError
+from node.network.admission import REVOCATION, BroadcastHeader
 
 
 class Envelopes:
@@ -22,15 +22,15 @@ class Envelopes:
         # The same revocation arrives in messages of several sites.
         self._revocations = ChainCache(NUMBERS.gossip_revocations_kept)
 
-    def read(self, data: bytes) -> Broadcast:
+    def read(self, data: bytes) -> BroadcastHeader:
         """Return the broadcast in `data`; ValueError when it is not one."""
         envelope = Envelope.parse(data)
         if not envelope.broadcast:
             raise ValueError("it is not a broadcast")
         self._last = (data, envelope)
-        return Broadcast(envelope.sender.id_did, envelope.topic, envelope.expires_ns / NS)
+        return BroadcastHeader(envelope.sender.id_did, envelope.topic, envelope.expires_ns / NS)
 
-    def capable(self, data: bytes, said: Broadcast) -> str:
+    def describe_missing_capability(self, data: bytes, header: BroadcastHeader) -> str:
         """Return why no token allows this broadcast; empty when one does. Signatures are checked later."""
         envelope = self._envelope(data)
         try:
@@ -38,25 +38,27 @@ class Envelopes:
         except TokenError as fault:
             return fault.detail
         for token in listed:
-            if token.subject != said.author or token.action == "revoke":
+            if token.subject != header.author or token.action == "revoke":
                 continue
-            if any(implies(topic, said.topic) for topic in token.topics) and any(
+            if any(implies(topic, header.topic) for topic in token.topics) and any(
                 implies(path, envelope.behavior) for path in token.capabilities
             ):
                 return ""
-        return f"no token lets {said.author[:100]} broadcast {envelope.behavior[:100]} on {said.topic[:100]}"
+        return (
+            f"no token lets {header.author[:100]} broadcast {envelope.behavior[:100]} on {header.topic[:100]}"
+        )
 
-    def verified(self, data: bytes, said: Broadcast) -> bool:
+    def has_valid_signature(self, data: bytes, header: BroadcastHeader) -> bool:
         """Say whether the author has signed the envelope."""
         try:
             self._envelope(data).verify()
-        except EnvelopeFault:
+        except EnvelopeError:
             return False
         return True
 
-    def unsound(self, data: bytes, said: Broadcast) -> str:
+    def describe_invalid_content(self, data: bytes, header: BroadcastHeader) -> str:
         """Return what is wrong with the revocations in a message, such as a false signature; else an empty text."""
-        if said.topic != REVOCATION:
+        if header.topic != REVOCATION:
             return ""
         now_ns = time.time_ns()
         try:

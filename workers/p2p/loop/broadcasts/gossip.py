@@ -20,9 +20,9 @@ from libp2p.peer.peerstore import PeerStoreError
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.network.admission import REVOCATION, TOPICS, Admission, Limits, Verdict
-from node.network.buckets import Bucket
-from node.network.scores import WEIGHTS, Deed, PeerScore, Scores, total
+from node.network.admission import REVOCATION, TOPICS, AdmissionLimits, GossipAdmission, GossipVerdict
+from node.network.buckets import TokenBucket
+from node.network.scores import WEIGHTS, PeerScore, PeerScores, ScoreEvent, compute_total_score
 from workers.p2p.loop.actor_protocol import protocol_of
 from workers.p2p.loop.broadcasts.envelopes import Envelopes
 from workers.p2p.loop.connections.failures import FAULTS
@@ -84,16 +84,18 @@ class Gossip:
         self._pubsub, self._mesh, self._calls = parts.pubsub, parts.router.mesh, calls
         self._store = parts.host.get_peerstore()
         self._buckets = {
-            topic: Bucket(NUMBERS.p2p_publish_per_s, NUMBERS.p2p_publish_burst) for topic in TOPICS
+            topic: TokenBucket(NUMBERS.p2p_publish_per_s, NUMBERS.p2p_publish_burst) for topic in TOPICS
         }
-        self._admission = Admission(Envelopes(), Limits(message_max_bytes=NUMBERS.p2p_gossip_max_bytes))
-        self.scores = Scores()
+        self._admission = GossipAdmission(
+            Envelopes(), AdmissionLimits(message_max_bytes=NUMBERS.p2p_gossip_max_bytes)
+        )
+        self.scores = PeerScores()
         self.scores.restore(scores_read(kept) if kept else [])
         self._added: dict[Any, tuple[PeerScore, float, float]] = {}
         # The library takes its score from here and counts nothing itself.
         parts.router.scorer.params.app_specific_score_fn = self._points
         now = time.time()
-        self._banned = {score.peer for score in self.scores.rows(now) if score.banned(now)}
+        self._banned = {score.peer for score in self.scores.list_scores_to_store(now) if score.is_banned(now)}
         self._waiting = Waiting()
         # Gossip has threads of its own: other work must not delay messages until they are dropped.
         self._threads = trio.CapacityLimiter(THREADS)
@@ -125,7 +127,7 @@ class Gossip:
             raise Refusal("message_too_large", detail, status=413)
         wait_s = bucket.spend(trio.current_time())
         if wait_s > NUMBERS.p2p_publish_wait_s:
-            bucket.give_back()
+            bucket.refund()
             raise Refusal("busy", f"{topic}: {wait_s:.0f} s of messages wait to be published", status=503)
         given_up_at = trio.current_time() + NUMBERS.p2p_publish_wait_s
         await trio.sleep(wait_s)
@@ -143,10 +145,10 @@ class Gossip:
         if len(topics) != 1:
             self.blamed(peer_id, "format")
             return False
-        found = self._admission.judge(peer_id, topics[0], data, now)
+        found = self._admission.judge_message(peer_id, topics[0], data, now)
         self.counts[topics[0], found.check or found.verdict.value] += 1
-        self._noted(peer_id, found.check, found.verdict is Verdict.REJECT, now)
-        return found.verdict is Verdict.ACCEPT
+        self._noted(peer_id, found.check, found.verdict is GossipVerdict.REJECT, now)
+        return found.verdict is GossipVerdict.ACCEPT
 
     def blamed(self, peer_id: str, check: str) -> None:
         """Record a failed check against a peer, for data that is no message to judge."""
@@ -154,10 +156,10 @@ class Gossip:
         self._noted(peer_id, check, True, time.time())
 
     def _noted(self, peer_id: str, check: str, rejected: bool, now: float) -> None:
-        before = self.scores.of(peer_id, now)
-        score = self.scores.judged(peer_id, check, rejected, now)
+        before = self.scores.get_score(peer_id, now)
+        score = self.scores.record_verdict(peer_id, check, rejected, now)
         self._changed = self._changed or score is not before
-        if score.banned(now) and peer_id not in self._banned:
+        if score.is_banned(now) and peer_id not in self._banned:
             self._banned.add(peer_id)
             self._save_now.set()
             logger.warning("%s is banned for %.0f s: %s", peer_id, score.banned_until - now, score.ban_reason)
@@ -174,21 +176,21 @@ class Gossip:
 
     def greeted(self, peer_id: str) -> None:
         """Credit a peer, once, for answering a hello."""
-        self._credit(peer_id, Deed.HELLO_BOTH)
+        self._credit(peer_id, ScoreEvent.HELLO_BOTH)
 
-    def _credit(self, peer_id: str, deed: Deed, count: float = 1.0) -> None:
+    def _credit(self, peer_id: str, deed: ScoreEvent, count: float = 1.0) -> None:
         now = time.time()
-        if self.scores.of(peer_id, now).counts.get(deed, 0.0) < WEIGHTS[deed].most:
-            self.scores.note(peer_id, deed, now, count)
+        if self.scores.get_score(peer_id, now).counts.get(deed, 0.0) < WEIGHTS[deed].most:
+            self.scores.record_event(peer_id, deed, now, count)
             self._changed = True
 
     def _credit_neighbours(self, seconds: float) -> None:
         """Credit the peers that have passed on messages for this long, and those that support the actor protocol."""
         for peer in set().union(*self._mesh.values()):
-            self._credit(str(peer), Deed.MESH_SECONDS, seconds)
+            self._credit(str(peer), ScoreEvent.MESH_SECONDS, seconds)
             with contextlib.suppress(PeerStoreError):
                 if self._store.supports_protocols(peer, [protocol_of("")]):
-                    self._credit(str(peer), Deed.PROTOCOL)
+                    self._credit(str(peer), ScoreEvent.PROTOCOL)
 
     async def _keep(self) -> None:
         """Store changed scores regularly, after each new ban, and at the end."""
@@ -202,15 +204,15 @@ class Gossip:
                 self._credit_neighbours(looked - before)
                 if self._kept and self._changed:
                     self._changed = False
-                    rows = self.scores.rows(time.time())
+                    rows = self.scores.list_scores_to_store(time.time())
                     await trio.to_thread.run_sync(scores_write, self._kept, rows)
         finally:
             if self._kept and self._changed:
-                scores_write(self._kept, self.scores.rows(time.time()))
+                scores_write(self._kept, self.scores.list_scores_to_store(time.time()))
 
     def score_of(self, peer_id: str) -> PeerScore:
         """Return the score of a peer."""
-        return self.scores.of(peer_id, time.time())
+        return self.scores.get_score(peer_id, time.time())
 
     def _points(self, peer: Any) -> float:
         """Return a peer's total score. The library asks for it several times at each heartbeat."""
@@ -221,7 +223,7 @@ class Gossip:
         if before is None or before[0] is not score or now - before[1] > POINTS_KEPT_S:
             if len(self._added) > NUMBERS.p2p_connections_max:
                 self._added.clear()
-            before = self._added[peer] = (score, now, total(score, now))
+            before = self._added[peer] = (score, now, compute_total_score(score, now))
         return before[2]
 
     async def _read(self, topic: str, subscription: Any) -> None:

@@ -24,7 +24,7 @@ from libp2p.pubsub.validators import signature_validator
 from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
 from capabilities.config.numbers import NUMBERS
-from node.network.buckets import Bucket
+from node.network.buckets import TokenBucket
 from workers.p2p.loop.connections.failures import FAULTS, unspoken
 from workers.p2p.rules.framing import ReadAhead
 
@@ -53,7 +53,7 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
         super().__init__(*args, **options)
         self._watch: Watch | None = None
         self._watching = trio.Event()
-        self._paces: dict[str, Bucket] = {}
+        self._paces: dict[str, TokenBucket] = {}
         self._streams: Counter[str] = Counter()
 
     def watch(self, watch: Watch) -> None:
@@ -131,7 +131,7 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
         who, watch = str(peer), self._watch
         assert watch is not None  # noqa: S101 - for the type checker: `stream_handler` has waited
         pace = self._paces.setdefault(
-            who, Bucket(NUMBERS.p2p_gossip_read_per_s, NUMBERS.p2p_gossip_read_burst)
+            who, TokenBucket(NUMBERS.p2p_gossip_read_per_s, NUMBERS.p2p_gossip_read_burst)
         )
         record, reader = b"", ReadAhead(stream.read)
         while self.manager.is_running:

@@ -12,9 +12,9 @@ import trio
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.envelope import Envelope, EnvelopeFault
+from node.actors.rules.envelope import Envelope, EnvelopeError
 from node.actors.rules.handle import ROOT_INBOX
-from node.network.buckets import Bucket
+from node.network.buckets import TokenBucket
 from workers.p2p.control import BODY_MAX_BYTES
 from workers.p2p.loop.actor_protocol import Messages
 from workers.p2p.loop.broadcasts.gossip import Gossip
@@ -26,7 +26,7 @@ class ReplyCollector:
     def __init__(self, messages: Messages, gossip: Gossip, there: Callable[[], int]) -> None:
         self._messages, self._gossip, self._there = messages, gossip, there
         # Peers blame this host for a flood of messages, whoever has signed them.
-        self._pace = Bucket(NUMBERS.gossip_author_per_s, NUMBERS.gossip_author_burst)
+        self._pace = TokenBucket(NUMBERS.gossip_author_per_s, NUMBERS.gossip_author_burst)
 
     async def gather(self, envelope: bytes, timeout_s: float) -> bytes:
         """Publish a broadcast; return a JSON list with one reply of each host, when all have replied or time is up."""
@@ -45,7 +45,7 @@ class ReplyCollector:
             await self._gossip.publish(question.topic, envelope)
             while len(heard) < self._there():
                 data = await answers.receive()
-                with contextlib.suppress(EnvelopeFault):
+                with contextlib.suppress(EnvelopeError):
                     host = Envelope.parse(data).sender.host
                     if host not in heard and len(data) < left:
                         heard[host] = data
@@ -66,7 +66,7 @@ class ReplySender:
         self, messages: Messages, there: Callable[[], int], counts: Counter[tuple[str, str]]
     ) -> None:
         self._messages, self._there, self._counts = messages, there, counts
-        self._pace = Bucket(NUMBERS.p2p_gossip_replies_per_s, NUMBERS.p2p_gossip_replies_burst)
+        self._pace = TokenBucket(NUMBERS.p2p_gossip_replies_per_s, NUMBERS.p2p_gossip_replies_burst)
 
     async def send(self, peer_id: str, reply: bytes) -> None:
         """Send a reply to the peer, or leave it out. Never raises."""

@@ -11,7 +11,7 @@ from libp2p.transport.exceptions import SecurityUpgradeFailure
 from multiaddr.exceptions import Error as AddressError
 from multiaddr.exceptions import MultiaddrError, ResolutionError
 
-from node.peers.rules.delivery import Step, Unreachable
+from node.peers.rules.delivery import DeliveryStep, Unreachable
 
 OPENS_S = 2.0
 SILENT = "a connection opens, but the other side does not answer in a known protocol"
@@ -35,7 +35,7 @@ SAYS: dict[str, str] = {
 }
 
 
-def failed(step: Step, address: str, fault: BaseException | str, *, again: bool) -> Unreachable:
+def failed(step: DeliveryStep, address: str, fault: BaseException | str, *, again: bool) -> Unreachable:
     """Return the exception for a failed attempt."""
     said = words(fault)
     return Unreachable(
@@ -63,7 +63,7 @@ def unspoken(fault: BaseException) -> bool:
     return isinstance(fault.__cause__, MultiselectClientError) and "not supported" in str(fault.__cause__)
 
 
-def step_of(fault: BaseException) -> Step:
+def step_of(fault: BaseException) -> DeliveryStep:
     """Return the step at which dialling failed: the name, encryption, or the connection itself."""
     seen: BaseException | None = fault
     while seen is not None:

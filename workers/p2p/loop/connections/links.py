@@ -16,7 +16,7 @@ import trio
 from libp2p.discovery.events.peerDiscovery import peerDiscovery
 
 from capabilities.config.numbers import NUMBERS
-from node.peers.rules.multiaddr import peer_of
+from node.peers.rules.multiaddr import extract_peer_id
 from workers.p2p.loop.connections.dialer import KNOWN_S, Dialer, Link, is_relayed, named
 from workers.p2p.loop.connections.failures import FAULTS, failed
 from workers.p2p.loop.connections.pings import Pings
@@ -33,7 +33,7 @@ class Links(Dialer):
     def __init__(self, parts: Parts, calls: Calls, bootstrap: Sequence[str]) -> None:
         super().__init__(parts)
         self._calls, self._pings = calls, Pings(parts.host)
-        self._bootstrap = [Wanted(peer_of(one), (one,)) for one in bootstrap if peer_of(one)]
+        self._bootstrap = [Wanted(extract_peer_id(one), (one,)) for one in bootstrap if extract_peer_id(one)]
         self._known: set[str] = set()
         self._kept = {one.peer_id for one in self._bootstrap}
         self._looked = False

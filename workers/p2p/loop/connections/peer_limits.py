@@ -22,7 +22,7 @@ from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.stream_muxer.yamux.yamux import Yamux
 
 from capabilities.config.numbers import NUMBERS
-from node.actors.rules.limits import address_key
+from node.actors.rules.limits import compute_rate_limit_key
 from workers.p2p.loop.connections.streams import write_whole
 
 logger = logging.getLogger(__name__)
@@ -102,7 +102,7 @@ def _counted(link: Any) -> str:
     except (ValueError, TypeError, AttributeError):
         return ""
     host = getattr(host, "ipv4_mapped", None) or host
-    return address_key(str(host)) if host.is_global else ""
+    return compute_rate_limit_key(str(host)) if host.is_global else ""
 
 
 async def _let_go(end: Callable[[], Awaitable[Any]]) -> None:

@@ -20,7 +20,7 @@ from deployments.services.timeline import record
 from deployments.storage.backup.dumps import find_missing_dumps
 from deployments.storage.backup.selectors import Writer, writers_to
 from node.models import Volume
-from node.workers.stopping import pause
+from node.workers.stopping import sleep_unless_stopping
 from workers.executors.base import ExecutorError
 from workers.storage.backup.volumes.running import Running
 from workers.storage.browse.tree import Fault
@@ -90,7 +90,7 @@ def _wait_until(deployment: Deployment, condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + NUMBERS.visit_wake_s
     deployment.refresh_from_db()
     while not condition() and time.monotonic() < deadline:
-        pause(POLL_S)
+        sleep_unless_stopping(POLL_S)
         deployment.refresh_from_db()
 
 
@@ -103,7 +103,7 @@ def _run_command_when_ready(writer: Writer) -> None:
         except Fault:
             if time.monotonic() >= deadline:
                 raise
-        pause(RETRY_S)
+        sleep_unless_stopping(RETRY_S)
 
 
 def _run_command(writer: Writer) -> None:

@@ -15,10 +15,10 @@ from typing import Final
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import measure_free_bytes
 from deployments.outside import Command
-from node.machine.rules.quantities import show_bytes
+from node.machine.rules.quantities import format_byte_size
 from node.models import Volume
-from node.workers.locks import lock_take, locked_if_free
-from node.workers.stopping import pause
+from node.workers.locks import hold_file_lock_if_free, try_lock_file
+from node.workers.stopping import sleep_unless_stopping
 from workers.storage.backup.access import backup_folder
 from workers.storage.backup.volumes import owners
 from workers.storage.browse.unpacker import Room
@@ -74,7 +74,10 @@ class Mirror:
 def room_here() -> Room:
     """Return how much the work on backups may write to the disk of the host node."""
     left = max(0, (measure_free_bytes(backup_folder()) or 0) - 2 * NUMBERS.home_min_free_bytes)
-    return left, f"backups pass through the disk of the host node, which has room for {show_bytes(left)}"
+    return (
+        left,
+        f"backups pass through the disk of the host node, which has room for {format_byte_size(left)}",
+    )
 
 
 def _place(volume_id: int | str) -> Path:
@@ -88,8 +91,8 @@ def _lock(volume_id: int | str) -> Path:
 @contextmanager
 def turn_with(volume: Volume) -> Iterator[None]:
     """Wait until no other backup works on a volume, and keep the others out."""
-    while (lock := lock_take(_lock(volume.pk))) is None:
-        pause(TURN_S)
+    while (lock := try_lock_file(_lock(volume.pk))) is None:
+        sleep_unless_stopping(TURN_S)
     with lock:
         try:
             yield
@@ -112,6 +115,6 @@ def mirrors_trim() -> None:
     for place in sorted(places, key=lambda place: place.name in wanted):
         disk = shutil.disk_usage(place.parent)
         if place.name not in wanted or disk.free < disk.total * FREE_PART:
-            with locked_if_free(_lock(place.name)) as free:
+            with hold_file_lock_if_free(_lock(place.name)) as free:
                 if free:
                     remove_folder(place)

@@ -21,11 +21,11 @@ from deployments.outside import Command, Terminal
 from deployments.rules.states import TRANSFER_OPEN
 from deployments.storage.backup.services import file_target
 from node.backup.models import Snapshot
-from node.backup.rules.snapshots import Entry
-from node.machine.rules.quantities import show_bytes
+from node.backup.rules.snapshots import SnapshotFile
+from node.machine.rules.quantities import format_byte_size
 from node.models import Volume
-from node.workers.locks import locked_if_free
-from node.workers.stopping import leave_if_stopping
+from node.workers.locks import hold_file_lock_if_free
+from node.workers.stopping import raise_if_stopping
 from workers.executors.base import ExecutorError
 from workers.storage.backup.access import backup_folder, site_restic
 from workers.storage.backup.restic import Restic, keeps_holes, lines_of
@@ -94,7 +94,7 @@ def snapshot_restore(restic: Restic, snapshot: Snapshot, folder: Path) -> None:
         whole.mkdir()
         told = {"room": (1 << 62, ""), "counted": 0}
         receiver = partial(program_on, {"root": whole}, Command(files="receive", argv=("/",)), told)
-        with Ends(leave_if_stopping).opened(
+        with Ends(raise_if_stopping).opened(
             ("the backup", fetched.sender), ("this machine", receiver)
         ) as ends:
             work = Pass(ends[0], ends[1], Known(place / "known", ""), lambda sent_bytes: None)
@@ -144,7 +144,7 @@ def fetched_for(transfer: Transfer) -> Fetched:
     with _lasting():
         size = snapshot.disk_bytes if keeps_holes() else snapshot.size_bytes or 0
         if not place.exists() and size > left:
-            raise Fault("no_room", f"the backup has {show_bytes(size)}, and {why}")
+            raise Fault("no_room", f"the backup has {format_byte_size(size)}, and {why}")
         return Fetched(site_restic(), snapshot, place)
 
 
@@ -159,9 +159,9 @@ def fetched_forget() -> None:
                 remove_folder(place)
 
 
-def entries_in(snapshot: Snapshot, path: str, asker_id: int) -> list[Entry]:
+def entries_in(snapshot: Snapshot, path: str, asker_id: int) -> list[SnapshotFile]:
     """Return what lies in a folder of a snapshot, with paths from the volume's top. Each person has one turn."""
-    with locked_if_free(backup_folder("turns", f"reader-{asker_id}")) as free:
+    with hold_file_lock_if_free(backup_folder("turns", f"reader-{asker_id}")) as free:
         if not free:
             text = "the site is still reading a backup for you"
             raise Refusal("too_many_sessions", text, status=429, hint="try again in a moment")
@@ -171,7 +171,7 @@ def entries_in(snapshot: Snapshot, path: str, asker_id: int) -> list[Entry]:
     return [one for one in found if one.path != path]
 
 
-def _listed(restic: Restic, snapshot: Snapshot, path: str) -> list[Entry]:
+def _listed(restic: Restic, snapshot: Snapshot, path: str) -> list[SnapshotFile]:
     """Return the entry of a path, and those that lie directly in it."""
     top = owners.top_of(snapshot.root)
     asked = (top + path).rstrip("/")
@@ -216,7 +216,7 @@ def file_restore(transfer: Transfer, advanced: Callable[[int], None]) -> int:
     return entry.size
 
 
-def _file_in(restic: Restic, snapshot: Snapshot, path: str) -> Entry:
+def _file_in(restic: Restic, snapshot: Snapshot, path: str) -> SnapshotFile:
     entry = next((one for one in _listed(restic, snapshot, path) if one.path == path), None)
     if entry is None:
         raise Fault("not_restored", f"the backup has no file {path}")

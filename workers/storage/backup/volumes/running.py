@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final, Self
 
 from deployments.outside import Terminal
-from node.workers.stopping import leave_if_stopping
+from node.workers.stopping import raise_if_stopping
 from workers.storage.transfer.ends import terminal_close
 
 logger = logging.getLogger(__name__)
@@ -53,7 +53,7 @@ class Running:
             waiting()
         return not self.ended
 
-    def finish(self, waiting: Callable[[], None] = leave_if_stopping) -> int | None:
+    def finish(self, waiting: Callable[[], None] = raise_if_stopping) -> int | None:
         """End the input, and return `code` once it is known."""
         self.terminal.close_input()
         while not self._over.wait(LOOK_S):

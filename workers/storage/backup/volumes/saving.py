@@ -29,11 +29,11 @@ from deployments.storage.backup.dumps import (
 from deployments.storage.backup.selectors import Writer, why_not_saved, writers_to
 from deployments.storage.backup.services import backup_ended, report_completeness
 from node.backup.models import Snapshot
-from node.backup.services import snapshot_note, volume_tags
+from node.backup.services import build_volume_snapshot_tags, record_snapshot
 from node.models import Volume
 from node.selectors import local_node
-from node.volume.services import volumes_set_aside
-from node.workers.stopping import leave_if_stopping
+from node.volume.services import rename_pending_volume_folders
+from node.workers.stopping import raise_if_stopping
 from workers.executors.base import ExecutorError
 from workers.storage.backup.access import site_restic
 from workers.storage.backup.volumes import owners
@@ -119,7 +119,7 @@ def _saved(group: list[Volume], reason: str, instead_of: Sequence[Writer]) -> li
         pauses = any(one.wishes.pause for volume in group for one in writers_to(volume))
         folders = _mirrored(group if pauses else [volume for volume in group if not _is_straight(volume)])
     except Exception as fault:  # whatever one machine answers, the other volumes get their backups
-        leave_if_stopping()
+        raise_if_stopping()
         if not isinstance(fault, FAULTS):
             logger.exception("a backup of volumes")
         for volume in group if getattr(fault, "code", "") == "no_room" else ():
@@ -202,21 +202,23 @@ def _stored(volume: Volume, mirror: Path | None, reason: str, missing_dumps: Seq
         restic, folder = site_restic(), mirror or folder_of(home, volume.folder, volume.name)
         if mirror is None:
             mirror_drop(volume)
-            volumes_set_aside(
+            rename_pending_volume_folders(
                 volume.node, partial(set_aside, home), volume.owner
             )  # a copy may have replaced it
             if not folder.is_dir():
                 raise Fault("gone", "its files are gone")
             restic = replace(restic, wrap=view_of(folder))
-        saved = restic.backup(folder, volume_tags(volume, reason=reason, incomplete=bool(missing_dumps)))
+        saved = restic.backup(
+            folder, build_volume_snapshot_tags(volume, reason=reason, incomplete=bool(missing_dumps))
+        )
         if why := _spoiled(volume, saved.unread, straight=mirror is None):
             site_restic().forget([saved.id])
             raise Fault("not_saved", why)
     except FAULTS as fault:
-        leave_if_stopping()
+        raise_if_stopping()
         return Outcome(volume, fault=str(fault))
     incomplete = "; ".join(map(describe_missing_dump, missing_dumps))
-    snapshot = snapshot_note(saved, reason=reason, volume=volume, incomplete=incomplete)
+    snapshot = record_snapshot(saved, reason=reason, volume=volume, incomplete=incomplete)
     return Outcome(volume, snapshot, missing_dumps=missing_dumps)
 
 

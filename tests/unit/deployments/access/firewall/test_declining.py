@@ -8,13 +8,13 @@ from capabilities.rules.refusal import Refusal
 from deployments.placement.bids.rules.request import LATER_FEATURES, Requested
 from deployments.placement.bids.services.bidding import offers
 from deployments.rules.versions import outline
-from node.firewall.rules.egress import Proof
-from node.firewall.services import failure_accept, record, rule_change
+from node.firewall.rules.egress import FirewallVerification
+from node.firewall.services import record_firewall_verification, set_firewall_waiver, update_firewall_rule
 from node.models import NodeEvent
 from tests.unit.deployments import world
 from tests.unit.deployments.access.firewall.guests import bid, commit, container, site
 
-BROKEN = Proof(False, "nft is missing", "apt install nftables")
+BROKEN = FirewallVerification(False, "nft is missing", "apt install nftables")
 
 
 def declined(guest, tree):
@@ -29,53 +29,53 @@ def declined_to_own(node, tree):
 def test_a_node_bids_before_its_first_proof_and_after_a_good_one(node):
     guest = site("lab")
     assert declined(guest, container()) == []
-    record(node, Proof(True))
+    record_firewall_verification(node, FirewallVerification(True))
     assert declined(guest, container(egress="none")) == []
 
 
 def test_a_failed_proof_declines_guests_until_the_owner_accepts_it(node):
     guest, owner = site("lab"), world.make_owner()
-    record(node, BROKEN)
+    record_firewall_verification(node, BROKEN)
     assert declined(guest, container()) == ["firewall"]
     assert "nft" not in str(bid(guest, container()).reasons)
-    failure_accept(node, accepted=True, by=owner)
+    set_firewall_waiver(node, accepted=True, by=owner)
     assert declined(guest, container()) == []
-    failure_accept(node, accepted=False, by=owner)
+    set_firewall_waiver(node, accepted=False, by=owner)
     assert declined(guest, container()) == ["firewall"]
 
 
 def test_work_that_needs_no_firewall_is_taken_in_spite_of_a_failed_proof(node):
     guest = site("lab")
-    record(node, BROKEN)
+    record_firewall_verification(node, BROKEN)
     assert declined(guest, world.ensemble({"one": world.allocation()})) == []
     assert declined_to_own(node, container()) == []
-    rule_change(node, "lab", reach="everything", by=guest)
+    update_firewall_rule(node, "lab", reach="everything", by=guest)
     assert declined(guest, container()) == []
-    rule_change(node, "own", reach="internet", by=guest)
+    update_firewall_rule(node, "own", reach="internet", by=guest)
     assert declined_to_own(node, container()) == ["firewall"]
 
 
 def test_a_proof_that_fails_between_bid_and_commit_refuses_the_commit(node):
     guest = site("lab")
     offer = bid(guest, container())
-    record(node, BROKEN)
+    record_firewall_verification(node, BROKEN)
     with pytest.raises(Refusal, match="firewall of this node does not hold"):
         commit(guest, container(), offer)
 
 
 def test_no_owner_can_waive_the_wish_of_an_ensemble(node, settings):
     guest = site("lab")
-    record(node, BROKEN)
-    failure_accept(node, accepted=True, by=guest)
+    record_firewall_verification(node, BROKEN)
+    set_firewall_waiver(node, accepted=True, by=guest)
     assert declined(guest, container(egress="none")) == ["firewall"]
     settings.FIREWALL = False
-    record(node, BROKEN)
+    record_firewall_verification(node, BROKEN)
     assert declined_to_own(node, container(egress="none")) == ["firewall"]
 
 
 def test_the_setting_of_the_nodes_own_worker_counts(node, settings):
     settings.FIREWALL = False
-    record(node, BROKEN)
+    record_firewall_verification(node, BROKEN)
     settings.FIREWALL = True
     assert declined(site("lab"), container()) == []
 
@@ -101,9 +101,9 @@ def test_no_way_out_is_refused_in_the_network_of_the_machine():
 
 
 def test_the_timeline_tells_each_change_of_the_proof_once(node):
-    old = Proof(True, uncovered=("ab" * 32,))
-    for proof in (Proof(True), old, old, BROKEN, BROKEN, Proof(True)):
-        record(node, proof)
+    old = FirewallVerification(True, uncovered=("ab" * 32,))
+    for proof in (FirewallVerification(True), old, old, BROKEN, BROKEN, FirewallVerification(True)):
+        record_firewall_verification(node, proof)
     assert list(NodeEvent.objects.filter(kind="firewall").order_by("pk").values_list("text", flat=True)) == [
         "the firewall does not cover abababab, which began without it; ./dms firewall status has the list",
         "the firewall does not hold: nft is missing; apt install nftables",

@@ -13,10 +13,10 @@ from deployments.access.firewall.selectors import egress_of, running_on
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from node.firewall import addresses
-from node.firewall.addresses import is_local, resolved
-from node.firewall.rules.egress import Egress, Opening, Proof, Reach
-from node.firewall.rules.openings import written
-from node.firewall.services import failure_accept, record, rule_change
+from node.firewall.addresses import is_local_interface_address, resolve_host_cached
+from node.firewall.rules.egress import Egress, FirewallOpening, FirewallVerification, Reach
+from node.firewall.rules.openings import format_opening
+from node.firewall.services import record_firewall_verification, set_firewall_waiver, update_firewall_rule
 from node.models import Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.access.firewall.guests import container, job, site
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.slow
 
 def reach(deployment, node):
     found = egress_of(deployment, node)
-    return [found.reach.value, *map(written, found.openings)]
+    return [found.reach.value, *map(format_opening, found.openings)]
 
 
 def own(node, tree):
@@ -48,26 +48,26 @@ def test_guests_reach_the_internet_and_own_people_everything(node):
 def test_an_address_that_is_allowed_for_one_site_is_closed_to_the_next(node):
     lab, school = site("lab"), site("school")
     first, second = job(lab, container()), job(school, container())
-    rule_change(node, "guests", allow=["192.168.7.9:3128/tcp"], by=lab)
-    rule_change(node, "lab", allow=["10.1.0.0/16"], by=lab)
+    update_firewall_rule(node, "guests", allow=["192.168.7.9:3128/tcp"], by=lab)
+    update_firewall_rule(node, "lab", allow=["10.1.0.0/16"], by=lab)
     assert reach(first, node) == ["internet", "192.168.7.9:3128/tcp", "10.1.0.0/16"]
     assert reach(second, node) == ["internet", "192.168.7.9:3128/tcp"]
-    rule_change(node, "school", reach="nothing", by=lab)
+    update_firewall_rule(node, "school", reach="nothing", by=lab)
     assert reach(second, node) == ["nothing"]
 
 
 def test_an_ensemble_without_a_way_out_gets_none_of_the_owners_addresses(node):
     deployment = own(node, container(egress="none"))
-    rule_change(node, "own", reach="internet", allow=["10.1.0.0/16"], by=deployment.owner)
+    update_firewall_rule(node, "own", reach="internet", allow=["10.1.0.0/16"], by=deployment.owner)
     assert reach(deployment, node) == ["nothing"]
 
 
 def test_acceptance_lifts_the_firewall_only_while_it_fails(node):
     deployment = job(site("lab"), container())
-    failure_accept(node, accepted=True, by=deployment.owner)
-    record(node, Proof(False, "nft is missing"))
+    set_firewall_waiver(node, accepted=True, by=deployment.owner)
+    record_firewall_verification(node, FirewallVerification(False, "nft is missing"))
     assert reach(deployment, node) == ["everything"]
-    record(node, Proof(True))
+    record_firewall_verification(node, FirewallVerification(True))
     assert reach(deployment, node) == ["internet"]
 
 
@@ -78,7 +78,7 @@ def test_a_worker_with_the_firewall_off_is_never_asked_to_guard(node, settings):
 
 
 def test_the_executor_gets_the_firewall_with_each_start(node, settings):
-    record(node, Proof(True))
+    record_firewall_verification(node, FirewallVerification(True))
     guest, sealed = job(site("lab"), container()), own(node, container(egress="none"))
     assert order_for(guest.instances.get()).egress == Egress(Reach.INTERNET)
     assert order_for(sealed.instances.get()).egress == Egress(Reach.NOTHING)
@@ -101,7 +101,7 @@ def test_proxy_credentials_are_for_administrators_and_service_names_bypass_it(no
 
 
 def test_work_that_joins_another_network_has_the_firewall_of_that(node):
-    record(node, Proof(True))
+    record_firewall_verification(node, FirewallVerification(True))
 
     def joining(other, **root):
         tree = container(**root)
@@ -162,9 +162,12 @@ def test_an_answer_that_seems_to_come_from_the_router_opens_nothing(node, tmp_pa
 
 
 def test_the_machine_knows_its_addresses_and_names():
-    assert [is_local(IPv4Address(one)) for one in ("127.0.0.1", "192.0.2.1")] == [True, False]
-    assert "127.0.0.1" in resolved("localhost")
-    assert [resolved(""), resolved("192.0.2.1")] == [[], ["192.0.2.1"]]
+    assert [is_local_interface_address(IPv4Address(one)) for one in ("127.0.0.1", "192.0.2.1")] == [
+        True,
+        False,
+    ]
+    assert "127.0.0.1" in resolve_host_cached("localhost")
+    assert [resolve_host_cached(""), resolve_host_cached("192.0.2.1")] == [[], ["192.0.2.1"]]
 
 
 @pytest.mark.parametrize(
@@ -178,8 +181,8 @@ def test_the_machine_knows_its_addresses_and_names():
     ],
 )
 def test_only_the_variables_of_a_closed_port_lead_through_the_private_network(host, port, reach, told):
-    egress = Egress(reach, (Opening(IPv4Network("192.168.7.30"), 20000),))
+    egress = Egress(reach, (FirewallOpening(IPv4Network("192.168.7.30"), 20000),))
     rest = ["DMS_MY_DB_NAME=my-db", "DMS_OLD_HOST=10.0.0.1", "DMS_OLD_PORT_80=80", "PLAIN"]
     given = [f"DMS_MY_DB_HOST={host}", f"DMS_MY_DB_PORT_5432={port}", *rest]
     wanted = [f"DMS_MY_DB_HOST={told[0]}", f"DMS_MY_DB_PORT_5432={told[1]}", *rest]
-    assert detoured(given, egress, resolved) == wanted
+    assert detoured(given, egress, resolve_host_cached) == wanted

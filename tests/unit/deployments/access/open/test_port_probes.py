@@ -45,7 +45,7 @@ class Service:
 @pytest.fixture
 def probed(monkeypatch):
     asking = probes.Probes()
-    monkeypatch.setattr(probes, "changed", lambda group: None)
+    monkeypatch.setattr(probes, "publish_live_update", lambda group: None)
 
     def begin(*answers, **numbers):
         service = Service(answers)

@@ -24,7 +24,7 @@ from deployments.lifecycle.allocation.rules.assignments import Ending
 from deployments.lifecycle.allocation.services.reports import allocation_ended
 from deployments.models import Allocation, AllocationSample, Charge, Contract, Statement
 from node.models import Node, Peer
-from node.peers.services.peers import peer_learn
+from node.peers.services.peers import upsert_peer
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import Orchestrator
 from tests.unit.node.other_site import Other
@@ -71,7 +71,7 @@ class Partner:
 
     def __post_init__(self) -> None:
         if not Peer.objects.filter(did=self.did).exists():
-            peer_learn(self.other.record(), Peer.Via.JOINED)
+            upsert_peer(self.other.record(), Peer.Via.JOINED)
         Peer.objects.filter(did=self.did).update(version="0.3.0")
 
     @property

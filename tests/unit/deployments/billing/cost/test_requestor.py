@@ -25,7 +25,7 @@ from deployments.spec.translate.compose import translate
 from node.capability.rules.money import Money
 from node.models import Node, Notice, Peer, Volume
 from node.peers.rules.delivery import Unreachable
-from node.volume.people import person_key
+from node.volume.person_keys import derive_person_key
 from tests.unit.deployments import updating, world
 from tests.unit.deployments.billing.cost.books import DAY, HOUR, Partner, charged, so_far
 from tests.unit.deployments.played_site import (
@@ -78,7 +78,7 @@ def test_it_counts_the_reported_spans_at_the_price_of_its_own_copy_of_the_bid(ma
     tells(there, deployment, (begin, begin + HOUR), (begin + 2 * HOUR, None))
     assert so_far(given=False, owner=here.root) == (2 * HOUR, "0.72 EUR")
     assert set(Charge.objects.values_list("person", flat=True)) == {
-        person_key(here.root.did, there.other.did)
+        derive_person_key(here.root.did, there.other.did)
     }
 
 

@@ -24,7 +24,7 @@ from deployments.models import AllocationSample, Charge, Part, Statement
 from dmsweb.cli.cost.statement import verify
 from node.actors.registry import Call
 from node.models import Peer
-from node.peers.services.peers import peer_seen
+from node.peers.services.peers import record_peer_seen
 from tests.unit.deployments import world
 from tests.unit.deployments.billing.cost.books import BEGIN, DAY, HOUR, Partner, charged
 from tests.unit.node.other_site import Other
@@ -277,6 +277,6 @@ def test_a_site_counts_as_heard_again_after_the_clock_was_set_back(lab, machine)
     charged(lab.did, BEGIN, HOUR).save()
     for wrong in (400 * DAY, 30 * DAY):
         machine.is_off_by(wrong)
-        peer_seen(Peer.objects.get())
+        record_peer_seen(Peer.objects.get())
     statements.statements_look(timezone.now())
     assert Statement.objects.get().standing == "unsigned"

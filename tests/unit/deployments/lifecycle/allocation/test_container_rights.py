@@ -139,5 +139,5 @@ def test_a_guest_is_warned_unless_the_other_site_promises_default_rights(
 
 @pytest.mark.parametrize("value", ["loose", True, ["tight"]])
 def test_the_preference_takes_only_the_names_of_the_sets(value: object) -> None:
-    found, (reason,) = preferences.read({"container_rights": value})
+    found, (reason,) = preferences.parse_preferences({"container_rights": value})
     assert (found, reason.message) == ({}, "write default or tight")

@@ -21,11 +21,11 @@ from deployments.storage.files.services import files_in_use
 from deployments.storage.image.selectors import users_of
 from node.machine.rules.hardware import GpuUse
 from node.machine.rules.resources import Gpu, Resources
-from node.machine.services.capacity import Fitting
+from node.machine.services.capacity import CapacityChecker
 from node.machine.services.ledger import ledger
 from node.models import Image, KeptContainer, Node, Peer
 from node.outside import OUTSIDE
-from node.peers.exclusions import ended_note
+from node.peers.exclusions import record_agreement_end
 from tests.unit.deployments import world
 from tests.unit.node.machines import StillProbe, usage
 
@@ -91,7 +91,7 @@ def stopped(node: Node, owner: Identity) -> Deployment:
 def test_kept_files_are_not_free_for_others_until_their_deployment_is_deleted(
     node: Node, stopped: Deployment
 ) -> None:
-    (reason,) = Fitting(node, {}).lacks([Resources(disk_bytes=3 * GIB)])
+    (reason,) = CapacityChecker(node, {}).list_shortages([Resources(disk_bytes=3 * GIB)])
     assert "kept containers hold 3 GiB" in reason.message
     assert "delete stopped deployments" in reason.hint
     deployments_delete([stopped.pk], actor="")
@@ -177,7 +177,7 @@ def test_a_job_keeps_its_container_while_its_orchestrator_can_start_it(
 def test_a_site_keeps_nothing_after_the_end_of_its_agreement(stopped: Deployment) -> None:
     Peer.objects.create(did=SITE, version="0.3.0")
     Deployment.objects.update(site=SITE)
-    ended_note(SITE)
+    record_agreement_end(SITE)
     assert kept_of([stopped.pk])[stopped.pk] == []
 
 

@@ -155,7 +155,7 @@ def test_the_node_is_woken_when_a_successor_gets_healthy_and_when_it_loses_that(
     successor.update(up_at=None)
     (checked,) = (one for one in health.checked_on(node.pk) if one.allocation_id == successor.get().pk)
     sent: list[str] = []
-    monkeypatch.setattr(wake, "send", lambda task, *_, **__: sent.append(task))
+    monkeypatch.setattr(wake, "enqueue_now", lambda task, *_, **__: sent.append(task))
     for state in ("healthy", "unhealthy"):
         with django_capture_on_commit_callbacks(execute=True):
             health.health_note(checked, state=state, failures=0, detail="")

@@ -19,7 +19,7 @@ from deployments.models import Allocation, Deployment
 from deployments.spec.ensemble import parse_document
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
-from node.machine.services.hardware import external_containers_record
+from node.machine.services.hardware import record_external_containers
 from node.models import ForeignContainer, Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
@@ -64,7 +64,7 @@ def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Place:
 
 def stranger(node: Node, name: str = "database", container_id: str = "f00dfeed" * 8) -> ForeignContainer:
     row = ForeignContainer(container_id=container_id, name=name, image="postgres:16", state="running")
-    external_containers_record(node, "docker", [row], timezone.now())
+    record_external_containers(node, "docker", [row], timezone.now())
     return ForeignContainer.objects.get(container_id=container_id)
 
 
@@ -187,10 +187,10 @@ def test_foreign_rows_follow_the_engine(place: Place) -> None:
         ForeignContainer(container_id="a" * 64, name="a", state="exited"),
         ForeignContainer(container_id="b" * 64, name="b" * 300, state="running"),
     ]
-    assert external_containers_record(place.node, "docker", rows, timezone.now()) == 2
+    assert record_external_containers(place.node, "docker", rows, timezone.now()) == 2
     first.refresh_from_db()
     assert first.state == "exited"
-    external_containers_record(place.node, "docker", [], timezone.now())
+    record_external_containers(place.node, "docker", [], timezone.now())
     assert not ForeignContainer.objects.exists()
 
 

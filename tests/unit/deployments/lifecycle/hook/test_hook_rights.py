@@ -18,7 +18,7 @@ from deployments.models import Hook, Sharing
 from deployments.spec.formats.bundle import Bundle
 from deployments.spec.formats.repository import Repository
 from deployments.storage.files.services import store_of
-from node.logger.rules.lines import hidden
+from node.logger.rules.lines import redact_credentials
 from tests.support.git_server import git
 from tests.unit.deployments.lifecycle.change.conftest import service, shop
 from tests.unit.deployments.lifecycle.hook.conftest import TOKEN, Hooked
@@ -48,7 +48,7 @@ def test_no_row_and_no_log_has_the_address_or_the_token(hooked: Hooked) -> None:
     ours = (one for one in apps.get_models() if one._meta.app_label in ("deployments", "capabilities"))
     stored = str([list(model._default_manager.values()) for model in ours])
     secret = hooked.path.rpartition("/")[2]
-    assert secret not in stored + hidden(f'"POST {hooked.path} HTTP/1.1" 202')
+    assert secret not in stored + redact_credentials(f'"POST {hooked.path} HTTP/1.1" 202')
     assert TOKEN not in stored
     assert AuditEntry.objects.get(source="hook").actor == hooked.scene.alice.did
 

@@ -27,7 +27,7 @@ from deployments.services.stop import stop_ask
 from deployments.storage.transfer.services import transfer_end, transfer_open, transfer_set
 from deployments.storage.volume.leftovers import leftovers_of
 from node.backup.models import Snapshot
-from node.machine.services.drain import drain, undrain
+from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Node, Reservation, Volume
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
@@ -340,7 +340,7 @@ def test_a_drain_moves_services_and_lets_tasks_finish(here: Node) -> None:
     task = world.submit(here, row.owner, world.ensemble({"job": world.allocation("task")}))
     played(task)
     there, now = another(), timezone.now()
-    drain(here, reason="", actor="", now=now, move=True)
+    mark_node_draining(here, reason="", actor="", now=now, move=True)
     assert notices_give(Node.objects.get(pk=here.pk), now) == {row.pk}
     played(row)
     caught_up(row)
@@ -351,7 +351,7 @@ def test_a_drain_moves_services_and_lets_tasks_finish(here: Node) -> None:
 
 def test_work_without_another_place_runs_until_its_notice_ends(here: Node) -> None:
     row, now = shop(here), timezone.now()
-    drain(here, reason="", actor="", now=now, move=True, until=now + timedelta(minutes=5))
+    mark_node_draining(here, reason="", actor="", now=now, move=True, until=now + timedelta(minutes=5))
     notices_give(Node.objects.get(pk=here.pk), now)
     played(row)
     played(row)
@@ -359,7 +359,7 @@ def test_work_without_another_place_runs_until_its_notice_ends(here: Node) -> No
     Node.objects.filter(pk=here.pk).update(vacate_by=now)
     played(row)
     assert places(row) == {} and volumes() == {here}
-    undrain(here, actor="")
+    clear_node_draining(here, actor="")
     Deployment.objects.filter(pk=row.pk).update(updated_at=timezone.now() + timedelta(seconds=1))
     played(row)
     assert places(row) == {"db": here, "web": here}
@@ -367,9 +367,9 @@ def test_work_without_another_place_runs_until_its_notice_ends(here: Node) -> No
 
 def test_a_notice_is_withdrawn_with_its_drain(here: Node) -> None:
     row, now = shop(here), timezone.now()
-    drain(here, reason="", actor="", now=now, move=True)
+    mark_node_draining(here, reason="", actor="", now=now, move=True)
     notices_give(Node.objects.get(pk=here.pk), now)
-    undrain(here, actor="")
+    clear_node_draining(here, actor="")
     notices_give(Node.objects.get(pk=here.pk), now)
     another()
     played(row)

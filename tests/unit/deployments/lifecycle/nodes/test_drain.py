@@ -18,7 +18,7 @@ from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.machine.services.ledger import LedgerItem, commit
 from node.models import Node, NodeEvent
-from node.workers.selectors import node_state
+from node.workers.selectors import compute_node_state
 from tests.unit.deployments import world
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -77,7 +77,7 @@ def test_a_draining_node_refuses_with_the_reason_and_finishes_when_nothing_runs(
 def test_a_node_on_which_nothing_runs_is_drained_at_once(node, root) -> None:
     assert drain(node, root)["Drained"]
     node.last_seen_at = node.drained_at
-    assert node_state(node, node.drained_at) == "drained"
+    assert compute_node_state(node, node.drained_at) == "drained"
 
 
 def test_services_are_asked_to_stop_and_tasks_are_not(node, root) -> None:

@@ -20,10 +20,10 @@ from deployments.rules import states
 from deployments.services.stop import stop_ask
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
-from node.machine.services.drain import drain, undrain
+from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Node, Onboarding, Reservation
-from node.status.metrics import exposition
-from node.workers.services import leave
+from node.status.metrics import render_prometheus_metrics
+from node.workers.services import mark_node_offline
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.nodes.test_pausing import deploy
 from tests.unit.deployments.updating import played
@@ -124,7 +124,7 @@ def test_the_service_of_a_standby_on_that_machine_goes_on(two: tuple[Node, Node]
     deployment = world.submit(host, root, world.ensemble({"one": world.allocation("service")}, nodes=nodes))
     played(deployment)
     assert deployment.instances.get(spare=True).node == further
-    leave(further, timezone.now())
+    mark_node_offline(further, timezone.now())
     end(host, root, Node=further.name, Force=True)
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert not Reservation.objects.filter(node=further).exists()
@@ -134,7 +134,7 @@ def test_the_metrics_show_a_worker_node_with_its_work_and_its_loss(two: tuple[No
     host, further = two
     cores = running_on(further, host).allocations.get().resources.cpu_centicores / 100
     vanish(further)
-    values = dict(line.rsplit(" ", 1) for line in exposition().splitlines())
+    values = dict(line.rsplit(" ", 1) for line in render_prometheus_metrics().splitlines())
     offered, free = (
         float(values[f'dms_machine_cores{{node="{further.name}",state="{state}"}}'])
         for state in ("onboarded", "free")
@@ -146,11 +146,11 @@ def test_the_metrics_show_a_worker_node_with_its_work_and_its_loss(two: tuple[No
 
 def test_stopped_project_starts_elsewhere_once_its_machine_is_given_up(two, root):
     host, further = two
-    drain(host, reason="", actor="", now=timezone.now())
+    mark_node_draining(host, reason="", actor="", now=timezone.now())
     deployment = deploy(host)
     stop_ask(deployment, "enough")
     played(deployment)
-    undrain(host, actor="")
+    clear_node_draining(host, actor="")
     vanish(further)
     end(host, root, Node=further.name)
     deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())

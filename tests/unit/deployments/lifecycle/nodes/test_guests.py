@@ -15,7 +15,13 @@ from deployments.lifecycle.allocation.services.reports import allocation_ended
 from deployments.lifecycle.nodes.services.notice import notices_give
 from deployments.models import Deployment
 from deployments.rules import states
-from node.capability.rules.preferences import GUEST_HOURS, Facts, closes_at, compare, read
+from node.capability.rules.preferences import (
+    GUEST_HOURS,
+    WorkRequestFacts,
+    compare,
+    find_next_closing,
+    parse_preferences,
+)
 from node.machine.rules.resources import Resources
 from node.models import Node
 from node.outside import OUTSIDE
@@ -26,7 +32,7 @@ SUMMER = datetime(2026, 7, 1, tzinfo=UTC)
 
 
 def setting(**more: Any) -> dict[str, Any]:
-    found, faults = read({GUEST_HOURS: NIGHT | more})
+    found, faults = parse_preferences({GUEST_HOURS: NIGHT | more})
     assert not faults
     return found
 
@@ -37,15 +43,15 @@ def setting(**more: Any) -> dict[str, Any]:
 )
 def test_the_hours_of_guests_end_in_the_zone_of_the_node(hour: int, ends: timedelta) -> None:
     now = SUMMER + timedelta(hours=hour)
-    assert closes_at(setting()[GUEST_HOURS], now) == now + ends
-    always = read({GUEST_HOURS: {"open": [{"from": "00:00", "to": "24:00"}]}})[0]
-    assert closes_at(always[GUEST_HOURS], now) is None
+    assert find_next_closing(setting()[GUEST_HOURS], now) == now + ends
+    always = parse_preferences({GUEST_HOURS: {"open": [{"from": "00:00", "to": "24:00"}]}})[0]
+    assert find_next_closing(always[GUEST_HOURS], now) is None
 
 
 def test_only_guests_are_declined_and_only_outside_of_the_hours() -> None:
     def reasons(owner: str, hour: int) -> list[str]:
         now = SUMMER + timedelta(hours=hour)
-        facts = Facts(owner=owner, executors=frozenset(), needed=Resources(), now=now)
+        facts = WorkRequestFacts(owner=owner, executors=frozenset(), needed=Resources(), now=now)
         return [reason.needed for reason in compare(setting(own=["did:key:alice"]), facts)]
 
     assert reasons("did:key:bob", 12) == ["Wed 18:00 Europe/Berlin"]
@@ -54,7 +60,7 @@ def test_only_guests_are_declined_and_only_outside_of_the_hours() -> None:
 
 @pytest.mark.parametrize("wrong", [{"own": ["alice"]}, {"notice_s": -1}, {"notice_s": True}, {"often": 1}])
 def test_an_unclear_setting_is_refused(wrong: dict[str, Any]) -> None:
-    assert read({GUEST_HOURS: NIGHT | wrong})[1]
+    assert parse_preferences({GUEST_HOURS: NIGHT | wrong})[1]
 
 
 @pytest.fixture
@@ -75,7 +81,7 @@ def running(node: Node, owner: Identity, kind: str = "service") -> Deployment:
 def hours(node: Node, begin: datetime, end: datetime, **more: Any) -> None:
     """Let guests use the node between these times."""
     open_ = [{"from": f"{begin:%H:%M}", "to": f"{end:%H:%M}"}]
-    node.preferences, faults = read({GUEST_HOURS: {"zone": "UTC", "open": open_} | more})
+    node.preferences, faults = parse_preferences({GUEST_HOURS: {"zone": "UTC", "open": open_} | more})
     assert not faults
     node.save()
 

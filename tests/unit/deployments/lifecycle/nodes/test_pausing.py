@@ -16,7 +16,7 @@ from deployments.lifecycle.sleep.rules import SLEEP_SINCE
 from deployments.remote.services.wanted import message_due
 from deployments.services.stop import stop_ask
 from deployments.waiting import unplaced
-from node.machine.services.drain import drain, undrain
+from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Onboarding, Peer, Reservation
 from node.outside import OUTSIDE
 from tests.unit.deployments import played_site, world
@@ -49,7 +49,9 @@ def deploy(node, ensemble=None):
 
 def take_back(node, *, notice=timedelta()):
     now = timezone.now()
-    drain(node, reason="", actor="", now=now, move=True, until=None if notice is None else now + notice)
+    mark_node_draining(
+        node, reason="", actor="", now=now, move=True, until=None if notice is None else now + notice
+    )
     node.refresh_from_db()
     notices_give(node, now)
 
@@ -86,13 +88,13 @@ def test_workspace_waits_with_its_sidecar_although_another_machine_is_free(node)
     assert deployment.events.filter(text__contains="keeps the containers' files").count() == 1
     assert (containers_kept().count(), Reservation.objects.count(), len(list(unplaced()))) == (1, 0, 2)
 
-    undrain(node, actor="")
+    clear_node_draining(node, actor="")
     ask_again(deployment)
     assert (deployment.status, list_states(deployment)) == ("Running", ["running", "running"])
 
 
 def test_paused_work_waits_while_the_owner_fills_the_machine(node, paused):
-    undrain(node, actor="")
+    clear_node_draining(node, actor="")
     own = deploy(node, tree(game=service(cores=2)))
     ask_again(paused)
     assert list_states(paused) == ["paused"]
@@ -151,7 +153,7 @@ def test_stop_ends_the_wait(node, paused, whole):
         stop_ask(paused, "enough")
     else:
         allocation_stop_ask(paused.allocations.get(), actor="", name="alice")
-    undrain(node, actor="")
+    clear_node_draining(node, actor="")
     ask_again(paused)
     assert (paused.status, list_states(paused)) == ("Completed", ["terminated"])
     deployment_start(paused.pk, actor="", name="alice", now=timezone.now())

@@ -21,16 +21,16 @@ from dmsweb.accounts.models import User
 from dmsweb.backup import tasks as backups
 from node.actors.invocation import invoke
 from node.alarm import services as alarms
-from node.alarm.services import grants_tell, sites_tell
-from node.firewall.rules.egress import Proof
-from node.firewall.services import record
-from node.hosts.services import leader_announce
+from node.alarm.services import notify_expiring_grants, notify_lost_sites
+from node.firewall.rules.egress import FirewallVerification
+from node.firewall.services import record_firewall_verification
+from node.hosts.services import announce_new_leader
 from node.machine.services.gpus import record_gpu_fault
 from node.models import Leadership, Peer
-from node.notice.rules.kinds import ABOUT, Kind
+from node.notice.rules.kinds import NOTICE_KIND_INFO, Kind
 from node.outside import OUTSIDE
 from node.peers.rules.delivery import Unreachable
-from node.workers.services import beat, newly_lost
+from node.workers.services import mark_lost_nodes, record_heartbeat
 from tests.support.backups import set_up_repository
 from tests.support.receivers import HOST, Mails, Webhooks
 from tests.unit.deployments import updating
@@ -81,25 +81,25 @@ def trouble_with_site(site: House, patch: pytest.MonkeyPatch, folder: Path) -> N
     backups.work()
     patch.setattr(OUTSIDE, "probe", StillProbe(usage(disk_free_bytes=GIB)))
     monitor.sample()
-    beat(lost := make_node(), timezone.now() - timedelta(minutes=2), starting=True)
-    newly_lost(timezone.now() - timedelta(minutes=1))
-    record(site.node, Proof(False, "a guest has reached the host"))
+    record_heartbeat(lost := make_node(), timezone.now() - timedelta(minutes=2), starting=True)
+    mark_lost_nodes(timezone.now() - timedelta(minutes=1))
+    record_firewall_verification(site.node, FirewallVerification(False, "a guest has reached the host"))
     monitor.troubles()
-    beat(lost, timezone.now())
+    record_heartbeat(lost, timezone.now())
     monitor.troubles()
     record_gpu_fault(lost, CARD, "it has fallen off the bus")
-    patch.setattr(alarms, "late_s", lambda: 600.0)
-    alarms.delay_tell()
+    patch.setattr(alarms, "measure_periodic_delay_s", lambda: 600.0)
+    alarms.notify_if_site_late()
     services.grant_capabilities(site.node.identity, site.person.did, ["/public"], timedelta(days=100))
-    grants_tell(timezone.now() + timedelta(days=90))
+    notify_expiring_grants(timezone.now() + timedelta(days=90))
     there = Provider()
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     with reachable(there.other):
         known(site, there)
         peers.greet_back(Peer.objects.get().pk)
-    sites_tell(timezone.now() + timedelta(minutes=5), with_lost_work=())
+    notify_lost_sites(timezone.now() + timedelta(minutes=5), with_lost_work=())
     Leadership.objects.create(holder=site.node.peer_id, announced=lost.peer_id, since=timezone.now())
-    leader_announce(site.node, timezone.now())
+    announce_new_leader(site.node, timezone.now())
 
 
 def news_of_money(site: House) -> None:
@@ -119,7 +119,7 @@ def listen(site: House, hooks: Webhooks) -> dict[str, str]:
     for who in (site.root, site.person):
         User.objects.filter(pk=who.user_id).update(email=f"{who}@example.org")
         secrets[who.name] = ask(who, "/dms/notice/channel/add", Name="hook", SecretURL=hooks.url)["Secret"]
-        kinds = [kind for kind in Kind if who is site.root or not ABOUT[kind].operators]
+        kinds = [kind for kind in Kind if who is site.root or not NOTICE_KIND_INFO[kind].operators]
         ask(who, "/dms/notice/channel/set", Name="mail", Kinds=kinds)
     return secrets
 

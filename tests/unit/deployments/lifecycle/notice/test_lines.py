@@ -74,7 +74,7 @@ def test_a_worker_that_dies_while_it_tells_loses_nothing(
 ) -> None:
     crashes(running(site, one()))
     with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):  # noqa: PT012
-        patch.setattr(lines, "notify", lambda *_, **__: 1 / 0)
+        patch.setattr(lines, "notify_person", lambda *_, **__: 1 / 0)
         told()
     assert told() == [FAILED]
 

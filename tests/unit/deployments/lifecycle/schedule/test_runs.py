@@ -160,7 +160,9 @@ def test_a_worker_that_is_overtaken_during_its_checks_makes_no_second_deployment
 
 def test_the_sweep_wakes_a_worker_at_the_due_second(clock: Clock, monkeypatch) -> None:
     key, woken = clock.set()["Schedule"]["ID"], []
-    monkeypatch.setattr(sweep, "wake", lambda _, key, *, queue, after_s: woken.append((key, after_s)))
+    monkeypatch.setattr(
+        sweep, "enqueue_on_commit", lambda _, key, *, queue, after_s: woken.append((key, after_s))
+    )
     for seconds in (-60, -2, 7):
         sweep.schedules_sweep(ONE + timedelta(seconds=seconds))
     assert woken == [(key, 2), (key, 0)]

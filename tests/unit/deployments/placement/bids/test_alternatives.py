@@ -13,7 +13,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
 from deployments.placement.plan.services import plan
 from deployments.rules import states
-from node.machine.services.hardware import record_sample
+from node.machine.services.hardware import record_usage_sample
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
@@ -98,7 +98,7 @@ def give_one_gpu_each(monkeypatch, *nodes):
     for node in nodes:
         Node.objects.filter(pk=node.pk).update(hardware=FACTS.document())
         Onboarding.objects.filter(node=node).update(gpus=[CARD.document()])
-        record_sample(node)
+        record_usage_sample(node)
 
 
 def test_two_nodes_with_gpus_go_to_two_machines_with_one_gpu_each(

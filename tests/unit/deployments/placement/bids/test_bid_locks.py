@@ -17,7 +17,7 @@ from deployments.lifecycle.nodes.services.reconciliation import leftovers_mend
 from deployments.placement.bids.rules.request import Requested
 from deployments.placement.bids.services.locks import PREFIX
 from deployments.remote.services.received_requests import request_answer
-from node.machine.services.ledger import expire, ledger
+from node.machine.services.ledger import delete_expired_reservations, ledger
 from node.models import Node, PortReservation, Reservation
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
@@ -84,7 +84,7 @@ def test_what_is_bid_is_kept_from_others_until_it_expires(node: Node, other: Ide
     assert PortReservation.objects.get().port == 16_400
     refused = asked(node, other, SECOND)["Refusal"]
     assert {"cpu", "ports"} <= {reason["check"].split(".")[0] for reason in refused["Reasons"]}
-    assert expire(timezone.now() + timedelta(seconds=31)) == 1
+    assert delete_expired_reservations(timezone.now() + timedelta(seconds=31)) == 1
     assert ledger(node).free == before
     assert not PortReservation.objects.exists()
     assert "V1" in asked(node, other, SECOND, nonce=2)

@@ -30,7 +30,7 @@ def site(version: str, *, greeted: bool = True) -> Peer:
 @pytest.mark.django_db
 def test_a_site_is_asked_only_for_what_its_release_knows(monkeypatch: pytest.MonkeyPatch) -> None:
     world.make_node()
-    monkeypatch.setattr(rounds, "may_ask", lambda *_: True)
+    monkeypatch.setattr(rounds, "has_portable_delegation", lambda *_: True)
     old, present, new = site(""), site("0.2.0"), site("", greeted=False)
     every = {old.did, present.did, new.did}
     assert set(rounds.sites_to_ask(requested())[0]) == every

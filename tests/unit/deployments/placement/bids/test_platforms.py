@@ -13,7 +13,7 @@ from deployments.models import Allocation, Bid
 from deployments.placement.bids.rules.request import Requested, RequestedNode
 from deployments.placement.bids.services.bidding import offers
 from deployments.spec.ensemble import parse_document
-from node.machine.rules.engines import Traits
+from node.machine.rules.engines import EngineTraits
 from node.models import Node
 from tests.support.reports import allocation_started
 from tests.unit.deployments import world
@@ -71,7 +71,7 @@ def test_a_node_declines_what_its_engine_cannot_do(
     podman: bool, members: dict[str, Any], path: str, hint: str
 ) -> None:
     node = world.make_node()
-    node.executors = {"docker": {"available": True, "cannot": list(Traits(podman=podman).cannot)}}
+    node.executors = {"docker": {"available": True, "cannot": list(EngineTraits(podman=podman).limitations)}}
     tree = world.ensemble({"web": world.allocation("service", executor="docker", execution=APP) | members})
     own, owner = Requested.of(parse_document(tree).required()), world.make_owner()
     assert [place for _, place in own.nodes[0].abilities] == [f"allocations.web.{path}"]

@@ -31,7 +31,7 @@ from deployments.storage.volume.places import places_of
 from node.machine.services import ledger
 from node.models import Node, Peer, Reservation, Volume
 from node.outside import OUTSIDE
-from node.volume.people import person_key
+from node.volume.person_keys import derive_person_key
 from tests.unit.deployments import played_site, world
 from tests.unit.deployments.played_orchestrator import commit
 from tests.unit.deployments.played_site import Provider
@@ -144,7 +144,7 @@ def test_a_queued_successor_has_its_turn_when_the_rest_is_free(node: Node, owner
     other = running(node, owner, tree(1), name="other")
     new = deployed(node, owner, tree(2, 20_000), old, queue=True)
     assert queue.next_ones(node, None).fitting == ()
-    ledger.release([other.allocations.get().pk])
+    ledger.release_reservations([other.allocations.get().pk])
     assert queue.next_ones(node, None).fitting == (new.pk,)
 
 
@@ -210,7 +210,7 @@ def test_only_a_site_that_runs_predecessors_and_knows_the_member_is_told(
     Deployment.objects.filter(pk=new.pk).update(predecessors=[old.pk, NEW])
     request, peer = BidRequest.objects.get(deployment=new), Peer.objects.get()
     peer.version = "0.3.0"
-    told = {"Predecessors": [old.pk], "Person": person_key(here.root.did, peer.did)}
+    told = {"Predecessors": [old.pk], "Person": derive_person_key(here.root.did, peer.did)}
     assert rounds.request_for(request, peer) == request.request | told
     assert not told.keys() & request.request.keys()  # which is what gossip publishes
     peer.version = "0.2.0"

@@ -113,10 +113,12 @@ class Network:
         self.members = [encode_did_key(PrivateKey.generate().public) for _ in range(1_000)]
         self.request, self.bids_in = request, bids_in
         self.waves: list[Wave] = []
-        actor.stop()  # that of another test's node
+        actor.stop_local_actor()  # that of another test's node
         monkeypatch.setattr(OUTSIDE, "network", self)
-        monkeypatch.setattr(waves, "host_up", lambda: True)
-        monkeypatch.setattr(host, "members", lambda: dict.fromkeys(self.members, {"state": "alive"}))
+        monkeypatch.setattr(waves, "is_p2p_host_up", lambda: True)
+        monkeypatch.setattr(
+            host, "fetch_network_members", lambda: dict.fromkeys(self.members, {"state": "alive"})
+        )
 
     def publish(self, topic: str, data: bytes, timeout_s: float) -> None:
         self.waves.append(Wave.parse(Envelope.parse(data).payload()["Sample"]))

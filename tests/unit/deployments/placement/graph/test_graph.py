@@ -27,12 +27,12 @@ def test_what_was_measured_nearest_to_two_vertices_counts() -> None:
     graph.add(
         Vertex(name, "ensemble node", name, on=on) for name, on in (("a", "n1"), ("b", "n2"), ("c", "n2"))
     )
-    assert graph.between("a", "b").rtt_ms == 30
+    assert graph.resolve_edge("a", "b").rtt_ms == 30
     graph.add(edges=[Edge("n2", "n1", 7, 100)])
-    assert (graph.between("a", "b").rtt_ms, graph.between("n1", "n3").rtt_ms) == (7, 30)
-    assert (graph.between("b", "c").rtt_ms, graph.between("b", "c").bw_kbps) == (0.0, math.inf)
-    assert graph.between("n2", "n3").rtt_ms is None
-    assert graph.between("a", "nobody").rtt_ms is None
+    assert (graph.resolve_edge("a", "b").rtt_ms, graph.resolve_edge("n1", "n3").rtt_ms) == (7, 30)
+    assert (graph.resolve_edge("b", "c").rtt_ms, graph.resolve_edge("b", "c").bw_kbps) == (0.0, math.inf)
+    assert graph.resolve_edge("n2", "n3").rtt_ms is None
+    assert graph.resolve_edge("a", "nobody").rtt_ms is None
 
 
 def test_a_measurement_back_keeps_the_bandwidth_of_the_way_there() -> None:

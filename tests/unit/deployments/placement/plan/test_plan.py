@@ -28,7 +28,7 @@ from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding, Peer, PortReservation, Reservation, UsageSample
 from node.outside import OUTSIDE
-from node.peers.services.peers import peer_learn
+from node.peers.services.peers import upsert_peer
 from tests.support.examples import examples
 from tests.support.reports import allocation_prepared
 from tests.unit.deployments import world
@@ -280,7 +280,7 @@ def test_a_replacement_on_a_site_of_an_earlier_release_is_stop_first(
     tree = world.ensemble({"web": sized(1)})
     run_to_rest(world.submit(node, alice, tree))
     other = Other()
-    peer = peer_learn(other.record(), Peer.Via.JOINED)
+    peer = upsert_peer(other.record(), Peer.Via.JOINED)
     Peer.objects.update(version=release)
     token = other.token(node.identity.did, "/dms/deployment")
     Anchor.objects.create(

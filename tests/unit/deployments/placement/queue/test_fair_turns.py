@@ -29,7 +29,7 @@ from deployments.placement.queue.services.fairness import capacity, held_now, or
 from deployments.placement.queue.services.queue import places, standing
 from deployments.rules.demand import Demand, FreeCapacity
 from deployments.rules.hours import hour_of
-from node.machine.rules.ledger import UNKNOWN, view_of
+from node.machine.rules.ledger import UNKNOWN_HEADROOM, build_ledger_view
 from node.machine.rules.resources import Resources
 from node.models import Node
 from node.outside import OUTSIDE
@@ -107,7 +107,11 @@ def test_weights_count_against_each_other() -> None:
 
 def test_a_queue_of_several_nodes_starts_each_where_it_is_free_first() -> None:
     def outlook(free: int) -> Outlook:
-        return Outlook(FreeCapacity(view_of(Resources(8, 8, 8), [], [Resources(8 - free, 1, 1)]), UNKNOWN))
+        return Outlook(
+            FreeCapacity(
+                build_ledger_view(Resources(8, 8, 8), [], [Resources(8 - free, 1, 1)]), UNKNOWN_HEADROOM
+            )
+        )
 
     queue = [
         Waiting("large", Demand((Resources(6, 1, 1),))),

@@ -127,7 +127,7 @@ def test_the_reason_stays_fresh_while_it_waits(node, owner) -> None:
 def test_freed_resources_wake_a_worker_only_while_somebody_waits(node, owner, monkeypatch) -> None:
     woken: list[str] = []
     monkeypatch.setattr(
-        "deployments.engine.freed_resources.wake", lambda task, *args, queue: woken.append(task)
+        "deployments.engine.freed_resources.enqueue_on_commit", lambda task, *args, queue: woken.append(task)
     )
     first, second = deploy(node, owner, 1), deploy(node, owner, 1)
     end(node, first)

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from deployments.placement.queue.rules.backfill import MOMENTS_MAX, Ending, Outlook, Turn, Waiting, look
 from deployments.rules.demand import Demand, FreeCapacity, impossible
 from node.machine.rules.gpus import Gpu
-from node.machine.rules.ledger import UNKNOWN, Headroom, view_of
-from node.machine.rules.resources import Resources, sum_of
+from node.machine.rules.ledger import UNKNOWN_HEADROOM, Headroom, build_ledger_view
+from node.machine.rules.resources import Resources, sum_resource_amounts
 from tests.support.examples import examples
 
 pytestmark = pytest.mark.slow
@@ -24,9 +24,9 @@ HOUR = 6  # the simulations count in ten minutes
 
 
 def room(
-    used: list[Resources], total: Resources = TOTAL, headroom: Headroom = UNKNOWN, **more
+    used: list[Resources], total: Resources = TOTAL, headroom: Headroom = UNKNOWN_HEADROOM, **more
 ) -> FreeCapacity:
-    return FreeCapacity(view_of(total, [], used), headroom, **more)
+    return FreeCapacity(build_ledger_view(total, [], used), headroom, **more)
 
 
 def demand(cpu: int, ram: int = 1, disk: int = 1, **more) -> Demand:
@@ -131,7 +131,7 @@ def test_who_waits_for_services_starts_an_hour_after_they_have_made_room(cores, 
 
 
 def _sum(parts: list[Resources]) -> tuple[int, int, int]:
-    total = sum_of(parts)
+    total = sum_resource_amounts(parts)
     return total.cpu_centicores, total.ram_bytes, total.disk_bytes
 
 
@@ -183,10 +183,13 @@ def test_what_the_first_would_not_use_goes_to_others() -> None:
     total = replace(TOTAL, gpus=(CARD,))
     wants_gpu = Demand((Resources(2, 1, 1, (CARD,)),))
     queue = [("gpu", wants_gpu), ("small", demand(6)), ("large", demand(1)), ("other gpu", wants_gpu)]
-    taken = FreeCapacity(view_of(total, [], [Resources(gpus=(CARD,))]), UNKNOWN)
+    taken = FreeCapacity(build_ledger_view(total, [], [Resources(gpus=(CARD,))]), UNKNOWN_HEADROOM)
     assert starting(turns(taken, *queue, waited=HOUR)) == ["small"]
     assert starting(turns(taken, *queue, endings=(Ending(9, Resources(gpus=(CARD,))),))) == ["small"]
-    assert starting(turns(FreeCapacity(view_of(total, [], []), UNKNOWN), *queue)) == ["gpu", "small"]
+    assert starting(turns(FreeCapacity(build_ledger_view(total, [], []), UNKNOWN_HEADROOM), *queue)) == [
+        "gpu",
+        "small",
+    ]
 
 
 def test_ports_and_the_machine_count_too() -> None:
@@ -213,7 +216,7 @@ def test_many_ends_are_foreseen_no_later_than_they_are() -> None:
     endings = tuple(Ending(at, Resources(1)) for at in range(1, 5 * MOMENTS_MAX))
     total = Resources(len(endings), 8, 8)
     for cores in (1, 7, len(endings)):
-        free = FreeCapacity(view_of(total, [], [Resources(len(endings))]), UNKNOWN)
+        free = FreeCapacity(build_ledger_view(total, [], [Resources(len(endings))]), UNKNOWN_HEADROOM)
         starts_at = turns(free, ("first", demand(cores)), endings=endings)["first"].starts_at
         assert starts_at is not None and cores - 5 <= starts_at <= cores
 
@@ -235,8 +238,8 @@ def test_setting_aside_what_is_kept_leaves_the_room_of_the_queue(many, waited) -
 
 
 def test_what_can_never_fit_is_told() -> None:
-    assert impossible(view_of(TOTAL, [], [Resources(8, 8, 8)]), demand(9))
-    assert not impossible(view_of(TOTAL, [], [Resources(8, 8, 8)]), demand(8))
+    assert impossible(build_ledger_view(TOTAL, [], [Resources(8, 8, 8)]), demand(9))
+    assert not impossible(build_ledger_view(TOTAL, [], [Resources(8, 8, 8)]), demand(8))
 
 
 @given(

@@ -18,8 +18,8 @@ from deployments.storage.image.rules import image_of
 from deployments.storage.image.selectors import images_awaited_on, images_used_on
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
-from node.image.services import Found, images_found, pull_ended
-from node.machine.services.ledger import free_now, ledger
+from node.image.services import ObservedImage, finish_image_pull, sync_image_rows
+from node.machine.services.ledger import find_free_capacity, ledger
 from node.models import Image, Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
@@ -44,10 +44,10 @@ class Place:
 
     def found(self, **of: Identity | None) -> None:
         """The worker finds an image for each name; None stands for one that somebody pulled by hand."""
-        images_found(
+        sync_image_rows(
             self.node,
             [
-                Found(
+                ObservedImage(
                     image_id=f"sha256:{number:064x}",
                     names=(f"{name}:1",),
                     size_bytes=(number + 1) * GIB,
@@ -136,7 +136,7 @@ def test_images_count_as_disk_and_unused_ones_make_room(place: Place) -> None:
     Image.objects.filter(label="web:1").update(busy=True)
     view = ledger(place.node)
     assert (view.images.disk_bytes, view.free.disk_bytes) == (3 * GIB, 47 * GIB)
-    now = free_now(place.node, {})
+    now = find_free_capacity(place.node, {})
     assert now is not None and now[0].free.disk_bytes == 49 * GIB
 
 
@@ -155,7 +155,7 @@ def test_a_pull_says_why_it_failed_until_somebody_tries_again(place: Place) -> N
     with pytest.raises(Refusal, match="not the name of an image"):
         place.ask(place.alice, "pull", Name="a b")
     assert place.ask(place.alice, "pull", Name="postgres:17")["Node"] == place.node.name
-    pull_ended(Image.objects.get(), "the registry does not answer")
+    finish_image_pull(Image.objects.get(), "the registry does not answer")
     (item,) = place.ask(place.alice, "list")["Images"]
     assert (item["State"], item["Progress"]) == ("failed", "the registry does not answer")
     place.ask(place.alice, "pull", Name="postgres:17")

@@ -40,9 +40,14 @@ from node.backup.models import BackupRepository, Snapshot
 from node.models import Node, Onboarding, Volume
 from node.notice.models import Notice
 from node.outside import OUTSIDE
-from node.volume.people import folder_name
-from node.volume.services import volume_mounted, volume_rename, volumes_found, volumes_set_aside
-from node.workers.services import leave
+from node.volume.person_keys import derive_keeper_folder
+from node.volume.services import (
+    record_volume_mount,
+    rename_pending_volume_folders,
+    rename_volume_row,
+    sync_volume_rows,
+)
+from node.workers.services import mark_node_offline
 from tests.unit.deployments import played_site, world
 from tests.unit.deployments.lifecycle.nodes.test_giving_up import end
 from tests.unit.deployments.played_site import Provider
@@ -77,8 +82,8 @@ class Lab:
         BackupRepository.objects.create(address="/backups", sealed=b"", restic_id="1", schedule="0 3 * * *")
 
     def volume(self, name: str, *, saved: bool = True, node: Node | None = None) -> Volume:
-        folder = folder_name(self.owner.did)
-        row = volume_mounted(
+        folder = derive_keeper_folder(self.owner.did)
+        row = record_volume_mount(
             node or self.first, owner=self.owner, folder=folder, name=name, now=timezone.now()
         )
         if saved:
@@ -444,7 +449,7 @@ def test_an_update_with_a_further_volume_waits_for_the_restore_beyond_its_own_ti
 
 def test_a_machine_that_is_given_up_does_not_count_as_back(lab: Lab) -> None:
     row = lab.lost("data")
-    leave(lab.first, timezone.now())
+    mark_node_offline(lab.first, timezone.now())
     Onboarding.objects.filter(node=lab.first).delete()
     recovered(row)
     assert runs_on(row) == [lab.second]
@@ -457,7 +462,7 @@ def give_up(lab: Lab) -> None:
 def test_a_service_comes_back_when_its_machine_is_given_up(lab: Lab) -> None:
     lab.volume("data")
     row = lab.deploy(database("data"))
-    leave(lab.first, timezone.now())
+    mark_node_offline(lab.first, timezone.now())
     give_up(lab)
     step(row)
     assert runs_on(row) == []
@@ -518,7 +523,7 @@ def test_a_kept_container_waits_for_its_machine_that_is_offboarded_and_stopped(l
     stop_ask(row, "enough", actor=lab.owner.did)
     step(row)
     Onboarding.objects.filter(node=machine).delete()
-    leave(machine, timezone.now())
+    mark_node_offline(machine, timezone.now())
     with pytest.raises(Refusal, match="not onboarded"):
         lab.start(row)
     assert row.instances.get().desired == states.Desired.STOP
@@ -551,13 +556,13 @@ def test_the_folder_gets_its_new_name_when_the_machine_is_back(
     folder = folder_of(tmp_path, volume.folder, "data")
     folder.mkdir(parents=True)
     (folder / "rows").write_text("the last ones")
-    volume_rename(volume, "kept")
-    volumes_found(lab.first, found_folders(tmp_path), timezone.now())
+    rename_volume_row(volume, "kept")
+    sync_volume_rows(lab.first, found_folders(tmp_path), timezone.now())
     assert list(Volume.objects.values_list("name", "missing_at")) == [("kept", None)]
     if deleted:
         volume_delete(Volume.objects.get())
     for _ in range(2):
-        volumes_set_aside(lab.first, partial(set_aside, tmp_path))
+        rename_pending_volume_folders(lab.first, partial(set_aside, tmp_path))
     volume.refresh_from_db()
     assert [path.name for path in folder.parent.iterdir()] == [volume.name]
     assert (volume.name == "kept") != deleted and not volume.renamed_from

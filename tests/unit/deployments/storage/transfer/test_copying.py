@@ -31,7 +31,7 @@ from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import Node, Peer, Volume
 from node.outside import OUTSIDE
-from node.volume.services import volume_measured, volume_mounted, volumes_bytes
+from node.volume.services import record_volume_mount, record_volume_size, sum_settled_volume_bytes
 from tests.support.trees import MIB, described, filled
 from tests.unit.deployments import world
 from workers.storage.files.removal import remove_folder
@@ -63,10 +63,10 @@ class Place:
     def volume(self, name: str, text: str = "notes") -> Volume:
         folder = named_folder(settings.DMS_HOME.root, self.alice.did, name)
         (folder / "notes").write_text(text)
-        row = volume_mounted(
+        row = record_volume_mount(
             self.node, owner=self.alice, folder=folder.parent.name, name=name, now=timezone.now()
         )
-        return volume_measured(row.pk, MIB, timezone.now()) or row
+        return record_volume_size(row.pk, MIB, timezone.now()) or row
 
     def mounting(self, name: str) -> Allocation:
         service = world.allocation(
@@ -130,7 +130,7 @@ def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: Pla
     world.started(writer := place.mounting("data"))
     transfer = place.worked(place.ask("copy", Name="data", As="backup")["ID"])
     assert transfer.state == TransferState.CAUGHT_UP and "stop uses-data" in transfer.reason
-    assert volumes_bytes(place.node) > Volume.objects.get(name="data").used_bytes
+    assert sum_settled_volume_bytes(place.node) > Volume.objects.get(name="data").used_bytes
     assert copy_awaited(reader := place.mounting("backup")) == "the volume backup is copied"
     with pytest.raises(Unopened, match="not whole yet"):
         AllocationTerminals().open_volume(transfer.copy_id, Command(files="look", argv=("/", "0", "1")))

@@ -24,7 +24,7 @@ from deployments.storage.volume.places import request_of
 from deployments.storage.volume.removal import volume_delete
 from deployments.storage.volume.told import volumes_told
 from node.models import Node, Volume
-from node.volume.services import volume_mounted, volumes_found
+from node.volume.services import record_volume_mount, sync_volume_rows
 from tests.support.runner import allocation_start
 from tests.unit.deployments import world
 from workers.storage.volume.folders import named_folder
@@ -51,7 +51,7 @@ def database(**node: Any) -> dict[str, Any]:
 
 
 def data_at(node: Node, owner: Identity) -> None:
-    volume_mounted(node, owner=owner, folder=owner.did, name="data", now=timezone.now())
+    record_volume_mount(node, owner=owner, folder=owner.did, name="data", now=timezone.now())
 
 
 def deployed(host: Node, owner: Identity, tree: dict[str, Any], **asked: Any) -> Deployment:
@@ -186,7 +186,7 @@ def test_a_new_version_goes_where_the_former_is_about_to_write(three: tuple[Node
 def test_volumes_on_two_nodes_leave_the_choice_to_their_owner(three: tuple[Node, Node, Node]) -> None:
     owner = world.make_owner()
     data_at(three[1], owner)
-    volume_mounted(three[2], owner=owner, folder=owner.did, name="logs", now=timezone.now())
+    record_volume_mount(three[2], owner=owner, folder=owner.did, name="logs", now=timezone.now())
     tree = database()
     tree["allocations"]["db"]["volumes"] = [VOLUME, "logs:/logs"]
     refused = deployed(three[0], owner, tree)
@@ -199,7 +199,9 @@ def test_replicas_each_return_to_their_own_copy(three: tuple[Node, Node, Node]) 
     owner, homes = world.make_owner(), {"a": three[2], "b": three[1]}
     for name, node in homes.items():
         last = f"{'0' * 64}_{name}.{name}"
-        volume_mounted(node, owner=owner, folder="f", name="data", now=timezone.now(), allocation_id=last)
+        record_volume_mount(
+            node, owner=owner, folder="f", name="data", now=timezone.now(), allocation_id=last
+        )
     tree = world.ensemble(
         {name: world.allocation("service", volumes=[VOLUME]) for name in homes},
         nodes={name: {"allocations": [name]} for name in homes},
@@ -209,7 +211,9 @@ def test_replicas_each_return_to_their_own_copy(three: tuple[Node, Node, Node]) 
 
 def test_a_further_spread_copy_is_not_drawn_to_the_volume_of_another(three: tuple[Node, Node, Node]) -> None:
     owner, last = world.make_owner(), f"{'0' * 64}_here.db"
-    volume_mounted(three[2], owner=owner, folder="f", name="data", now=timezone.now(), allocation_id=last)
+    record_volume_mount(
+        three[2], owner=owner, folder="f", name="data", now=timezone.now(), allocation_id=last
+    )
     tree = database()
     tree["allocations"]["db"] |= {"replicas": 3, "spread": True}
     homes = {row.name: row.node for row in deployed(three[0], owner, tree).allocations.all()}
@@ -227,7 +231,7 @@ def test_a_new_volume_that_is_about_to_begin_holds_the_next_deployment(
 def test_a_volume_without_its_files_holds_until_it_is_deleted(three: tuple[Node, Node, Node]) -> None:
     owner = world.make_owner()
     data_at(three[0], owner)
-    volumes_found(three[0], (), timezone.now())
+    sync_volume_rows(three[0], (), timezone.now())
     refused = deployed(three[0], owner, database())
     assert "the files of the volume data" in refused.reason and "volume delete data" in refused.reason
     waiting = deployed(three[0], owner, database(), queue=True)
@@ -240,7 +244,7 @@ def test_a_volume_without_its_files_holds_until_it_is_deleted(three: tuple[Node,
 def test_an_attempt_waits_for_a_folder_that_is_gone(three: tuple[Node, Node, Node]) -> None:
     owner = world.make_owner()
     folder = named_folder(settings.DMS_HOME.root, owner.did, "data")
-    volume_mounted(three[0], owner=owner, folder=folder.parent.name, name="data", now=timezone.now())
+    record_volume_mount(three[0], owner=owner, folder=folder.parent.name, name="data", now=timezone.now())
     allocation = deployed(three[0], owner, database()).allocations.get()
     folder.rmdir()
     allocation_start(allocation.pk)

@@ -32,7 +32,7 @@ from node.actors.invocation import invoke
 from node.machine.rules.resources import Resources
 from node.models import Node, Volume
 from node.outside import OUTSIDE
-from node.volume.services import volume_measured, volume_mounted
+from node.volume.services import record_volume_mount, record_volume_size
 from tests.unit.deployments import world
 from tests.unit.deployments.world import GIB
 
@@ -54,7 +54,7 @@ class Place:
         return [item["Name"] for item in self.ask(who, "list")["Volumes"]]
 
     def volume(self, owner: Identity, name: str, size: int = GIB, allocation_id: str = "") -> Volume:
-        row = volume_mounted(
+        row = record_volume_mount(
             self.node,
             owner=owner,
             allocation_id=allocation_id,
@@ -62,7 +62,7 @@ class Place:
             name=name,
             now=timezone.now(),
         )
-        volume_measured(row.pk, size, timezone.now())
+        record_volume_size(row.pk, size, timezone.now())
         return row
 
 

@@ -29,10 +29,10 @@ from deployments.lifecycle.allocation.services.waking import SYNC
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import ADVANCE, stop_ask
-from node.capability.rules.preferences import GUEST_HOURS, read
-from node.machine.rules.instances import public_id
+from node.capability.rules.preferences import GUEST_HOURS, parse_preferences
+from node.machine.rules.instances import to_public_allocation_id
 from node.machine.services import ledger
-from node.machine.services.kept import REMOVE_UNWANTED
+from node.machine.services.kept_containers import REMOVE_UNWANTED
 from node.models import Node
 from tests.support.runner import InlineRunner
 from tests.unit.deployments import world
@@ -151,7 +151,7 @@ class Site:
         if not welcome:
             for key in self.told.deployments:
                 self.tell(key, "fault")
-        preferences = {} if welcome else read({GUEST_HOURS: LATE_HOURS})[0]
+        preferences = {} if welcome else parse_preferences({GUEST_HOURS: LATE_HOURS})[0]
         Node.objects.exclude(preferences=preferences).update(preferences=preferences)
 
     def deliver(self, place: int, *, doubled: bool = False) -> None:
@@ -193,7 +193,7 @@ class Site:
     def compare(self) -> None:
         """The worker compares rows with what runs, and takes lapsed promises back."""
         reconciliation.compare(self.node, self.runner)
-        ledger.expire(timezone.now())
+        ledger.delete_expired_reservations(timezone.now())
 
     def wait(self, seconds: float) -> None:
         """Time passes."""
@@ -363,7 +363,7 @@ class Site:
         assert not self.swallowed.texts, "\n".join(self.swallowed.texts)
         alive: dict[str, list[str]] = defaultdict(list)
         for found in self.engine.machine.alive():
-            alive[public_id(found.allocation_id)].append(found.execution_id)
+            alive[to_public_allocation_id(found.allocation_id)].append(found.execution_id)
         assert all(len(keys) == 1 for keys in alive.values()), f"two live executions: {dict(alive)}"
         self._succession_holds()
         present = {key for (key,) in self.memory.rows("SELECT id FROM deployments_deployment")}
@@ -385,7 +385,7 @@ class Site:
             "SELECT id, status, attempt, execution_id, ports FROM deployments_allocation ORDER BY round"
         ):
             of = attempts.pop(key, [])
-            name = public_id(key)
+            name = to_public_allocation_id(key)
             before, counted[name] = counted[name], number
             assert [one[0] for one in of] == list(range(before + 1, number + 1)), (
                 f"{key}: attempts {of}, at {number}"

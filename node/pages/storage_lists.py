@@ -23,29 +23,29 @@ class StoredPage:
     sort: str
 
 
-def stored_page(
+def paginate_stored_rows(
     rows: QuerySet[Any],
-    asked: Mapping[str, str],
+    params: Mapping[str, str],
     *,
     fields: Collection[str],
     sorts: Mapping[str, str],
-    first: str,
+    default_sort: str,
 ) -> StoredPage:
-    """Return the page that the parameters in `asked` describe: q, sort, page.
+    """Return the page that the parameters in `params` describe: q, sort, page.
 
-    `fields` are searched. `sorts` maps the names of sort orders to fields, and `first` is the default order.
+    `fields` are searched. `sorts` maps the names of sort orders to fields, and `default_sort` is the default order.
     """
-    search = asked.get("q", "").strip()[:SEARCH_MAX]
-    sort = asked.get("sort", "")
+    search = params.get("q", "").strip()[:SEARCH_MAX]
+    sort = params.get("sort", "")
     if sort.removeprefix("-") not in sorts:
-        sort = first
+        sort = default_sort
     if search:
-        found = Q()
+        condition = Q()
         for field in fields:
-            found |= Q(**{f"{field}__icontains": search})
-        rows = rows.filter(found)
+            condition |= Q(**{f"{field}__icontains": search})
+        rows = rows.filter(condition)
     by = F(sorts[sort.removeprefix("-")])
     order = by.desc(nulls_last=True) if sort.startswith("-") else by.asc(nulls_first=True)
     return StoredPage(
-        Paginator(rows.order_by(order, "pk"), PAGE_ROWS).get_page(asked.get("page", "1")), search, sort
+        Paginator(rows.order_by(order, "pk"), PAGE_ROWS).get_page(params.get("page", "1")), search, sort
     )

@@ -9,43 +9,46 @@ from django.db.models import BigIntegerField, OuterRef, QuerySet, Subquery, Sum
 from django.db.models.functions import Coalesce
 from django.utils import timezone
 
-from node.machine.signals import freed
+from node.machine.signals import capacity_freed
 from node.models import KeptContainer, Node, Reservation
-from node.pages.live import changed
-from node.wake import node_queue, wake
+from node.pages.live import publish_live_update
+from node.wake import enqueue_on_commit, format_node_queue
 
 REMOVE_UNWANTED: Final = "workers.tasks.execute.remove_unwanted"
 
 
-def kept_counted() -> QuerySet[KeptContainer]:
+def list_counted_kept_containers() -> QuerySet[KeptContainer]:
     """Return the kept containers that count by themselves. While its allocation has a line, that covers the files."""
     lines = Reservation.objects.exclude(expires_at__lte=timezone.now())
     return KeptContainer.objects.exclude(allocation_id__in=lines.values("allocation_id"))
 
 
-def kept_bytes(node: Node, **only: object) -> int:
-    """Return the bytes in the node's kept containers, or in those that the lookups `only` choose."""
-    return kept_counted().filter(node=node, **only).aggregate(held=Sum("size_bytes"))["held"] or 0
+def sum_kept_container_bytes(node: Node, **filters: object) -> int:
+    """Return the bytes in the node's kept containers, or in those that the lookups `filters` choose."""
+    return (
+        list_counted_kept_containers().filter(node=node, **filters).aggregate(held=Sum("size_bytes"))["held"]
+        or 0
+    )
 
 
-def kept_size() -> Coalesce:
+def build_kept_size_expression() -> Coalesce:
     """Return the expression that gives each row of a query of allocations the bytes of its kept container."""
-    rows = kept_counted().filter(allocation_id=OuterRef("pk"), node=OuterRef("node"))
+    rows = list_counted_kept_containers().filter(allocation_id=OuterRef("pk"), node=OuterRef("node"))
     return Coalesce(Subquery(rows.values("size_bytes")), 0, output_field=BigIntegerField())
 
 
-def kept_forget(rows: QuerySet[KeptContainer]) -> set[UUID]:
+def delete_kept_container_rows(rows: QuerySet[KeptContainer]) -> set[UUID]:
     """Delete these rows, and wake the deployments that wait for their room. Return the nodes that had any."""
     nodes = set(rows.values_list("node_id", flat=True))
     if nodes:
         rows.delete()
     for node_id in nodes:
-        changed(f"node.{node_id}")
-        freed.send(sender=None, node_id=node_id)
+        publish_live_update(f"node.{node_id}")
+        capacity_freed.send(sender=None, node_id=node_id)
     return nodes
 
 
-def kept_drop(**which: object) -> None:
+def remove_kept_containers(**filters: object) -> None:
     """Have the containers that the lookups choose removed at once. Call it in the transaction that ends their stay."""
-    for node_id in kept_forget(KeptContainer.objects.filter(**which)):
-        wake(REMOVE_UNWANTED, queue=node_queue(node_id))
+    for node_id in delete_kept_container_rows(KeptContainer.objects.filter(**filters)):
+        enqueue_on_commit(REMOVE_UNWANTED, queue=format_node_queue(node_id))

@@ -19,11 +19,11 @@ from capabilities.selectors import (
 )
 from capabilities.token.rules.access_check import AccessCheckResult, check_local_access
 from capabilities.token.rules.tokens import Token
-from node.cap.shown import shown_by
-from node.peers.exclusions import blocked_words
+from node.cap.presented_tokens import list_presented_tokens
+from node.peers.exclusions import describe_block
 
 
-def sent_by(did: str) -> tuple[Token, ...]:
+def list_known_delegations(did: str) -> tuple[Token, ...]:
     """Return the delegations that a DID can send with its messages, as far as this site knows.
 
     These are those of its context if that is kept here, those that it has shown, and those that a key of this site
@@ -31,15 +31,17 @@ def sent_by(did: str) -> tuple[Token, ...]:
     """
     context = contexts.find_context_by_did(did)
     rows = TokenRow.objects.filter(subject=did, revoked_at=None, expires_at__gt=timezone.now())
-    taken = map(Token.parse, rows.exclude(context="").values_list("document", flat=True))
-    return (*(context.anchors.provide if context else ()), *shown_by([did])[did], *taken)
+    issued = map(Token.parse, rows.exclude(context="").values_list("document", flat=True))
+    return (*(context.anchors.provide if context else ()), *list_presented_tokens([did])[did], *issued)
 
 
-def barred(who: str) -> AccessCheckResult | None:
+def find_access_block(who: str) -> AccessCheckResult | None:
     """Return the answer for a DID that is refused whatever tokens it has: a blocked site or a disabled account."""
-    if words := blocked_words(who):
+    if explanation := describe_block(who):
         unblock = f"here: {DMS} peers unblock {who}"
-        return AccessCheckResult(False, words, missing="the removal of the block here", commands=(unblock,))
+        return AccessCheckResult(
+            False, explanation, missing="the removal of the block here", commands=(unblock,)
+        )
     if name := find_disabled_username(who):
         enable = f"here: {DMS} user enable {name}"
         return AccessCheckResult(
@@ -48,11 +50,11 @@ def barred(who: str) -> AccessCheckResult | None:
     return None
 
 
-def decided(who: str, can: str, sent: Iterable[Token]) -> AccessCheckResult:
+def evaluate_site_access(who: str, can: str, sent: Iterable[Token]) -> AccessCheckResult:
     """Say whether this site lets `who` invoke `can` with what it holds here and the delegations `sent`."""
-    answer = barred(who) or check_local_access(
+    verdict = find_access_block(who) or check_local_access(
         get_site_context(), who, can, list_held_tokens(who), time.time_ns(), sent=sent
     )
-    if not answer.allowed and (words := describe_revocation(who, can)):
-        return replace(answer, why=f"{answer.why}; {words}")
-    return answer
+    if not verdict.allowed and (explanation := describe_revocation(who, can)):
+        return replace(verdict, why=f"{verdict.why}; {explanation}")
+    return verdict

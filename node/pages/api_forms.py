@@ -13,14 +13,14 @@ from node.actors.rules.message import Message
 LONG_TEXTS = ("ensemble", "secret")
 
 
-def link(request: Request, route: str, *keys: object) -> str:
+def build_api_url(request: Request, route: str, *keys: object) -> str:
     """Return the address of a route of the API. Routes take both forms, and the documents have the last slash."""
     address, mark, query = reverse(f"api:{route}", keys, request=request).partition("?")
     return f"{address.rstrip('/')}/{mark}{query}"
 
 
 @dataclass(frozen=True, slots=True)
-class Input:
+class ApiFormInput:
     """A field of a form. `kind` is text, lines, number, boolean or json."""
 
     name: str
@@ -30,7 +30,7 @@ class Input:
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
+class ApiForm:
     """A request that the caller may send. Without an `address`, it goes to that of the view."""
 
     title: str
@@ -39,15 +39,15 @@ class Offer:
     body: type[Message]
     address: str = ""
 
-    def inputs(self) -> Iterator[Input]:
+    def inputs(self) -> Iterator[ApiFormInput]:
         """Yield a field for each member."""
         schema = self.body.model_json_schema()
-        for name, member in schema.get("properties", {}).items():
-            types = {one.get("type") for one in member.get("anyOf", [member])}
+        for name, field in schema.get("properties", {}).items():
+            types = {variant.get("type") for variant in field.get("anyOf", [field])}
             if "string" in types:
                 kind = "lines" if name.lower() in LONG_TEXTS else "text"
             else:
                 kind = (
                     "boolean" if "boolean" in types else "number" if types & {"integer", "number"} else "json"
                 )
-            yield Input(name, kind, name in schema.get("required", ()), member.get("description", ""))
+            yield ApiFormInput(name, kind, name in schema.get("required", ()), field.get("description", ""))

@@ -18,7 +18,7 @@ from capabilities.key.rules.did import decode_did_key, encode_did_key
 from capabilities.key.rules.keys import InvalidKeyError, PublicKey
 from node.models import Peer
 from node.peers.rules.host_view import ConnectedPeer, Deed, HostState, MemberRow, ScoreRow
-from node.peers.rules.multiaddr import way_of
+from node.peers.rules.multiaddr import get_transport_name
 from node.peers.services import host
 
 # States of network members, as they agree on them. The state of any other site comes from its row.
@@ -31,7 +31,7 @@ ROW_EVIDENCE = {
 
 
 @functools.lru_cache(20_000)
-def peer_id_of(did: str) -> str:
+def convert_did_to_peer_id(did: str) -> str:
     """Return the peer id that follows from a DID; empty where none does."""
     try:
         return decode_did_key(did).peer_id()
@@ -39,7 +39,7 @@ def peer_id_of(did: str) -> str:
         return ""
 
 
-def did_of_peer(peer_id: str) -> str:
+def convert_peer_id_to_did(peer_id: str) -> str:
     """Return the DID that follows from a peer id; empty where none does."""
     try:
         return encode_did_key(PublicKey.from_peer_id(peer_id))
@@ -48,7 +48,7 @@ def did_of_peer(peer_id: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Sight:
+class PeerStatus:
     """One site as a page shows it. `since`: when its state began; `score`: None where the host remembers nothing."""
 
     state: str
@@ -73,7 +73,7 @@ class Sight:
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class PeerNetworkSnapshot:
     """Everything that the libp2p host sees, by peer id, at the time `at`."""
 
     at: datetime
@@ -84,22 +84,24 @@ class Seen:
     # Names, by peer id, of the sites that relay connections or that the evidence for a member's state mentions.
     names: Mapping[str, str]
 
-    def of(self, peer: Peer) -> Sight:
+    def build_peer_status(self, peer: Peer) -> PeerStatus:
         """Return what a page shows of a site."""
-        one = peer_id_of(peer.did)
-        live, member = self.live.get(one), None if peer.blocked_at else self.members.get(one)
-        score = self.scores.get(one)
+        peer_id = convert_did_to_peer_id(peer.did)
+        live, member = self.live.get(peer_id), None if peer.blocked_at else self.members.get(peer_id)
+        score = self.scores.get(peer_id)
         relay = str(live.get("relay", "")) if live else ""
         ban_s = float(score.get("BannedFor", 0)) if score else 0.0
-        return Sight(
+        return PeerStatus(
             state=member["state"] if member else peer.state,
-            evidence=self._named(member["evidence"]) if member else row_evidence(peer),
+            evidence=self._replace_ids_with_names(member["evidence"])
+            if member
+            else describe_stored_state(peer),
             since=self.at - timedelta(seconds=member["since_s"]) if member else peer.blocked_at,
-            way=way_of(peer.used_address or next(iter(peer.addresses), "")),
+            way=get_transport_name(peer.used_address or next(iter(peer.addresses), "")),
             relay=self.names.get(relay, relay),
             connected_since=self.at - timedelta(seconds=live["connected_s"]) if live else None,
             topics=list(live["topics"]) if live else [],
-            rtt_ms=rtt_ms(peer, live),
+            rtt_ms=find_peer_rtt_ms(peer, live),
             score=score["Score"] if score else None,
             standing=score["Standing"] if score else "",
             meaning=score["Meaning"] if score else "",
@@ -108,42 +110,48 @@ class Seen:
             ban_reason=str(score.get("BanReason", "")) if score else "",
         )
 
-    def _named(self, text: str) -> str:
+    def _replace_ids_with_names(self, text: str) -> str:
         """Return a text of the host with names of known sites in place of their peer ids."""
-        return PEER_ID.sub(lambda found: self.names.get(found[0], found[0]), text)
+        return PEER_ID.sub(lambda match: self.names.get(match[0], match[0]), text)
 
-    def dids_in(self, *states: str) -> list[str]:
+    def list_dids_by_state(self, *states: str) -> list[str]:
         """Return the DIDs of the members in one of `states`."""
-        found = (did_of_peer(one) for one, member in self.members.items() if member["state"] in states)
-        return [did for did in found if did]
+        dids = (
+            convert_peer_id_to_did(peer_id)
+            for peer_id, member in self.members.items()
+            if member["state"] in states
+        )
+        return [did for did in dids if did]
 
 
-def rtt_ms(peer: Peer, live: ConnectedPeer | None) -> float | None:
+def find_peer_rtt_ms(peer: Peer, live: ConnectedPeer | None) -> float | None:
     """Return the round trip: of a ping where the host is connected, else of the last message."""
     pinged = live.get("rtt_ms") if live else None
     return peer.rtt_ms if pinged is None else pinged
 
 
-def row_evidence(peer: Peer) -> str:
+def describe_stored_state(peer: Peer) -> str:
     """Return the reason for the state that a site's row says."""
     if peer.blocked_at:
         return peer.blocked_reason
     return peer.last_error if peer.state == "unreachable" else ROW_EVIDENCE[peer.state]
 
 
-def look() -> Seen:
+def take_network_snapshot() -> PeerNetworkSnapshot:
     """Return what the libp2p host sees now."""
-    up = host.host_up()  # one query where no host runs, instead of one for each question
-    live, members = (host.connected(), host.members()) if up else ({}, {})
-    spoken_of = {str(seen["relay"]) for seen in live.values() if seen.get("relay")}
-    spoken_of.update(one for member in members.values() for one in PEER_ID.findall(member["evidence"]))
-    dids = {one: did_of_peer(one) for one in spoken_of}
+    up = host.is_p2p_host_up()  # one query where no host runs, instead of one for each question
+    live, members = (host.fetch_connected_peers(), host.fetch_network_members()) if up else ({}, {})
+    mentioned = {str(connection["relay"]) for connection in live.values() if connection.get("relay")}
+    mentioned.update(
+        peer_id for member in members.values() for peer_id in PEER_ID.findall(member["evidence"])
+    )
+    dids = {peer_id: convert_peer_id_to_did(peer_id) for peer_id in mentioned}
     names = {peer.did: str(peer) for peer in Peer.objects.filter(did__in=dids.values())} if dids else {}
-    return Seen(
+    return PeerNetworkSnapshot(
         at=timezone.now(),
-        network=host.state(),
+        network=host.read_p2p_host_state(),
         live=live,
         members=members,
-        scores=host.scores() if up else {},
-        names={one: names.get(did, one) for one, did in dids.items()},
+        scores=host.fetch_peer_scores() if up else {},
+        names={peer_id: names.get(did, peer_id) for peer_id, did in dids.items()},
     )

@@ -13,10 +13,10 @@ from http import HTTPStatus
 
 from capabilities.limits.buckets import SharedBuckets
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.limits import address_key
+from node.actors.rules.limits import compute_rate_limit_key
 
 
-class Patience:
+class RefusalLimiter:
     """A bucket for each address: `burst` refusals at once, `per_s` more each second.
 
     Only a refusal asks the cache. So a process turns an address away after its own first refusal beyond the limit.
@@ -25,39 +25,39 @@ class Patience:
     def __init__(self, per_s: float, burst: float, clock: Callable[[], float] = time.time) -> None:
         self._buckets = SharedBuckets("refusals", per_s, burst, clock)
 
-    def left(self, address: str) -> float:
+    def count_remaining(self, address: str) -> float:
         """Return how many refusals the address may still cause."""
-        return self._buckets.estimate_remaining(address_key(address))
+        return self._buckets.estimate_remaining(compute_rate_limit_key(address))
 
-    def check(self, address: str) -> None:
+    def require_below_limit(self, address: str) -> None:
         """Raise Refusal `too_many_refusals`, with the time to wait, when the address has caused too many."""
-        if (left := self.left(address)) < 1:
+        if (left := self.count_remaining(address)) < 1:
             wait_s = math.ceil((1 - left) / self._buckets.per_s)
             raise Refusal(
                 "too_many_refusals",
-                f"too many messages from {address_key(address)} have been refused",
+                f"too many messages from {compute_rate_limit_key(address)} have been refused",
                 status=429,
                 hint=f"wait {wait_s} s; the earlier refusals said what was missing",
                 retry_after_s=wait_s,
             )
 
-    def refused(self, address: str) -> None:
+    def record_refusal(self, address: str) -> None:
         """Count one refusal."""
-        self._buckets.spend(address_key(address))
+        self._buckets.spend(compute_rate_limit_key(address))
 
 
 @dataclass(frozen=True, slots=True)
-class Caller:
+class RemoteCaller:
     """The address of a sender. `with caller:` counts a refusal raised in the block, unless it is a fault of this
     site."""
 
     address: str
-    patience: Patience | None = None
+    patience: RefusalLimiter | None = None
 
-    def check(self) -> None:
+    def require_below_limit(self) -> None:
         """Raise Refusal `too_many_refusals` when the address has caused too many."""
         if self.patience is not None:
-            self.patience.check(self.address)
+            self.patience.require_below_limit(self.address)
 
     def __enter__(self) -> None:
         """Enter the block."""
@@ -67,4 +67,4 @@ class Caller:
         if self.patience is None or not isinstance(error, Refusal):
             return
         if error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
-            self.patience.refused(self.address)
+            self.patience.record_refusal(self.address)

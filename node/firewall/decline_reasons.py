@@ -8,7 +8,7 @@ from typing import Final
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
-from node.firewall.selectors import egress_given, standing_of
+from node.firewall.selectors import get_firewall_status, resolve_owner_egress
 from node.models import Node
 
 CHECK: Final = "firewall"
@@ -16,7 +16,7 @@ CHECK: Final = "firewall"
 WITH_NETWORK: Final = ("docker", "vm")
 
 
-def firewall_reasons(
+def list_firewall_decline_reasons(
     node: Node, owner: Identity, executors: Iterable[tuple[str, str]], *, sealed: bool
 ) -> list[Reason]:
     """Return why the node cannot guard work with these executors, each given with its path in the ensemble.
@@ -24,18 +24,18 @@ def firewall_reasons(
     `sealed`: the ensemble has `egress`, which the node's owner cannot waive. A node that has not proved its
     firewall yet declines nothing, because its executor starts no guarded work before the proof.
     """
-    standing = standing_of(node)
+    status = get_firewall_status(node)
     paths = [
         path
         for name, path in executors
         if name in WITH_NETWORK and node.executors.get(name, {}).get("available")
     ]
-    if not standing.absent or not paths:
+    if not status.absent or not paths:
         return []
     if sealed:
         hint = "leave `egress` out, or deploy to a node whose firewall holds"
         return [Reason(CHECK, "this node has no firewall that could close the way out", "egress", hint=hint)]
-    if standing.waived or not egress_given(node, owner).guarded:
+    if status.waived or not resolve_owner_egress(node, owner).guarded:
         return []
     # The cause is the owner's business: it would tell a guest where the machine is weak.
     hint = f"{DMS} doctor on {node.name} tells its owner why"

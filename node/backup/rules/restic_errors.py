@@ -7,17 +7,17 @@ import re
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from node.backup.rules.location import Location
+from node.backup.rules.location import RepositoryLocation
 
 EXISTS: Final = "repository_exists"
 FULL: Final = "disk_full"
 LOCKED: Final = "repository_locked"
 MISSING: Final = "repository_missing"
 WRONG_KEY: Final = "wrong_key"
-SAID_MAX: Final = 300
+MESSAGE_MAX_CHARS: Final = 300
 # Code, restic's words, the fault, and what helps. The first that matches counts: restic ends many faults with the
 # question whether there is a repository.
-KNOWN: Final = (
+KNOWN_ERRORS: Final = (
     (
         WRONG_KEY,
         "wrong password",
@@ -78,18 +78,20 @@ KNOWN: Final = (
 )
 
 
-def refusal_of(errors: str, location: Location) -> Refusal:
+def build_restic_refusal(errors: str, location: RepositoryLocation) -> Refusal:
     """Return the refusal for what a failed restic has written. Its text holds no key and no credential."""
-    lines = [_plain(line) for line in errors.splitlines() if line.strip()] or ["it gave no reason"]
-    for code, pattern, fault, hint in KNOWN:
-        if found := [line for line in lines if re.search(pattern, line, re.IGNORECASE)]:
-            said = "" if code in (WRONG_KEY, MISSING) else f" ({_masked(found[0], location)})"
-            return Refusal(code, fault + said, status=409, hint=hint)
+    lines = [_extract_message(line) for line in errors.splitlines() if line.strip()] or ["it gave no reason"]
+    for code, pattern, problem, hint in KNOWN_ERRORS:
+        if matching_lines := [line for line in lines if re.search(pattern, line, re.IGNORECASE)]:
+            quotation = (
+                "" if code in (WRONG_KEY, MISSING) else f" ({_mask_secrets(matching_lines[0], location)})"
+            )
+            return Refusal(code, problem + quotation, status=409, hint=hint)
     last = next((line for line in lines if line.startswith("Fatal")), lines[-1])
-    return Refusal("restic_failed", f"restic failed: {_masked(last, location)}", status=409)
+    return Refusal("restic_failed", f"restic failed: {_mask_secrets(last, location)}", status=409)
 
 
-def _plain(line: str) -> str:
+def _extract_message(line: str) -> str:
     """Return the message of a line, which newer releases of restic write as JSON."""
     try:
         document = json.loads(line)
@@ -98,7 +100,7 @@ def _plain(line: str) -> str:
         return line.strip()
 
 
-def _masked(line: str, location: Location) -> str:
+def _mask_secrets(line: str, location: RepositoryLocation) -> str:
     for secret in filter(None, (location.key, location.secret_key, location.access_key)):
         line = line.replace(secret, "***")
-    return line.removeprefix("Fatal: ")[:SAID_MAX]
+    return line.removeprefix("Fatal: ")[:MESSAGE_MAX_CHARS]

@@ -11,7 +11,7 @@ RECENT_MAX: Final = 50
 
 
 @dataclass(frozen=True, slots=True)
-class Keep:
+class KeepPolicy:
     """The last snapshot stays of so many days, weeks and months that have one. Those of the `recent` time all stay."""
 
     daily: int
@@ -20,19 +20,21 @@ class Keep:
     recent: timedelta
 
     @property
-    def reach(self) -> timedelta:
+    def max_age(self) -> timedelta:
         """The age of the oldest snapshot that stays if there is one every day."""
         return max(self.recent, timedelta(days=max(self.daily, 7 * self.weekly, 31 * self.monthly)))
 
 
-def kept(times: Sequence[datetime], keep: Keep, *, now: datetime, zone: tzinfo, ended: bool) -> set[datetime]:
+def select_snapshots_to_keep(
+    times: Sequence[datetime], keep: KeepPolicy, *, now: datetime, zone: tzinfo, ended: bool
+) -> set[datetime]:
     """Return the times of the snapshots that stay.
 
     Days without a snapshot do not count, so the first backup after a long pause deletes almost nothing. A deleted
     volume (`ended`) gets no new snapshots that push the old ones out, so they go when they are older than `reach`.
     """
     newest = sorted(times, reverse=True)
-    found = {*newest[:1], *(at for at in newest[:RECENT_MAX] if now - at < keep.recent)}
+    retained = {*newest[:1], *(at for at in newest[:RECENT_MAX] if now - at < keep.recent)}
     periods: tuple[tuple[int, Callable[[date], object]], ...] = (
         (keep.daily, lambda day: day),
         (keep.weekly, lambda day: day.isocalendar()[:2]),
@@ -42,5 +44,5 @@ def kept(times: Sequence[datetime], keep: Keep, *, now: datetime, zone: tzinfo, 
         last: dict[object, datetime] = {}
         for at in newest:
             last.setdefault(period(at.astimezone(zone).date()), at)
-        found.update(list(last.values())[:count])
-    return {at for at in found if not ended or now - at < keep.reach}
+        retained.update(list(last.values())[:count])
+    return {at for at in retained if not ended or now - at < keep.max_age}

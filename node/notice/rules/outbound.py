@@ -19,7 +19,7 @@ TEST: Final = "test"
 
 
 @dataclass(frozen=True, slots=True)
-class Letter:
+class OutboundNotice:
     """The content of a delivery. `id` is the same for every try and every channel."""
 
     id: str
@@ -56,7 +56,7 @@ class Letter:
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class DeliveryTarget:
     """Where a delivery goes: a mailbox or an address, and the secrets that sign a webhook."""
 
     address: str = field(repr=False)
@@ -64,7 +64,7 @@ class Target:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class DeliveryOutcome:
     """The outcome of one try, in words that hold no secret.
 
     `gone`: the receiver wants no more. `final`: it will never take this letter. `wait_s`: it asks for this pause.
@@ -77,24 +77,28 @@ class Answer:
     final: bool = False
 
 
-def secret_from(randomness: bytes) -> str:
+def format_signing_secret(randomness: bytes) -> str:
     """Return a signing secret in the form that the specification's libraries read."""
     return SECRET_PREFIX + base64.b64encode(randomness).decode()
 
 
-def signed_headers(letter: Letter, secrets: Iterable[str], now: datetime) -> dict[str, str]:
+def build_signed_webhook_headers(
+    notice: OutboundNotice, secrets: Iterable[str], now: datetime
+) -> dict[str, str]:
     """Return the headers of one try, with a signature by each secret."""
     stamp = str(int(now.timestamp()))
-    content = f"{letter.id}.{stamp}.".encode() + letter.payload()
+    content = f"{notice.id}.{stamp}.".encode() + notice.payload()
     keys = (base64.b64decode(secret.removeprefix(SECRET_PREFIX)) for secret in secrets)
-    marks = (base64.b64encode(hmac.digest(key, content, "sha256")).decode() for key in keys)
+    signatures = (base64.b64encode(hmac.digest(key, content, "sha256")).decode() for key in keys)
     return {
-        "webhook-id": letter.id,
+        "webhook-id": notice.id,
         "webhook-timestamp": stamp,
-        "webhook-signature": " ".join(f"v1,{mark}" for mark in marks),
+        "webhook-signature": " ".join(f"v1,{signature}" for signature in signatures),
     }
 
 
-def pause_s(tries: int, asked_s: float = 0.0) -> float:
+def compute_delivery_backoff_s(tries: int, retry_after_s: float = 0.0) -> float:
     """Return the pause after so many tries. It doubles each time, and a receiver may ask for a longer one."""
-    return min(max(NUMBERS.notice_retry_s * 2.0 ** min(tries - 1, 30), asked_s), NUMBERS.notice_retry_max_s)
+    return min(
+        max(NUMBERS.notice_retry_s * 2.0 ** min(tries - 1, 30), retry_after_s), NUMBERS.notice_retry_max_s
+    )
