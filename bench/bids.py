@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from bench.result import Result
 from bench.sim.asking import Asked, Mesh, ask
-from deployments.placement.bids.rules.sampling import lot
+from deployments.placement.bids.rules.sampling import compute_lot
 
 PROVIDERS, WANTED, LOSS = 10_000, 5, 0.2
 REQUESTS, MESSAGES = 60, 12
@@ -34,7 +34,7 @@ def rounds(
     return [
         ask(
             f"request {seed} {number}",
-            lambda request: [lot(request, name) for name in NAMES],
+            lambda request: [compute_lot(request, name) for name in NAMES],
             able,
             lambda: chance.choice(ways),
             chance,

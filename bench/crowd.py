@@ -52,13 +52,13 @@ def add(begin: int, end: int, *, node: Node, owners: list[Identity], now: dateti
     from django.db import transaction
 
     from deployments.models import Allocation, Deployment, Version
-    from deployments.placement.bids.services.bidding import demand_of
-    from deployments.spec.ensemble import parse
-    from deployments.spec.ensemble.document import ensemble_document
+    from deployments.placement.bids.services.bidding import compute_demand
+    from deployments.spec.ensemble import parse_ensemble
+    from deployments.spec.ensemble.document import serialize_ensemble
 
-    config = parse(json.dumps(tree(0))).required()
-    same = {"demand": demand_of(config).document()}
-    asked = {"number": 1, "ensemble": ensemble_document(config), "source": json.dumps(tree(0), indent=2)}
+    config = parse_ensemble(json.dumps(tree(0))).require_ensemble()
+    same = {"demand": compute_demand(config).document()}
+    asked = {"number": 1, "ensemble": serialize_ensemble(config), "source": json.dumps(tree(0), indent=2)}
     rows = [_deployment(number, node, owners, now, same) for number in range(begin, end)]
     for row in rows:
         row.version = Version(deployment_id=row.pk, **asked)
@@ -154,15 +154,15 @@ def add_array(waiting: int, *, node: Node, owner: Identity) -> Array:
     """Submit an array of so many tasks. They all wait, because no worker runs."""
     from django.utils import timezone
 
-    from deployments.given import read_given
-    from deployments.lifecycle.array.rules.tasks import Tasks
-    from deployments.lifecycle.array.services import Options, array_submit
+    from deployments.operations.array.rules.tasks import ArrayTaskSet
+    from deployments.operations.array.services import ArrayOptions, submit_array
+    from deployments.submission.submitted_file import parse_submitted_file
     from node.wake import suppress_wakeups
 
     one = tree(0)["allocations"]["part0"] | {"type": "task"}
-    given = read_given({"allocations": {"work": one}, "nodes": {"here": {"allocations": ["work"]}}})
-    tasks, options = Tasks.parse(f"1-{waiting}"), Options(name="sweep")
+    given = parse_submitted_file({"allocations": {"work": one}, "nodes": {"here": {"allocations": ["work"]}}})
+    tasks, options = ArrayTaskSet.parse(f"1-{waiting}"), ArrayOptions(name="sweep")
     with suppress_wakeups():
-        return array_submit(
-            owner=owner, node=node, given=given, tasks=tasks, options=options, now=timezone.now()
+        return submit_array(
+            owner=owner, node=node, submitted=given, tasks=tasks, options=options, now=timezone.now()
         )

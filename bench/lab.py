@@ -15,8 +15,19 @@ from collections import Counter
 from dataclasses import dataclass
 
 from bench.result import Result
-from deployments.placement.queue.rules.backfill import Ending, Outlook, Waiting, look
-from deployments.placement.queue.rules.fairness import HOUR_S, Asking, Group, faded, in_turn
+from deployments.placement.queue.rules.backfill import (
+    CapacityForecast,
+    ExpectedRelease,
+    QueuedDemand,
+    schedule_queue,
+)
+from deployments.placement.queue.rules.fairness import (
+    HOUR_S,
+    FairShareGroup,
+    FairShareRequest,
+    decay_usage,
+    order_by_fair_share,
+)
 from deployments.rules.demand import Demand, FreeCapacity
 from node.machine.rules.ledger import UNKNOWN_HEADROOM, build_ledger_view
 from node.machine.rules.resources import Resources
@@ -115,19 +126,20 @@ class Lab:
             for team, people in held.items()
         }
         groups = {
-            team: Group(str(team), self.used[team] + sum(parts[team].values()), weight)
+            team: FairShareGroup(str(team), self.used[team] + sum(parts[team].values()), weight)
             for team, weight in enumerate(WEIGHTS)
         }
         asking = [
-            Asking(job.key, job.team, job.person, job.needs.cpu_centicores / WHOLE, job.most_s)
+            FairShareRequest(job.key, job.team, job.person, job.needs.cpu_centicores / WHOLE, job.most_s)
             for job in self.queue
         ]
-        order = [jobs[key] for key in in_turn(asking, groups, parts)][:SCANNED]
+        order = [jobs[key] for key in order_by_fair_share(asking, groups, parts)][:SCANNED]
         waiting = [
-            Waiting(job.key, Demand((job.needs,), lasts_s=job.most_s), self.now - job.sent_s) for job in order
+            QueuedDemand(job.key, Demand((job.needs,), lasts_s=job.most_s), self.now - job.sent_s)
+            for job in order
         ]
         started = set()
-        for key, (machine, turn) in look(outlooks, waiting).items():
+        for key, (machine, turn) in schedule_queue(outlooks, waiting).items():
             if not turn.lacks:
                 job = jobs[key]
                 started.add(key)
@@ -140,11 +152,11 @@ class Lab:
         self.longest_s = max(self.longest_s, self.now - self.patient[person])
         self.patient[person] = self.now
 
-    def _outlook(self, machine: int) -> Outlook:
+    def _outlook(self, machine: int) -> CapacityForecast:
         running = self.running[machine].values()
         view = build_ledger_view(OFFER, [], [job.needs for job, _ in running])
-        ends = [Ending(began + job.most_s, job.needs) for job, began in running]
-        return Outlook(FreeCapacity(view, UNKNOWN_HEADROOM), ends, now=self.now)
+        ends = [ExpectedRelease(began + job.most_s, job.needs) for job, began in running]
+        return CapacityForecast(FreeCapacity(view, UNKNOWN_HEADROOM), ends, now=self.now)
 
     def run(self) -> Outcome:
         """Let the month pass."""
@@ -157,7 +169,7 @@ class Lab:
             self._pass_time(following - self.now)
             self.now = following
             while self.now >= hour:
-                self.used = {team: faded(used, HOUR_S) for team, used in self.used.items()}
+                self.used = {team: decay_usage(used, HOUR_S) for team, used in self.used.items()}
                 hour += HOUR_S
             while self.ends and self.ends[0][0] <= self.now:
                 _, machine, key = heapq.heappop(self.ends)

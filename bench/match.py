@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 
 from bench.result import Result
-from deployments.placement.matching import Links, NodeDemand, Offer, Problem, place
+from deployments.placement.matching import CostedOffer, Links, NodeDemand, PlacementProblem, solve_placement
 from deployments.spec.ensemble.model import EdgeSpec
 
 NODES, BIDS_EACH, PROVIDERS, EDGES = 20, 500, 2_000, 25
@@ -29,15 +29,15 @@ OFFERS, REQUESTS = 10_000, 200
 UNITS = {"cpu_centicores": 1, "ram_bytes": 10_000_000, "disk_bytes": 100_000_000, "ports": 10, "gpu nodes": 1}
 
 
-def problem(seed: int, edge_ms: float) -> Problem:
+def problem(seed: int, edge_ms: float) -> PlacementProblem:
     """Return bids from everywhere on earth, at random prices, for an ensemble whose nodes are tied by edges."""
     chance = random.Random(seed)
     places = {f"peer-{n:04}": (chance.uniform(-55, 70), chance.uniform(-180, 180)) for n in range(PROVIDERS)}
     names, peers = [f"node-{n:02}" for n in range(NODES)], list(places)
-    return Problem(
+    return PlacementProblem(
         [NodeDemand(name, _amount(chance.randint(50, 400))) for name in names],
         [
-            Offer(name, peer, round(chance.random(), 4))
+            CostedOffer(name, peer, round(chance.random(), 4))
             for name in names
             for peer in chance.sample(peers, BIDS_EACH)
         ],
@@ -47,14 +47,14 @@ def problem(seed: int, edge_ms: float) -> Problem:
     )
 
 
-def request(seed: int) -> Problem:
+def request(seed: int) -> PlacementProblem:
     """Return one node that 10,000 providers want to have, most of which have room for it."""
     chance = random.Random(seed)
     peers = [f"peer-{n:05}" for n in range(OFFERS)]
     chance.shuffle(peers)
-    return Problem(
+    return PlacementProblem(
         [NodeDemand("node", _amount(200))],
-        [Offer("node", peer, round(chance.random(), 4)) for peer in peers],
+        [CostedOffer("node", peer, round(chance.random(), 4)) for peer in peers],
         capacity={peer: _amount(chance.randint(100, 800)) for peer in peers},
     )
 
@@ -63,9 +63,9 @@ def _amount(size: int) -> dict[str, int]:
     return {unit: size * each for unit, each in UNITS.items()}
 
 
-def look_at_all(asked: Problem) -> dict[str, Offer]:
+def look_at_all(asked: PlacementProblem) -> dict[str, CostedOffer]:
     """Take the cheapest bid for each node, whether they go together or not."""
-    best: dict[str, Offer] = {}
+    best: dict[str, CostedOffer] = {}
     for offer in asked.offers:
         known = best.get(offer.ensemble_node)
         if known is None or (offer.cost, offer.provider) < (known.cost, known.provider):
@@ -89,8 +89,8 @@ def _requests(seed: int) -> list[Result]:
     return [Result("match_1_node_10000_bids_p99", p99, floor, "ms")]
 
 
-def _placed(asked: Problem) -> bool:
-    return place(asked).complete
+def _placed(asked: PlacementProblem) -> bool:
+    return solve_placement(asked).is_complete
 
 
 def _ms(what: Callable[[], object]) -> float:
@@ -107,15 +107,15 @@ def _ensembles(seed: int) -> list[Result]:
         for edge_ms in EDGES_MS:
             asked = problem(seed + number, edge_ms)
             started = time.perf_counter()
-            found = place(asked)
+            found = solve_placement(asked)
             taken[edge_ms].append((time.perf_counter() - started) * 1000)
-            if not found.complete:
+            if not found.is_complete:
                 raise AssertionError(f"nothing was found for edges of {edge_ms:g} ms, seed {seed + number}")
             started = time.perf_counter()
             look_at_all(asked)
             floors.append((time.perf_counter() - started) * 1000)
             if not found.optimal:
-                gaps.append(found.cost / place(asked, exact_steps=LONG_STEPS).cost)
+                gaps.append(found.cost / solve_placement(asked, exact_steps=LONG_STEPS).cost)
     slowest, floor = max(statistics.median(each) for each in taken.values()), statistics.median(floors)
     gap = statistics.mean(gaps) if gaps else 1.0
     return [

@@ -66,13 +66,13 @@ def _running(count: int) -> Deployment:
     from capabilities.models import Identity
     from deployments.engine.advance import deployment_advance
     from deployments.rules.states import AllocationStatus, Status
-    from deployments.submit import deployment_submit
+    from deployments.submission.services import submit_deployment
     from node.models import Node
 
     names = [f"a{number}" for number in range(count)]
     tree = {"allocations": dict.fromkeys(names, SERVICE), "nodes": {"here": {"allocations": names}}}
     owner = Identity.objects.get(user__username="admin")
-    deployment = deployment_submit(owner=owner, node=Node.objects.get(), ensemble=tree, now=timezone.now())
+    deployment = submit_deployment(owner=owner, node=Node.objects.get(), ensemble=tree, now=timezone.now())
     deployment_advance(deployment.pk)
     deployment.allocations.update(status=AllocationStatus.RUNNING)
     if (status := deployment_advance(deployment.pk)) != Status.RUNNING:
@@ -83,15 +83,15 @@ def _running(count: int) -> Deployment:
 
 def _end_one(deployment: Deployment) -> None:
     """End an allocation, and wish its next attempt."""
-    from deployments.lifecycle.allocation.rules.assignments import Ending
-    from deployments.lifecycle.allocation.services.reports import allocation_ended
+    from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
+    from deployments.lifecycle.allocation.services.reports import record_allocation_end
     from deployments.rules.failures import Cause
     from deployments.rules.states import AllocationStatus, Desired
 
     row = deployment.allocations.filter(status=AllocationStatus.RUNNING).earliest("pk")
     rows = deployment.allocations.filter(pk=row.pk)
     rows.update(desired=Desired.STOP)
-    allocation_ended(rows.get(), Ending(Cause.STOPPED))
+    record_allocation_end(rows.get(), ExecutionEnd(Cause.STOPPED))
     rows.update(desired=Desired.RUN, desired_attempt=row.attempt + 1)
 
 

@@ -98,7 +98,7 @@ class Guests:
             node_did="",
             owner_did="",
             type="service",
-            workload=Workload.of(params),
+            workload=Workload.from_params(params),
             cpu_centicores=200,
             ram_bytes=RAM_BYTES,
             disk_bytes=0,

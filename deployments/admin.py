@@ -18,11 +18,9 @@ from capabilities.paging import prefix_related_fields
 from deployments.access.subnet import admin as _subnet  # noqa: F401
 from deployments.billing.cost import admin as _cost  # noqa: F401
 from deployments.billing.usage import admin as _usage  # noqa: F401
-from deployments.lifecycle.array import admin as _array  # noqa: F401
 from deployments.lifecycle.chain import admin as _chain  # noqa: F401
-from deployments.lifecycle.schedule import admin as _schedule  # noqa: F401
 from deployments.models import (
-    DOCUMENTS,
+    RELATED_DEFERRED_FIELDS,
     AcceptedSite,
     Allocation,
     AllocationAttempt,
@@ -49,7 +47,9 @@ from deployments.models import (
     VmImage,
     WebAddress,
 )
-from deployments.pages.detail import deployment_page
+from deployments.operations.array import admin as _array  # noqa: F401
+from deployments.operations.schedule import admin as _schedule  # noqa: F401
+from deployments.pages.detail import build_deployment_page
 from deployments.pages.form.views import deployment_new
 from deployments.pages.quota import SET as SET_QUOTA
 from deployments.pages.quota import quota_page
@@ -77,25 +77,31 @@ from node.pages.panel import render_in_admin
 RESTART = "/dms/node/allocation/restart"
 STOP = "/dms/node/allocation/stop"
 # The actions of the buttons on the page of a deployment.
-ACTS = {"shutdown": deployment_shutdown, "start": deployment_start, "delete": deployment_delete}
+BUTTON_VIEWS = {"shutdown": deployment_shutdown, "start": deployment_start, "delete": deployment_delete}
 
 
-def shut_down(request: HttpRequest, keys: Iterable[str]) -> None:
+def shut_down_deployments(request: HttpRequest, keys: Iterable[str]) -> None:
     """Shut each deployment down in the name of the person who uses the admin, and show each result."""
-    each(request, SHUTDOWN, keys, "is being shut down")
+    invoke_on_deployments(request, SHUTDOWN, keys, "is being shut down")
 
 
-def each(request: HttpRequest, behavior: str, keys: Iterable[str], done: str) -> None:
+def invoke_on_deployments(
+    request: HttpRequest, behavior: str, keys: Iterable[str], success_text: str
+) -> None:
     """Invoke a behavior with each deployment's id, and show each result."""
     for key in list(keys):
-        invoke_and_report(request, behavior, {"ID": key}, f"Deployment {key[:8]}", done)
+        invoke_and_report(request, behavior, {"ID": key}, f"Deployment {key[:8]}", success_text)
 
 
-def control(request: HttpRequest, behavior: str, rows: QuerySet[Allocation], done: str) -> None:
+def invoke_on_allocations(
+    request: HttpRequest, behavior: str, rows: QuerySet[Allocation], success_text: str
+) -> None:
     """Invoke a behavior with each allocation, and show each result."""
     for row in rows:
-        asked = {"ID": row.deployment_id, "AllocationName": str(row) if row.current else row.instance_name}
-        invoke_and_report(request, behavior, asked, f"Allocation {row} of {row.deployment_id[:8]}", done)
+        payload = {"ID": row.deployment_id, "AllocationName": str(row) if row.current else row.instance_name}
+        invoke_and_report(
+            request, behavior, payload, f"Allocation {row} of {row.deployment_id[:8]}", success_text
+        )
 
 
 @admin.register(Deployment)
@@ -105,7 +111,7 @@ class DeploymentAdmin(ReadOnlyAdmin):
     list_display = ["name", "short", "status_shown", "owner", "orchestrator", "created_at", "reason"]
     list_filter = ["status", "only_tasks"]
     list_select_related = ["owner", "orchestrator"]
-    list_left_out = (*DOCUMENTS, *prefix_related_fields("orchestrator", NODE_DOCUMENTS))
+    list_left_out = (*RELATED_DEFERRED_FIELDS, *prefix_related_fields("orchestrator", NODE_DOCUMENTS))
     search_fields = ["name", "id", "owner__name"]
     actions = ["shut_down", "delete_ended"]
     change_form_template = "admin/deployment.html"
@@ -127,13 +133,13 @@ class DeploymentAdmin(ReadOnlyAdmin):
     ) -> HttpResponse:
         """Show a deployment with its log. A POST shuts it down, starts it again or deletes it."""
         if request.method == "POST":
-            if (act := ACTS.get(request.POST.get("act", ""))) is None:
+            if (act := BUTTON_VIEWS.get(request.POST.get("act", ""))) is None:
                 raise PermissionDenied
             return render_in_admin(act, request, pk=object_id)
         row = self.get_object(request, object_id)
         if row is None and "X-Live" in request.headers:
             raise Http404  # the open page then leads to the list and says why
-        page = {"page": deployment_page(row)} if row else {}
+        page = {"page": build_deployment_page(row)} if row else {}
         return super().change_view(request, object_id, form_url, page | (extra_context or {}))
 
     @admin.display(description="id")
@@ -149,12 +155,12 @@ class DeploymentAdmin(ReadOnlyAdmin):
     @admin.action(description="Shut down")
     def shut_down(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
         """Stop the allocations of the chosen deployments."""
-        shut_down(request, rows.values_list("pk", flat=True))
+        shut_down_deployments(request, rows.values_list("pk", flat=True))
 
     @admin.action(description="Delete ended deployments with their logs and timelines")
     def delete_ended(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
         """Delete the chosen deployments; a tombstone of each allocation stays."""
-        each(request, DELETE, rows.values_list("pk", flat=True), "is deleted")
+        invoke_on_deployments(request, DELETE, rows.values_list("pk", flat=True), "is deleted")
 
 
 @admin.register(AllocationTombstone)
@@ -172,7 +178,7 @@ class VersionAdmin(ReadOnlyAdmin):
 
     list_display = ["deployment", "number", "author", "note", "created_at"]
     list_select_related = ["deployment"]
-    list_left_out = ("source", "ensemble", *prefix_related_fields("deployment", DOCUMENTS))
+    list_left_out = ("source", "ensemble", *prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS))
     ordering = ["-created_at", "id"]
     search_fields = ["deployment__name", "deployment__id"]
 
@@ -189,7 +195,7 @@ class UpdateAdmin(ReadOnlyAdmin):
     list_filter = ["state"]
     list_select_related = ["deployment", "version", "previous"]
     list_left_out = (
-        *prefix_related_fields("deployment", DOCUMENTS),
+        *prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS),
         *(
             name
             for side in ("version", "previous")
@@ -204,7 +210,7 @@ class UpdateAdmin(ReadOnlyAdmin):
         return super().get_queryset(request).filter(deployment__delete_wanted=False)
 
 
-class Instances(admin.SimpleListFilter):
+class InstanceFilter(admin.SimpleListFilter):
     """Lists the instances that serve, unless the person asks for the others."""
 
     title = "instances"
@@ -241,7 +247,7 @@ class AllocationAdmin(ReadOnlyAdmin):
         "ended_at",
     ]
     list_filter = [
-        Instances,
+        InstanceFilter,
         "status",
         build_fixed_values_filter("executor", EXECUTORS),
         build_fixed_values_filter("type", tuple(AllocationType)),
@@ -249,7 +255,7 @@ class AllocationAdmin(ReadOnlyAdmin):
     list_select_related = ["deployment", "node"]
     list_left_out = (
         "spec",
-        *prefix_related_fields("deployment", DOCUMENTS),
+        *prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS),
         *prefix_related_fields("node", NODE_DOCUMENTS),
     )
     ordering = ["-created_at", "id"]
@@ -264,12 +270,12 @@ class AllocationAdmin(ReadOnlyAdmin):
     @admin.action(description="Restart")
     def restart(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
         """Start the chosen allocations again."""
-        control(request, RESTART, rows, "is restarted")
+        invoke_on_allocations(request, RESTART, rows, "is restarted")
 
     @admin.action(description="Stop permanently")
     def stop(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
         """Stop the chosen allocations; the other allocations of their deployments continue."""
-        control(request, STOP, rows, "is being stopped")
+        invoke_on_allocations(request, STOP, rows, "is being stopped")
 
 
 @admin.register(AllocationSample)
@@ -289,7 +295,7 @@ class DeploymentEventAdmin(ReadOnlyAdmin):
     list_filter = [build_fixed_values_filter("kind", tuple(EventKind))]
     ordering = ["-at", "-id"]
     list_select_related = ["deployment"]
-    list_left_out = prefix_related_fields("deployment", DOCUMENTS)
+    list_left_out = prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS)
     search_fields = ["text"]
 
 
@@ -493,7 +499,7 @@ class ReleasableReservationAdmin(ReservationAdmin):
     @admin.action(description="Release: shut down the deployments that use these")
     def release(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
         """Shut down the deployment of each line, each only once."""
-        shut_down(request, rows.order_by().values_list("deployment_id", flat=True).distinct())
+        shut_down_deployments(request, rows.order_by().values_list("deployment_id", flat=True).distinct())
 
 
 admin.site.unregister(Reservation)

@@ -17,31 +17,26 @@ from rest_framework.response import Response
 from capabilities.caller import detect_request_source, get_caller_identity
 from capabilities.paging import prefix_related_fields
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.selectors import Publication, publications
-from deployments.lifecycle.change.api import UpdateSerializer
-from deployments.lifecycle.change.selectors import UPDATE, course_of
-from deployments.lifecycle.notice.watching import look_note
-from deployments.manifest import manifest_of
-from deployments.messages import PUBLIC_SAYS
-from deployments.models import (
-    UNLISTED,
-    Allocation,
-    Deployment,
-    DeploymentEvent,
-)
-from deployments.placement.price.services import total_of
-from deployments.placement.queue.services.queue import Position, standing
+from deployments.access.open.selectors import Publication, group_publications
+from deployments.entry.manifest import build_deployment_manifest
+from deployments.lifecycle.notice.last_seen import record_owner_view
+from deployments.messages import PUBLIC_HELP
+from deployments.models import LIST_DEFERRED_FIELDS, Allocation, Deployment, DeploymentEvent
+from deployments.operations.change.api import UpdateSerializer
+from deployments.operations.change.selectors import UPDATE, find_active_update
+from deployments.placement.price.services import sum_hourly_price
+from deployments.placement.queue.services.queue import QueuePosition, compute_queue_positions
 from deployments.rules import states
 from deployments.selectors import (
     deployment_get,
     events_visible_to,
-    needed_by,
+    list_placement_warnings,
+    select_related_version,
+    sum_needed_resources,
     visible_to,
-    warnings_of,
-    with_version,
 )
-from deployments.services.succession import succession_of
-from deployments.services.unconfirmed_ends import unreached
+from deployments.services.succession import find_succession_status
+from deployments.services.unconfirmed_ends import list_unreached_hosts
 from deployments.spec.formats.answers import Doubt, GivenPort, PublicPort, Reason
 from deployments.spec.formats.manifest import Manifest
 from node.capability.rules.money import TotalDocument
@@ -88,7 +83,7 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
         source="version.number", read_only=True, help_text="The number of the version that is wanted."
     )
     needed = serializers.SerializerMethodField()
-    public = serializers.SerializerMethodField(help_text=PUBLIC_SAYS)
+    public = serializers.SerializerMethodField(help_text=PUBLIC_HELP)
 
     machines = serializers.SerializerMethodField(
         help_text="The machines of its allocations: node, and site_name, which is empty for this site."
@@ -98,78 +93,87 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
     @schema_from_return_type
     def get_machines(self, row: Deployment) -> list[Machine]:
         """Return the machines on which it runs, or has run last."""
-        places = sorted({(one.node__site, one.node__name) for one in self._placed.get(row.pk, ())})
-        return [{"node": node, "site_name": self._names.name(site)} for site, node in places]
+        places = sorted(
+            {
+                (instance.node__site, instance.node__name)
+                for instance in self._instances_by_deployment.get(row.pk, ())
+            }
+        )
+        return [{"node": node, "site_name": self._site_names.name(site)} for site, node in places]
 
     @schema_from_return_type
     def get_ports(self, row: Deployment) -> list[GivenPort]:
         """Return the ports that lead to it now."""
-        running = (one for one in self._placed.get(row.pk, ()) if one.status == Allocation.Status.RUNNING)
-        return [port for one in running for port in one.ports]
+        running = (
+            instance
+            for instance in self._instances_by_deployment.get(row.pk, ())
+            if instance.status == Allocation.Status.RUNNING
+        )
+        return [port for instance in running for port in instance.ports]
 
     @cached_property
-    def _placed(self) -> dict[str, list[Any]]:
+    def _instances_by_deployment(self) -> dict[str, list[Any]]:
         """The places of the serving instances of all rows of the page, or of the one row."""
         keys = [row.pk for row in getattr(self.parent, "instance", None) or [self.instance]]
         rows = Allocation.objects.filter(deployment__in=keys, current=True).order_by("name")
-        found: dict[str, list[Any]] = {}
-        for one in rows.values_list(
+        by_deployment: dict[str, list[Any]] = {}
+        for instance in rows.values_list(
             "deployment_id", "node__site", "node__name", "status", "ports", named=True
         ):
-            found.setdefault(one.deployment_id, []).append(one)
-        return found
+            by_deployment.setdefault(instance.deployment_id, []).append(instance)
+        return by_deployment
 
     @schema_from_return_type
     def get_public(self, row: Deployment) -> list[PublicPort]:
         """Return its publications."""
-        return [one.document() for one in self._publications.get(row.pk, ())]
+        return [publication.document() for publication in self._publications.get(row.pk, ())]
 
     @cached_property
     def _publications(self) -> dict[str, list[Publication]]:
         """The publications of all rows of the page, or of the one row."""
-        return publications(row.pk for row in getattr(self.parent, "instance", None) or [self.instance])
+        return group_publications(row.pk for row in getattr(self.parent, "instance", None) or [self.instance])
 
     @schema_from_return_type
     def get_needed(self, row: Deployment) -> Needed:
         """Return what it needs: `cpu_cores`, `ram_bytes`, `disk_bytes`, `gpus`; empty when it has ended."""
-        needed = needed_by(row)
+        needed = sum_needed_resources(row)
         return {**needed.view()} if needed else {}
 
     def get_queue_place(self, row: Deployment) -> int | None:
         """Return the place in the queue; null if the deployment does not wait."""
-        place = self._place(row)
+        place = self._find_queue_position(row)
         return place.number if place else None
 
     def get_queue_length(self, row: Deployment) -> int | None:
         """Return the length of the queue; null if the deployment does not wait."""
-        place = self._place(row)
+        place = self._find_queue_position(row)
         return place.of if place else None
 
     def get_queue_why(self, row: Deployment) -> str:
         """Return why the deployment has its place in the queue."""
-        place = self._place(row)
+        place = self._find_queue_position(row)
         return place.why if place else ""
 
     def get_job_of(self, row: Deployment) -> str:
         """Return the name of the site that orchestrates it; empty for this site."""
-        return self._names.name(row.site)
+        return self._site_names.name(row.site)
 
     @cached_property
-    def _names(self) -> SiteNames:
+    def _site_names(self) -> SiteNames:
         return SiteNames()
 
     @cached_property
-    def _places(self) -> dict[str, Position | None]:
+    def _queue_positions(self) -> dict[str, QueuePosition | None]:
         return {}
 
-    def _place(self, row: Deployment) -> Position | None:
+    def _find_queue_position(self, row: Deployment) -> QueuePosition | None:
         if row.queued_at is None:
             return None
-        if row.pk not in self._places:
+        if row.pk not in self._queue_positions:
             # Look up all rows of the page at once.
-            self._places[row.pk] = None
-            self._places |= standing(getattr(self.parent, "instance", None) or [row])
-        return self._places[row.pk]
+            self._queue_positions[row.pk] = None
+            self._queue_positions |= compute_queue_positions(getattr(self.parent, "instance", None) or [row])
+        return self._queue_positions[row.pk]
 
     shapes: ClassVar = {"metadata": dict[str, str], "reasons": list[Reason]}
 
@@ -240,32 +244,32 @@ class DeploymentDetailSerializer(DeploymentSerializer):
     @extend_schema_field(UpdateSerializer(allow_null=True))
     def get_update(self, row: Deployment) -> dict[str, Any] | None:
         """Return the update that is under way."""
-        course = course_of(row)
+        course = find_active_update(row)
         return UpdateSerializer(course).data if course else None
 
     def get_succession(self, row: Deployment) -> dict[str, str] | None:
         """Return how the last replacement stands."""
-        succession = succession_of(row, get_caller_identity(self.context["request"]))
+        succession = find_succession_status(row, get_caller_identity(self.context["request"]))
         return asdict(succession) if succession else None
 
     @schema_from_return_type
     def get_warnings(self, row: Deployment) -> list[Doubt]:
         """Return the warnings about its placement."""
-        return [problem.document() for problem in warnings_of(row)]
+        return [problem.document() for problem in list_placement_warnings(row)]
 
     def get_unreached(self, row: Deployment) -> list[str]:
         """Return the names of the sites and nodes that could not be told yet to stop."""
-        return unreached(row)
+        return list_unreached_hosts(row)
 
     @schema_from_return_type
     def get_price(self, row: Deployment) -> TotalDocument:
         """Return what it costs for an hour."""
-        return total_of(row).document()
+        return sum_hourly_price(row).document()
 
     @schema_from_return_type
     def get_manifest(self, row: Deployment) -> Manifest:
         """Return the manifest: each allocation with its node, address and ports."""
-        return manifest_of(row)
+        return build_deployment_manifest(row)
 
     class Meta(DeploymentSerializer.Meta):
         fields = (
@@ -338,18 +342,18 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
 
     def search_also(self, word: str) -> Q:
         """Search in reasons too, but only where the status has one: that avoids reading all other rows."""
-        told = Deployment.objects.filter(status__in=states.WITH_REASON, reason__icontains=word)
-        return Q(pk__in=told.values("pk"))
+        matching = Deployment.objects.filter(status__in=states.WITH_REASON, reason__icontains=word)
+        return Q(pk__in=matching.values("pk"))
 
     def get_queryset(self) -> QuerySet[Deployment]:
         """Return the deployments that the caller may see; lists leave out the long columns."""
         rows = visible_to(get_caller_identity(self.request)).select_related("owner", "orchestrator")
-        left_out = (*UNLISTED, *prefix_related_fields("orchestrator", NODE_DOCUMENTS))
+        left_out = (*LIST_DEFERRED_FIELDS, *prefix_related_fields("orchestrator", NODE_DOCUMENTS))
         if self.action != "list":
             return rows
         if not self.request.query_params.get("series"):
             rows = rows.filter(series="")
-        return with_version(rows).defer(*left_out)
+        return select_related_version(rows).defer(*left_out)
 
     def get_serializer_class(self) -> type[serializers.BaseSerializer[Any]]:
         """Return the serializer of a list or of one deployment."""
@@ -366,7 +370,7 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
         deployment = deployment_get(get_caller_identity(self.request), self.key)
         # A program that polls is no person who looks.
         if self.action == "retrieve" and detect_request_source(self.request) == "cli":
-            look_note(get_caller_identity(self.request), deployment)
+            record_owner_view(get_caller_identity(self.request), deployment)
         return deployment
 
     def identify_created_row(self, members: RequestFields, result: RequestFields) -> tuple[str, bool]:
@@ -376,17 +380,17 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
     def http_method_not_allowed(self, request: Any, *args: Any, **kwargs: Any) -> Response:
         """Take `OWNER/stop` for a deployment called like an action, if there is one: actions have only POST."""
         name = self.action_map.get("post")
-        meant = {
+        action_by_method = {
             "GET": "retrieve",
             "HEAD": "retrieve",
             "PUT": "update",
             "PATCH": "partial_update",
             "DELETE": "destroy",
         }
-        if self.detail and name and request.method in meant:
+        if self.detail and name and request.method in action_by_method:
             self.kwargs["pk"] = f"{super().key}/{name}"
             if self._exists():
-                self.action = meant[request.method]
+                self.action = action_by_method[request.method]
                 self.check_permissions(request)
                 response: Response = getattr(self, self.action)(request)
                 return response

@@ -11,11 +11,11 @@ class DeploymentsConfig(AppConfig):
 
     def ready(self) -> None:
         """Register everything that this package adds to lower packages."""
-        from deployments import tracing
-        from deployments.engine.freed_resources import on_freed
-        from deployments.metrics import of_deployments
+        from deployments.engine.freed_resources import on_resources_freed
+        from deployments.monitoring import tracing
+        from deployments.monitoring.metrics import collect_deployment_metrics
         from deployments.needs.commands import register_watches
-        from deployments.remote.services.routing import to_allocation, to_ensemble
+        from deployments.remote.services.routing import resolve_allocation_inbox, resolve_ensemble_inbox
         from node.actors.registry import load_behaviors
         from node.actors.rules.inboxes import ROUTES
         from node.machine.signals import capacity_freed
@@ -23,8 +23,10 @@ class DeploymentsConfig(AppConfig):
 
         load_behaviors("deployments")
         register_watches()
-        tracing.register()
-        if of_deployments not in SOURCES:
-            SOURCES.append(of_deployments)
-        ROUTES.extend(route for route in (to_allocation, to_ensemble) if route not in ROUTES)
-        capacity_freed.connect(on_freed, dispatch_uid="deployments.on_freed")
+        tracing.register_tracing()
+        if collect_deployment_metrics not in SOURCES:
+            SOURCES.append(collect_deployment_metrics)
+        ROUTES.extend(
+            route for route in (resolve_allocation_inbox, resolve_ensemble_inbox) if route not in ROUTES
+        )
+        capacity_freed.connect(on_resources_freed, dispatch_uid="deployments.on_freed")

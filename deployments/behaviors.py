@@ -13,39 +13,49 @@ from pydantic import Field
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import parse_time_or_span
-from deployments import gate, messages, outside
+from deployments import messages
+from deployments.access import worker_interfaces
 from deployments.access.logs.query import LogQuery
-from deployments.access.open.publishing import publications_coming
-from deployments.access.open.selectors import publications, publications_of
-from deployments.access.sharing.teams import demand_owner, own_team, team_set
-from deployments.engine.preview import next_step_of
-from deployments.engine.wishes import allocation_start_ask, deployment_start, grace_give
-from deployments.given import read_given
+from deployments.access.open.publishing import list_inherited_publications
+from deployments.access.open.selectors import group_publications, list_publications
+from deployments.access.sharing.teams import (
+    require_deployment_owner,
+    require_permitted_team,
+    set_deployment_team,
+)
+from deployments.engine.desired_state import (
+    request_allocation_start,
+    set_grace_period,
+    start_ended_deployment,
+)
+from deployments.engine.preview import preview_next_step
+from deployments.entry.manifest import build_deployment_manifest
 from deployments.lifecycle.allocation.rules.usage import AllocationUsage
-from deployments.lifecycle.allocation.selectors import current, silent_places
+from deployments.lifecycle.allocation.selectors import list_unresponsive_hosts, load_current_usage
 from deployments.lifecycle.nodes.selectors import find_offline_work
-from deployments.lifecycle.version.selectors import ensemble_in
-from deployments.manifest import manifest_of
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.placement.consent.rules import Machines
-from deployments.placement.queue.services.queue import standing
-from deployments.remote.services.parts import parts_ask_end
+from deployments.placement.queue.services.queue import compute_queue_positions
+from deployments.remote.services.parts import retry_part_stops
 from deployments.rules import states
 from deployments.rules.sharing import Level
 from deployments.selectors import (
-    allocation_of,
-    allocation_view,
     deployment_get,
-    listed_for,
-    with_version,
+    get_allocation_by_name,
+    list_deployments,
+    select_related_version,
+    serialize_allocation,
 )
-from deployments.services.stop import stop_ask
-from deployments.services.succession import successors_of
-from deployments.services.timeline import notices_of
-from deployments.services.unconfirmed_ends import unreached
-from deployments.spec.ensemble.graph import tasks_between
+from deployments.services.stop import request_deployment_stop
+from deployments.services.succession import list_successors
+from deployments.services.timeline import list_timeline_notices
+from deployments.services.unconfirmed_ends import list_unreached_hosts
+from deployments.spec.ensemble.graph import list_intermediate_tasks
 from deployments.spec.formats.answers import PublicPort
-from deployments.submit import deployment_submit, warnings_before
+from deployments.submission import gate
+from deployments.submission.services import list_submission_warnings, submit_deployment
+from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.phrases import ConditionalPhrase
@@ -72,23 +82,23 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
     if deadline_s is None and call.expires_at is not None and call.source == "peer":
         # The original has no member for the deadline: it uses the message's expiry.
         deadline_s = (call.expires_at - call.now).total_seconds()
-    given = read_given(request.ensemble, strict=request.strict)
-    machines = Machines.meant(request.machines, call.source)
-    team = own_team(call.invoker, request.team, call.path) if request.team else None
-    work = gate.Work(
+    submitted = parse_submitted_file(request.ensemble, strict=request.strict)
+    machines = Machines.from_request(request.machines, call.source)
+    team = require_permitted_team(call.invoker, request.team, call.path) if request.team else None
+    work = gate.AdmissionRequest(
         owner=call.invoker,
         node=call.node,
-        ensemble=given.parsed.required(),
+        ensemble=submitted.parsed.require_ensemble(),
         name=request.name,
         machines=machines,
         team=team,
         replaces=request.replace,
     )
-    gate.ask(work, agreed=request.agreed, queue=request.queue or bool(request.after))
-    deployment = deployment_submit(
+    gate.require_owner_approval(work, agreed=request.agreed, queue=request.queue or bool(request.after))
+    deployment = submit_deployment(
         owner=call.invoker,
         node=call.node,
-        ensemble=given,
+        ensemble=submitted,
         now=call.now,
         deadline_s=deadline_s,
         name=request.name,
@@ -104,18 +114,20 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
     )
     warnings = [
         problem.document()
-        for problem in warnings_before(call.invoker, given, own_only=machines == Machines.OWN)
+        for problem in list_submission_warnings(call.invoker, submitted, own_only=machines == Machines.OWN)
     ]
-    told = notices_of(deployment.pk)
-    coming = publications_coming(deployment, given.parsed.required(), call.now)
+    notices = list_timeline_notices(deployment.pk)
+    pending_publications = list_inherited_publications(
+        deployment, submitted.parsed.require_ensemble(), call.now
+    )
     return messages.NewDeploymentResponse(
         status="OK",
         ensemble_id=deployment.pk,
         warnings=warnings,
-        volumes=[data["volume"] for data in told if "volume" in data],
-        replaced=[data["replaced"] for data in told if "replaced" in data],
-        public=[one.document() for one in coming]
-        or (_public(deployment.pk) if any("public" in data for data in told) else None),
+        volumes=[data["volume"] for data in notices if "volume" in data],
+        replaced=[data["replaced"] for data in notices if "replaced" in data],
+        public=[publication.document() for publication in pending_publications]
+        or (_list_public_ports(deployment.pk) if any("public" in data for data in notices) else None),
     )
 
 
@@ -133,14 +145,16 @@ def deployment_list(call: Call, request: messages.DeploymentListRequest) -> mess
             f"SortBy: deployments cannot be sorted by {field!r}",
             hint=f"one of {', '.join(SORTABLE)}",
         )
-    unknown = [name for name in request.status if name not in (*states.ARROWS, *messages.ORIGINAL_STATES)]
+    unknown = [
+        name for name in request.status if name not in (*states.TRANSITIONS, *messages.ORIGINAL_STATES)
+    ]
     if unknown:
         raise Refusal(
             "invalid_request",
             f"Status: there is no status {unknown[0]!r}",
-            hint=f"one of {', '.join(states.ARROWS)}",
+            hint=f"one of {', '.join(states.TRANSITIONS)}",
         )
-    rows = listed_for(call.invoker, request.series).order_by(request.sort_by, "pk")
+    rows = list_deployments(call.invoker, request.series).order_by(request.sort_by, "pk")
     if request.status:
         rows = rows.filter(status__in=request.status)
     for key, value in request.metadata.items():
@@ -159,7 +173,7 @@ def deployment_list(call: Call, request: messages.DeploymentListRequest) -> mess
     return messages.DeploymentListResponse(
         deployments={key: status for key, status, _ in page},
         outcomes={key: outcome for key, _, outcome in page if outcome} or None,
-        public=sorted(publications(key for key, _, _ in page)) or None,
+        public=sorted(group_publications(key for key, _, _ in page)) or None,
         total=rows.count(),
     )
 
@@ -178,32 +192,32 @@ def deployment_status(
     return messages.DeploymentStatusResponse(
         status=deployment.status,
         outcome=deployment.outcome or None,
-        unreached=unreached(deployment) or None,
+        unreached=list_unreached_hosts(deployment) or None,
         error=deployment.reason,
-        queue=_queue(deployment),
-        public=_public(deployment.pk),
-        usage=_usage(call, list(deployment.allocations.all())) if request.include_usage else None,
-        plan=next_step_of(deployment, call.now) if request.include_plan else None,
+        queue=_find_queue_place(deployment),
+        public=_list_public_ports(deployment.pk),
+        usage=_load_usage(call, list(deployment.allocations.all())) if request.include_usage else None,
+        plan=preview_next_step(deployment, call.now) if request.include_plan else None,
     )
 
 
-def _usage(call: Call, allocations: list[Allocation]) -> dict[str, AllocationUsage]:
-    figures = current(allocations, call.now)
+def _load_usage(call: Call, allocations: list[Allocation]) -> dict[str, AllocationUsage]:
+    figures = load_current_usage(allocations, call.now)
     return {str(row): figures[row.pk] for row in allocations}
 
 
-def _public(deployment_id: str) -> list[PublicPort] | None:
-    return [one.document() for one in publications_of(deployment_id)] or None
+def _list_public_ports(deployment_id: str) -> list[PublicPort] | None:
+    return [publication.document() for publication in list_publications(deployment_id)] or None
 
 
-def _queue(deployment: Deployment) -> messages.QueuePlace | None:
-    found = standing([deployment]).get(deployment.pk)
-    if found is None or deployment.queued_at is None:
+def _find_queue_place(deployment: Deployment) -> messages.QueuePlace | None:
+    position = compute_queue_positions([deployment]).get(deployment.pk)
+    if position is None or deployment.queued_at is None:
         return None
     return messages.QueuePlace(
-        place=found.number,
-        of=found.of,
-        why=found.why,
+        place=position.number,
+        of=position.of,
+        why=position.why,
         since=deployment.queued_at.isoformat(),
         until=deployment.queue_until.isoformat() if deployment.queue_until else "",
     )
@@ -220,26 +234,26 @@ def deployment_manifest(
 ) -> messages.DeploymentManifestResponse:
     """Return the manifest of a deployment: each allocation with its node, address and ports."""
     return messages.DeploymentManifestResponse(
-        manifest=manifest_of(deployment_get(call.invoker, request.id, to=call.path))
+        manifest=build_deployment_manifest(deployment_get(call.invoker, request.id, to=call.path))
     )
 
 
-def _log_text(allocation: Allocation, query: LogQuery, notices: list[str] | None = None) -> str:
+def _read_log_tail(allocation: Allocation, query: LogQuery, notices: list[str] | None = None) -> str:
     """Return the newest part of a log, and add the notices about it to `notices`."""
-    source = outside.OUTSIDE.logs
+    source = worker_interfaces.WORKER_INTERFACES.logs
     if source is None:
         return ""
     # A chunk may be a single line, and a log may have millions: copy each chunk only once.
     chunks: deque[bytes] = deque()
     size = 0
-    told: list[bytes] = []
-    for chunk in source.read(allocation.pk, query, tell=told.append):
+    raw_notices: list[bytes] = []
+    for chunk in source.read(allocation.pk, query, tell=raw_notices.append):
         chunks.append(chunk)
         size += len(chunk)
         while size - len(chunks[0]) >= LOG_TEXT_BYTES:
             size -= len(chunks.popleft())
     if notices is not None:
-        lines = (line.decode(errors="replace").removeprefix("... ").rstrip("\n") for line in told)
+        lines = (line.decode(errors="replace").removeprefix("... ").rstrip("\n") for line in raw_notices)
         notices += [line for line in lines if line not in notices]
     return b"".join(chunks)[-LOG_TEXT_BYTES:].decode("utf-8", "replace")
 
@@ -256,11 +270,11 @@ def deployment_logs(call: Call, request: messages.DeploymentLogsRequest) -> mess
     The node also writes the whole log to its disk, and the answer names the folder.
     """
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
-    allocation = allocation_of(deployment, request.allocation_name, replaced=True)
-    source = outside.OUTSIDE.logs
+    allocation = get_allocation_by_name(deployment, request.allocation_name, replaced=True)
+    source = worker_interfaces.WORKER_INTERFACES.logs
     notices: list[str] = []
     texts = {
-        stream: _log_text(allocation, request.query(stream, call.now), notices)
+        stream: _read_log_tail(allocation, request.build_query(stream, call.now), notices)
         for stream in ("stdout", "stderr")
         if request.stream in ("both", stream)
     }
@@ -284,7 +298,7 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     instances = [
         row
-        for row in with_version(
+        for row in select_related_version(
             deployment.instances.all() if request.include_replaced else deployment.allocations
         )
         if not request.allocation_names or {str(row), row.name} & set(request.allocation_names)
@@ -293,31 +307,33 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
     logs = None
     if request.include_logs:
         logs = {
-            str(row): {stream: _log_text(row, LogQuery(stream=stream)) for stream in ("stdout", "stderr")}
+            str(row): {
+                stream: _read_log_tail(row, LogQuery(stream=stream)) for stream in ("stdout", "stderr")
+            }
             for row in allocations
         }
     services = {
-        name: one.get("copy_of") for name, one in deployment.ensemble["V1"].get("allocations", {}).items()
+        name: spec.get("copy_of") for name, spec in deployment.ensemble["V1"].get("allocations", {}).items()
     }
     return messages.DeploymentInfoResponse(
         id=deployment.pk,
         name=deployment.name,
         status=deployment.status,
         outcome=deployment.outcome or None,
-        unreached=unreached(deployment) or None,
+        unreached=list_unreached_hosts(deployment) or None,
         reason=deployment.reason,
         reasons=deployment.reasons,
-        manifest=manifest_of(deployment),
+        manifest=build_deployment_manifest(deployment),
         allocations=[
-            allocation_view(row) | {"service": services.get(row.name) or row.name} for row in instances
+            serialize_allocation(row) | {"service": services.get(row.name) or row.name} for row in instances
         ],
         events=[
             dict(row) | {"at": row["at"].isoformat()}
             for row in deployment.events.values("at", "actor", "kind", "text", "data")
         ],
         logs=logs,
-        usage=_usage(call, allocations) if request.include_usage else None,
-        queue=_queue(deployment),
+        usage=_load_usage(call, allocations) if request.include_usage else None,
+        queue=_find_queue_place(deployment),
     )
 
 
@@ -336,8 +352,8 @@ def deployment_shutdown(call: Call, request: messages.ShutdownRequest) -> messag
     """
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     ended = not deployment.expected_to_run
-    if ended and unreached(deployment):
-        parts_ask_end(deployment)
+    if ended and list_unreached_hosts(deployment):
+        retry_part_stops(deployment)
         return messages.DeploymentShutdownResponse(ok=True)
     if ended:
         raise Refusal(
@@ -349,9 +365,9 @@ def deployment_shutdown(call: Call, request: messages.ShutdownRequest) -> messag
     offline = sorted({work.instance.node.name for work in find_offline_work(deployment.instances.all())})
     by_name = request.id == deployment.name or not deployment.pk.startswith(request.id)
     with transaction.atomic():
-        grace_give(deployment.instances.all(), request.grace_s)
-        for row in (*(successors_of(deployment, call.invoker, call.path) if by_name else ()), deployment):
-            stop_ask(row, f"shutdown asked for by {call.invoker}", actor=call.invoker.did)
+        set_grace_period(deployment.instances.all(), request.grace_s)
+        for row in (*(list_successors(deployment, call.invoker, call.path) if by_name else ()), deployment):
+            request_deployment_stop(row, f"shutdown asked for by {call.invoker}", actor=call.invoker.did)
     return messages.DeploymentShutdownResponse(ok=True, offline=offline or None)
 
 
@@ -363,17 +379,19 @@ def deployment_shutdown(call: Call, request: messages.ShutdownRequest) -> messag
     audit="start {ID:deployment} again",
     share=Level.MANAGE,
 )
-def deployment_started(
+def deployment_start(
     call: Call, request: messages.DeploymentStartRequest
 ) -> messages.DeploymentStartResponse:
     """Start an ended deployment again, or ended allocations of a running one, with their volumes, names and ports."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    rows = [allocation_of(deployment, name) for name in request.allocation_names]
+    rows = [get_allocation_by_name(deployment, name) for name in request.allocation_names]
     actor, name = call.invoker.did, call.invoker.name
     if deployment.status in states.TERMINAL:
-        gate.ask_price(gate.Work.of(deployment), call.invoker, agreed=request.agreed)
+        gate.require_price_approval(
+            gate.AdmissionRequest.from_deployment(deployment), call.invoker, agreed=request.agreed
+        )
         keys = [row.pk for row in rows]
-        started = deployment_start(
+        started = start_ended_deployment(
             deployment.pk, keys, now=call.now, deadline_s=request.deadline_s, actor=actor, name=name
         )
         return messages.DeploymentStartResponse(id=deployment.pk, started=started)
@@ -382,13 +400,15 @@ def deployment_started(
         for row in rows or deployment.allocations.exclude(status=Allocation.Status.COMPLETED)
         if row.startable
     ]
-    if between := tasks_between(ensemble_in(deployment.version_id), [row.name for row in ended]):
+    if between := list_intermediate_tasks(
+        load_version_ensemble(deployment.version_id), [row.name for row in ended]
+    ):
         ended += (row for row in deployment.allocations.filter(name__in=between) if row.startable)
     # Each wish is a step of the engine, so what another waits for comes first.
     for row in sorted(ended, key=lambda row: row.level):
-        allocation_start_ask(row, actor=actor, name=name)
+        request_allocation_start(row, actor=actor, name=name)
     return messages.DeploymentStartResponse(
-        id=deployment.pk, started=sorted(map(str, ended)), unreached=silent_places(ended) or None
+        id=deployment.pk, started=sorted(map(str, ended)), unreached=list_unresponsive_hosts(ended) or None
     )
 
 
@@ -423,7 +443,7 @@ def deployment_team(call: Call, request: DeploymentTeamRequest) -> DeploymentTea
     The team's members see the deployment and may do with it what their role allows.
     """
     deployment = deployment_get(call.invoker, request.id)
-    demand_owner(deployment, call.invoker)
-    team = own_team(call.invoker, request.team, call.path) if request.team else None
-    team_set(deployment, team, actor=call.invoker)
+    require_deployment_owner(deployment, call.invoker)
+    team = require_permitted_team(call.invoker, request.team, call.path) if request.team else None
+    set_deployment_team(deployment, team, actor=call.invoker)
     return DeploymentTeamResponse(id=deployment.pk, team=str(team or ""))

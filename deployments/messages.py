@@ -21,26 +21,26 @@ from deployments.spec.formats.manifest import Manifest
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
 
-PUBLIC_SAYS = (
+PUBLIC_HELP = (
     "Ports that people open without a login: allocation, port, access, web_name, domain, link_ends_at, words."
 )
-OUTCOME_SAYS = f"How the deployment has ended: {', '.join(Outcome)}; left out until it ends."
-PULL_SAYS = "Ask the registries for the images that the tags name now, and run those."
-AGREED_SAYS = "Deploy it also if it costs more than the amount above which you want to be asked."
-AFTER_SAYS = "It holds no room until these have ended, and then waits in the queue."
-MACHINES_SAYS = "Whose machines it may use: this site's `own`, also those of `accepted` sites, or `any`."
-CONSENT_SAYS = (
+OUTCOME_HELP = f"How the deployment has ended: {', '.join(Outcome)}; left out until it ends."
+PULL_HELP = "Ask the registries for the images that the tags name now, and run those."
+AGREED_HELP = "Deploy it also if it costs more than the amount above which you want to be asked."
+AFTER_HELP = "It holds no room until these have ended, and then waits in the queue."
+MACHINES_HELP = "Whose machines it may use: this site's `own`, also those of `accepted` sites, or `any`."
+CONSENT_HELP = (
     "Sites that have a place for it once its owner accepts them: site (DID), name, machines, price."
 )
-USAGE_SAYS = "With IncludeUsage: what each allocation uses now, as in /dms/node/allocation/stats."
+USAGE_HELP = "With IncludeUsage: what each allocation uses now, as in /dms/node/allocation/stats."
 # The original writes a status as its place in this order.
 ORIGINAL_STATES = (
     "Preparing", "Generating", "Committing", "Provisioning", "Running", "Updating", "Failed", "ShuttingDown",
     "Completed",
 )  # fmt: skip
 GO_ZEROS = (0, "", "0001-01-01T00:00:00Z")
-SILENT_SAYS = "Its sites and nodes that do not answer at present. They get the wish when they are back."
-UNREACHED_SAYS = "Sites and nodes that could not be told yet to stop their part of the deployment."
+SILENT_HELP = "Its sites and nodes that do not answer at present. They get the wish when they are back."
+UNREACHED_HELP = "Sites and nodes that could not be told yet to stop their part of the deployment."
 
 
 class After(Message):
@@ -98,11 +98,11 @@ class NewDeploymentRequest(Message):
         description="Replace your deployments of the same name. They run until this one is prepared, and keep running "
         "if that fails.",
     )
-    pull: bool = Field(False, alias="Pull", description=PULL_SAYS)
-    machines: Machines | None = Field(None, alias="Machines", description=f"{MACHINES_SAYS} Default: any.")
-    agreed: bool = Field(False, alias="Agreed", description=AGREED_SAYS)
+    pull: bool = Field(False, alias="Pull", description=PULL_HELP)
+    machines: Machines | None = Field(None, alias="Machines", description=f"{MACHINES_HELP} Default: any.")
+    agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
     after: list[After] = Field(
-        default_factory=list, alias="After", max_length=AFTER_MAX, description=AFTER_SAYS
+        default_factory=list, alias="After", max_length=AFTER_MAX, description=AFTER_HELP
     )
 
 
@@ -127,7 +127,7 @@ class NewDeploymentResponse(Message):
         alias="Volumes",
         description="Volumes that it mounts by name: name, exists, similar (an existing name close to a new one).",
     )
-    public: list[Shaped[PublicPort]] | None = Field(None, alias="Public", description=PUBLIC_SAYS)
+    public: list[Shaped[PublicPort]] | None = Field(None, alias="Public", description=PUBLIC_HELP)
 
 
 class DeploymentListRequest(Message):
@@ -156,11 +156,11 @@ class DeploymentListRequest(Message):
 
     @field_validator("status", mode="before", json_schema_input_type=list[str | int])
     @classmethod
-    def _named(cls, value: Any) -> Any:
+    def _convert_status_numbers(cls, value: Any) -> Any:
         numbered = dict(enumerate(ORIGINAL_STATES))
         if not isinstance(value, list):
             return value
-        return [numbered.get(one, str(one)) if isinstance(one, int) else one for one in value]
+        return [numbered.get(status, str(status)) if isinstance(status, int) else status for status in value]
 
 
 class DeploymentListResponse(Message):
@@ -182,13 +182,13 @@ class DeploymentRequest(Message):
     id: str = Field(alias="ID")
 
 
-GRACE_SAYS = "Seconds until containers on this site are killed; 0: at once. Default: as the ensemble says."
+GRACE_HELP = "Seconds until containers on this site are killed; 0: at once. Default: as the ensemble says."
 
 
 class ShutdownRequest(DeploymentRequest):
     """A deployment, by id or name, and the time that its containers get to end by themselves."""
 
-    grace_s: float | None = Field(None, alias="GraceSeconds", ge=0, le=GRACE_MAX_S, description=GRACE_SAYS)
+    grace_s: float | None = Field(None, alias="GraceSeconds", ge=0, le=GRACE_MAX_S, description=GRACE_HELP)
 
 
 class DeploymentStatusRequest(DeploymentRequest):
@@ -227,12 +227,12 @@ class DeploymentStatusResponse(Message):
     """The deployment's status and the reason for it."""
 
     status: str = Field(alias="Status")
-    outcome: str | None = Field(None, alias="Outcome", description=OUTCOME_SAYS)
-    unreached: list[str] | None = Field(None, alias="Unreached", description=UNREACHED_SAYS)
+    outcome: str | None = Field(None, alias="Outcome", description=OUTCOME_HELP)
+    unreached: list[str] | None = Field(None, alias="Unreached", description=UNREACHED_HELP)
     error: str = Field("", alias="Error")
     queue: QueuePlace | None = Field(None, alias="Queue", description="Only while it waits in the queue.")
-    public: list[Shaped[PublicPort]] | None = Field(None, alias="Public", description=PUBLIC_SAYS)
-    usage: dict[str, Shaped[AllocationUsage]] | None = Field(None, alias="Usage", description=USAGE_SAYS)
+    public: list[Shaped[PublicPort]] | None = Field(None, alias="Public", description=PUBLIC_HELP)
+    usage: dict[str, Shaped[AllocationUsage]] | None = Field(None, alias="Usage", description=USAGE_HELP)
     plan: NextStep | None = Field(None, alias="Plan", description="Only with IncludePlan.")
 
 
@@ -275,7 +275,7 @@ class DeploymentLogsRequest(Message):
         description="Number of the attempt; 0: the newest, -1: the one before.",
     )
 
-    def query(self, stream: str, now: datetime) -> LogQuery:
+    def build_query(self, stream: str, now: datetime) -> LogQuery:
         """Return the query for one stream."""
         return LogQuery(
             stream=stream,
@@ -333,15 +333,15 @@ class DeploymentInfoResponse(Message):
     id: str = Field(alias="ID")
     name: str = Field(alias="Name")
     status: str = Field(alias="Status")
-    outcome: str | None = Field(None, alias="Outcome", description=OUTCOME_SAYS)
-    unreached: list[str] | None = Field(None, alias="Unreached", description=UNREACHED_SAYS)
+    outcome: str | None = Field(None, alias="Outcome", description=OUTCOME_HELP)
+    unreached: list[str] | None = Field(None, alias="Unreached", description=UNREACHED_HELP)
     reason: str = Field("", alias="Reason")
     reasons: list[Shaped[Reason]] = Field(default_factory=list, alias="Reasons")
     manifest: Shaped[Manifest] = Field(alias="Manifest")
     allocations: list[Shaped[AllocationView]] = Field(alias="Allocations")
     events: list[Shaped[TimelineEntry]] = Field(alias="Events")
     logs: dict[str, dict[str, str]] | None = Field(None, alias="Logs")
-    usage: dict[str, Shaped[AllocationUsage]] | None = Field(None, alias="Usage", description=USAGE_SAYS)
+    usage: dict[str, Shaped[AllocationUsage]] | None = Field(None, alias="Usage", description=USAGE_HELP)
     queue: QueuePlace | None = Field(None, alias="Queue", description="Only while it waits in the queue.")
     error: str = Field("", alias="Error")
 
@@ -370,7 +370,7 @@ class DeploymentStartRequest(Message):
     deadline_s: float | None = Field(
         None, alias="DeadlineSeconds", gt=0, description="An ended deployment must be Running by then."
     )
-    agreed: bool = Field(False, alias="Agreed", description=AGREED_SAYS)
+    agreed: bool = Field(False, alias="Agreed", description=AGREED_HELP)
 
 
 class DeploymentStartResponse(Message):
@@ -379,5 +379,5 @@ class DeploymentStartResponse(Message):
     ok: bool = Field(True, alias="OK")
     id: str = Field(alias="ID")
     started: list[str] = Field(alias="Started")
-    unreached: list[str] | None = Field(None, alias="Unreached", description=SILENT_SAYS)
+    unreached: list[str] | None = Field(None, alias="Unreached", description=SILENT_HELP)
     error: str = Field("", alias="Error")

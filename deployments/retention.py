@@ -13,30 +13,30 @@ from capabilities.retention import (
     MaxCountRule,
     RetentionRule,
 )
-from deployments.access.exec.services import execs_forget
-from deployments.access.open.token.services import tokens_forget
-from deployments.access.open.visits import visits_forget
-from deployments.billing.cost.services.charges import charges_forget
-from deployments.billing.usage.services import usage_sweep
-from deployments.lifecycle.allocation.services.replaced import replaced_forget
-from deployments.lifecycle.allocation.services.samples import samples_forget
-from deployments.lifecycle.array.services import arrays_forget
-from deployments.lifecycle.version.services import versions_forget
+from deployments.access.exec.services import prune_exec_sessions
+from deployments.access.open.token.services import prune_service_tokens
+from deployments.access.open.visits import prune_visits
+from deployments.billing.cost.services.charges import prune_charges
+from deployments.billing.usage.services import roll_up_usage
+from deployments.lifecycle.allocation.services.retention import prune_replaced_instances
+from deployments.lifecycle.allocation.services.samples import prune_allocation_samples
+from deployments.lifecycle.version.services import prune_old_versions
 from deployments.models import Allocation
-from deployments.removal import deployments_forget
+from deployments.operations.array.services import prune_old_arrays
+from deployments.operations.cleanup.removal import prune_old_deployments
 from deployments.rules.states import TRANSFER_OPEN
-from deployments.storage.transfer.incoming import incoming_forget
+from deployments.storage.transfer.incoming import prune_incoming_copies
 
 _PLACED = Allocation.objects.filter(deployment=OuterRef("deployment"), round=OuterRef("round"), current=True)
 RULES: list[RetentionRule] = [
     CustomSweepRule(
-        model="deployments.Array", why="deleted as long after its end as a deployment", by=arrays_forget
+        model="deployments.Array", why="deleted as long after its end as a deployment", by=prune_old_arrays
     ),
     CascadeRule(model="deployments.ArrayTask", why="one for each index", parent="deployments.Array"),
     CustomSweepRule(
         model="deployments.Deployment",
         why="deleted some time after its end, as if by hand",
-        by=deployments_forget,
+        by=prune_old_deployments,
     ),
     CascadeRule(
         model="deployments.Allocation",
@@ -74,7 +74,7 @@ RULES: list[RetentionRule] = [
     CustomSweepRule(
         model="deployments.Version",
         why="the newest versions of each deployment, and those that an instance, an update or a rollback needs",
-        by=versions_forget,
+        by=prune_old_versions,
     ),
     CascadeRule(
         model="deployments.Update", why="at most one for each version", parent="deployments.Deployment"
@@ -109,7 +109,7 @@ RULES: list[RetentionRule] = [
     CustomSweepRule(
         model="deployments.UsageHour",
         why="one for each deployment, node and hour of the last months",
-        by=usage_sweep,
+        by=roll_up_usage,
     ),
     MaxAgeRule(
         model="deployments.Sleep",
@@ -126,17 +126,17 @@ RULES: list[RetentionRule] = [
     CustomSweepRule(
         model="deployments.AllocationSample",
         why="every sample for a day, then one in some minutes for a week",
-        by=samples_forget,
+        by=prune_allocation_samples,
     ),
     CustomSweepRule(
         model="deployments.Allocation",
         why="the newest replaced instances of each allocation, which limits one that moves for ever",
-        by=replaced_forget,
+        by=prune_replaced_instances,
     ),
     CustomSweepRule(
         model="deployments.ExecSession",
         why="unused tickets are deleted within minutes, ended sessions after some months",
-        by=execs_forget,
+        by=prune_exec_sessions,
     ),
     MaxCountRule(
         model="deployments.ExecSession",
@@ -157,10 +157,10 @@ RULES: list[RetentionRule] = [
     CustomSweepRule(
         model="deployments.Visit",
         why="unused tickets are deleted within minutes, visits two weeks after they began",
-        by=visits_forget,
+        by=prune_visits,
     ),
     CustomSweepRule(
-        model="deployments.ServiceToken", why="they are deleted when they expire", by=tokens_forget
+        model="deployments.ServiceToken", why="they are deleted when they expire", by=prune_service_tokens
     ),
     CascadeRule(
         model="deployments.Hook", why="at most one for each deployment", parent="deployments.Deployment"
@@ -216,7 +216,7 @@ RULES: list[RetentionRule] = [
     CustomSweepRule(
         model="node.Volume",
         why="a half-made copy is deleted a day after its site last worked on it",
-        by=incoming_forget,
+        by=prune_incoming_copies,
     ),
     KeepForeverRule(
         model="deployments.Schedule",
@@ -238,7 +238,7 @@ RULES: list[RetentionRule] = [
     CustomSweepRule(
         model="deployments.Charge",
         why="one for each run of an instance for or on another site, for two years",
-        by=charges_forget,
+        by=prune_charges,
     ),
     MaxAgeRule(
         model="deployments.Contract",

@@ -16,12 +16,12 @@ from capabilities.people.services import describe_team_denial, list_team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
-from deployments.lifecycle.rights.rules import Rights, feels_rights
-from deployments.lifecycle.rights.services import tight_warnings
-from deployments.lifecycle.version.selectors import readable
+from deployments.lifecycle.rights.rules import ContainerRights, is_affected_by_restrictions
+from deployments.lifecycle.rights.services import list_restriction_warnings
+from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import (
     HOLDS_NAME,
-    UNLISTED,
+    LIST_DEFERRED_FIELDS,
     Allocation,
     AllocationTombstone,
     Array,
@@ -35,11 +35,11 @@ from deployments.models import (
 from deployments.rules import states
 from deployments.rules.demand import Demand
 from deployments.rules.events import EventKind
-from deployments.rules.machines import apart_warnings
+from deployments.rules.machines import list_split_network_warnings
 from deployments.rules.sharing import Level
-from deployments.spec.ensemble.copies import writer_warnings
 from deployments.spec.ensemble.problems import Problem
-from deployments.spec.ensemble.standby import data_warnings
+from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
+from deployments.spec.ensemble.standby import list_standby_data_warnings
 from deployments.spec.formats.answers import GivenPort
 from node.machine.rules.instances import FIRST_ROUND
 from node.machine.rules.resources import Resources, sum_resource_amounts
@@ -58,75 +58,79 @@ def visible_to(identity: Identity) -> QuerySet[Deployment]:
     rows = Deployment.objects.filter(delete_wanted=False)
     if only := get_scoped_deployment_id(identity):
         rows = rows.filter(pk=only)
-    return rows if can_see_all_deployments(identity) else rows.filter(_of(identity, "owner"))
+    return rows if can_see_all_deployments(identity) else rows.filter(_build_access_filter(identity, "owner"))
 
 
-def listed_for(identity: Identity, series: str = "") -> QuerySet[Deployment]:
+def list_deployments(identity: Identity, series: str = "") -> QuerySet[Deployment]:
     """Return the deployments that lists show: those that are no runs of a series, or the runs of one."""
     return visible_to(identity).filter(series=series)
 
 
-def shared_with(identity: Identity) -> Q:
+def build_shared_filter(identity: Identity) -> Q:
     """Return the filter for the deployments that others share with an identity, or with one of its teams."""
-    return _of(identity, "owner") & ~Q(owner=identity)
+    return _build_access_filter(identity, "owner") & ~Q(owner=identity)
 
 
-def in_queue() -> Q:
+def build_queued_filter() -> Q:
     """Return the filter for deployments that wait in a queue, and have not been told to stop."""
     return Q(status=states.PREPARING, desired=states.Desired.RUN, queued_at__isnull=False)
 
 
-def needed_by(deployment: Deployment) -> Resources | None:
+def sum_needed_resources(deployment: Deployment) -> Resources | None:
     """Return what a deployment needs; None when it has ended."""
     if deployment.status not in states.UNFINISHED:
         return None
-    return _needed(json.dumps(deployment.demand or {}))
+    return _sum_demand_json(json.dumps(deployment.demand or {}))
 
 
 @lru_cache(maxsize=DEMANDS_KEPT)
-def _needed(demand: str) -> Resources:
+def _sum_demand_json(demand: str) -> Resources:
     """Return the sum of a demand in JSON. A list asks for each of its rows, and most demands repeat."""
     return sum_resource_amounts(Demand.parse(json.loads(demand)).parts)
 
 
-def _of(identity: Identity, owner: str, deployment: str = "") -> Q:
+def _build_access_filter(identity: Identity, owner: str, deployment: str = "") -> Q:
     """Return the filter for rows of the identity, of its teams, and of what people share with it.
 
     `deployment` is the prefix that leads to the deployment. The filter uses one column if nothing is shared.
     """
-    found = Q(**{owner: identity})
+    condition = Q(**{owner: identity})
     if teams := list_team_ids(identity):
-        found |= Q(**{f"{deployment}team__in": teams})
-    if shared := levels_of(identity):
-        found |= Q(**{f"{deployment}pk__in": list(shared)})
-    return found
+        condition |= Q(**{f"{deployment}team__in": teams})
+    if shared := load_share_levels(identity):
+        condition |= Q(**{f"{deployment}pk__in": list(shared)})
+    return condition
 
 
 def allocations_visible_to(identity: Identity) -> QuerySet[Allocation]:
     """Return the instances that an identity may see, also replaced ones: those of `visible_to`."""
     # Excluding the few deployments that are being deleted is faster than joining the deployment of every row.
     # Usually there are none, and then `Exists` spares the database a lookup for each row.
-    rows = Allocation.objects.exclude(Exists(_deleted()), deployment__in=_deleted())
+    rows = Allocation.objects.exclude(Exists(_select_deleted_ids()), deployment__in=_select_deleted_ids())
     if only := get_scoped_deployment_id(identity):
         rows = rows.filter(deployment_id=only)
-    return rows if can_see_all_deployments(identity) else rows.filter(_of(identity, "owner", "deployment__"))
+    return (
+        rows
+        if can_see_all_deployments(identity)
+        else rows.filter(_build_access_filter(identity, "owner", "deployment__"))
+    )
 
 
 def bid_requests_visible_to(identity: Identity) -> QuerySet[BidRequest]:
     """Return the bid requests of the deployments that an identity may see, and received ones if it may see all."""
-    mine = Q(deployment__in=visible_to(identity).values("pk"))
-    whole = can_see_all_deployments(identity) and not get_scoped_deployment_id(identity)
-    return BidRequest.objects.filter(mine | Q(deployment=None) if whole else mine)
+    visible = Q(deployment__in=visible_to(identity).values("pk"))
+    sees_everything = can_see_all_deployments(identity) and not get_scoped_deployment_id(identity)
+    return BidRequest.objects.filter(visible | Q(deployment=None) if sees_everything else visible)
 
 
 def events_visible_to(identity: Identity) -> QuerySet[DeploymentEvent]:
     """Return the timeline lines that an identity may see: those of its deployments, or all if it may see all."""
     if can_see_all_deployments(identity) and not get_scoped_deployment_id(identity):
-        return DeploymentEvent.objects.exclude(deployment__in=_deleted())
+        return DeploymentEvent.objects.exclude(deployment__in=_select_deleted_ids())
     return DeploymentEvent.objects.filter(deployment__in=visible_to(identity).values("pk"))
 
 
-def latest_events(identity: Identity, count: int) -> list[DeploymentEvent]:
+def list_latest_events(identity: Identity, count: int) -> list[DeploymentEvent]:
     """Return the newest timeline lines that an identity may see, without progress, newest first.
 
     For an identity that sees all, an index yields them in order. For others the index might pass over any number of
@@ -134,15 +138,17 @@ def latest_events(identity: Identity, count: int) -> list[DeploymentEvent]:
     """
     rows = events_visible_to(identity)
     if not can_see_all_deployments(identity) or get_scoped_deployment_id(identity):
-        mine = listed_for(identity)
-        latest = mine.order_by("-updated_at").values_list("pk", flat=True)
+        deployments = list_deployments(identity)
+        latest = deployments.order_by("-updated_at").values_list("pk", flat=True)
         keys = {*latest[:LATEST], *latest.filter(status__in=states.UNFINISHED)[:LATEST]}
         rows = DeploymentEvent.objects.filter(deployment_id__in=keys)
     rows = rows.exclude(kind=EventKind.PROGRESS).select_related("deployment")
-    return list(rows.defer(*prefix_related_fields("deployment", UNLISTED)).order_by("-at", "-id")[:count])
+    return list(
+        rows.defer(*prefix_related_fields("deployment", LIST_DEFERRED_FIELDS)).order_by("-at", "-id")[:count]
+    )
 
 
-def _deleted() -> QuerySet[Deployment, str]:
+def _select_deleted_ids() -> QuerySet[Deployment, str]:
     return Deployment.objects.filter(delete_wanted=True).values_list("pk", flat=True)
 
 
@@ -162,7 +168,10 @@ def exec_sessions_visible_to(identity: Identity) -> QuerySet[ExecSession]:
     return (
         rows
         if can_see_all_deployments(identity)
-        else rows.filter(Q(owner=identity) | _of(identity, "allocation__owner", "allocation__deployment__"))
+        else rows.filter(
+            Q(owner=identity)
+            | _build_access_filter(identity, "allocation__owner", "allocation__deployment__")
+        )
     )
 
 
@@ -170,44 +179,46 @@ def deployment_get(identity: Identity, key: str, to: str = "") -> Deployment:
     """Return a deployment by its id, the first 8 or more characters of the id, its name, or `owner/name`.
 
     `capabilities.people.naming` says whose a name means. Of theirs, it is the one that is `serving`, else the
-    `last_in_charge`. Raise Refusal `not_found` if the deployment does not exist or the identity may not see it: the
+    `find_last_active_deployment`. Raise Refusal `not_found` if the deployment does not exist or the identity may not see it: the
     two cases look the same. Raise `ambiguous` if it is not clear which one is meant. With `to`, the path of a behavior,
     raise `not_authorized` if somebody shares the deployment with the identity, and that does not include this path.
     """
-    found = _find(identity, key)
-    if found is None:
-        raise _not_found(identity, key)
+    deployment = _find_deployment(identity, key)
+    if deployment is None:
+        raise _build_not_found_refusal(identity, key)
     if to:
-        demand_on(identity, found, to)
-    return found
+        require_deployment_access(identity, deployment, to)
+    return deployment
 
 
-def _find(identity: Identity, key: str) -> Deployment | None:
+def _find_deployment(identity: Identity, key: str) -> Deployment | None:
     rows = visible_to(identity)
-    if found := rows.filter(pk=key).first():
-        return found
+    if exact_match := rows.filter(pk=key).first():
+        return exact_match
     # Only the caller's own name comes before an id: anybody could call theirs like the beginning of one.
-    begun = list(rows.filter(_id_begins(key)).order_by("-created_at")[: SHOWN + 1])
-    if begun and not rows.filter(owner=identity, name=key).exists():
-        if len(begun) > 1:
-            raise _ambiguous(f"have an id that begins with {key}", begun, shown=ID_LENGTH)
-        return begun[0]
+    prefix_matches = list(rows.filter(_build_id_prefix_filter(key)).order_by("-created_at")[: SHOWN + 1])
+    if prefix_matches and not rows.filter(owner=identity, name=key).exists():
+        if len(prefix_matches) > 1:
+            raise _build_ambiguity_refusal(
+                f"have an id that begins with {key}", prefix_matches, shown=ID_LENGTH
+            )
+        return prefix_matches[0]
     named = filter_by_owned_name(rows, identity, key, what="deployments").order_by("-created_at")
-    live = serving(named.filter(HOLDS_NAME)[:LATEST])
+    live = filter_serving_deployments(named.filter(HOLDS_NAME)[:LATEST])
     if len(live) > 1:
-        raise _ambiguous(f"named {key} have not ended", live)
-    return live[0] if live else last_in_charge(named)
+        raise _build_ambiguity_refusal(f"named {key} have not ended", live)
+    return live[0] if live else find_last_active_deployment(named)
 
 
-def serving(unfinished: Iterable[Deployment]) -> list[Deployment]:
+def filter_serving_deployments(unfinished: Iterable[Deployment]) -> list[Deployment]:
     """Return those of one name that the name may mean: a predecessor until it is told to stop, then its successor."""
     rows = list(unfinished)
-    going = [row for row in rows if row.sleeping or not row.stopping] or rows
-    keys = {row.pk for row in going}
-    return [row for row in going if keys.isdisjoint(row.predecessors)] or going
+    active = [row for row in rows if row.sleeping or not row.stopping] or rows
+    keys = {row.pk for row in active}
+    return [row for row in active if keys.isdisjoint(row.predecessors)] or active
 
 
-def last_in_charge(newest_first: QuerySet[Deployment]) -> Deployment | None:
+def find_last_active_deployment(newest_first: QuerySet[Deployment]) -> Deployment | None:
     """Return the one that was submitted or started last. One that still names predecessors never took over."""
     rows = newest_first.filter(predecessors=[])
     if (newest := rows.first()) is None:
@@ -219,22 +230,22 @@ def last_in_charge(newest_first: QuerySet[Deployment]) -> Deployment | None:
     return started.deployment if started else newest
 
 
-def _id_begins(key: str) -> Q:
+def _build_id_prefix_filter(key: str) -> Q:
     return Q(pk__startswith=key) if ID_SHORT <= len(key) <= ID_LENGTH else Q(pk__in=())
 
 
-def _not_found(identity: Identity, key: str) -> Refusal:
+def _build_not_found_refusal(identity: Identity, key: str) -> Refusal:
     refusal = not_found("deployment", key)
     refusal.hint = (
         f"give its name, OWNER/NAME, its id, or the id's first 8 characters; {DMS} ps --all lists them"
     )
-    own = Array.objects.filter(Q(name=key) | _id_begins(key), owner=identity)
+    own = Array.objects.filter(Q(name=key) | _build_id_prefix_filter(key), owner=identity)
     if not get_scoped_deployment_id(identity) and own.exists():
         refusal.hint = f"that is an array; {DMS} array --help lists the commands for it"
     return refusal
 
 
-def allocation_get(identity: Identity, key: str, name: str, to: str, *, replaced: bool = False) -> Allocation:
+def get_allocation(identity: Identity, key: str, name: str, to: str, *, replaced: bool = False) -> Allocation:
     """Return an allocation of the deployment `key`. Without a `name`, the key may end with `/ALLOCATION`.
 
     So `a/b` has two readings. It is the allocation b if a is an id or the caller's own deployment with such an
@@ -242,18 +253,20 @@ def allocation_get(identity: Identity, key: str, name: str, to: str, *, replaced
     """
     head, _, tail = key.rpartition("/")
     if head and not name:
-        mine = Q(allocations__name=tail.partition("~")[0].rpartition(".")[2]) | Q(allocations=None)
-        certain = visible_to(identity).filter(_id_begins(head) | (Q(owner=identity, name=head) & mine))
-        if certain.exists() or (find_owner_filter(head) is None and _find(identity, key) is None):
+        has_allocation = Q(allocations__name=tail.partition("~")[0].rpartition(".")[2]) | Q(allocations=None)
+        certain = visible_to(identity).filter(
+            _build_id_prefix_filter(head) | (Q(owner=identity, name=head) & has_allocation)
+        )
+        if certain.exists() or (find_owner_filter(head) is None and _find_deployment(identity, key) is None):
             key, name = head, tail
-    return allocation_of(deployment_get(identity, key, to), name, replaced=replaced)
+    return get_allocation_by_name(deployment_get(identity, key, to), name, replaced=replaced)
 
 
-def lacks_on(identity: Identity, deployment: Deployment, path: str) -> str:
+def describe_access_denial(identity: Identity, deployment: Deployment, path: str) -> str:
     """Return why `identity` may not invoke `path` on a deployment that it sees, empty when it may."""
     if deployment.owner_id == identity.pk or can_see_all_deployments(identity):
         return ""
-    level = levels_of(identity).get(deployment.pk)
+    level = load_share_levels(identity).get(deployment.pk)
     if deployment.team_id is None and level is None:
         return f"{deployment.owner} does not share it"
     if level is not None and level.covers(path):
@@ -262,23 +275,23 @@ def lacks_on(identity: Identity, deployment: Deployment, path: str) -> str:
         level is not None and deployment.team_id not in list_team_ids(identity)
     ):
         return f"{deployment.owner} shares it so that {identity} may only {level} it"
-    return team_share_lacks(identity, deployment, path)
+    return describe_team_share_denial(identity, deployment, path)
 
 
-def demand_on(identity: Identity, deployment: Deployment, path: str) -> None:
+def require_deployment_access(identity: Identity, deployment: Deployment, path: str) -> None:
     """Raise Refusal `not_authorized` if the deployment is not shared so that the identity may invoke `path` on it."""
-    why = lacks_on(identity, deployment, path)
-    if why:
+    reason = describe_access_denial(identity, deployment, path)
+    if reason:
         raise Refusal(
             "not_authorized",
-            f"{identity} may not invoke {path} on {deployment.name}: {why}",
+            f"{identity} may not invoke {path} on {deployment.name}: {reason}",
             status=403,
             hint=f"ask {deployment.owner} to share more, or an admin of the organisation for another role in the team",
             capability=path,
         )
 
 
-def _ambiguous(fact: str, matches: list[Deployment], shown: int = ID_SHORT) -> Refusal:
+def _build_ambiguity_refusal(fact: str, matches: list[Deployment], shown: int = ID_SHORT) -> Refusal:
     ids = ", ".join(f"{row.pk[:shown]} ({row.status})" for row in matches[:SHOWN])
     count = f"{len(matches)}" if len(matches) <= SHOWN else f"more than {SHOWN}"
     return Refusal(
@@ -289,7 +302,7 @@ def _ambiguous(fact: str, matches: list[Deployment], shown: int = ID_SHORT) -> R
     )
 
 
-def instances_of(key: str) -> Q:
+def build_instances_filter(key: str) -> Q:
     """Return the filter for all instances of the allocation with this id; with `~ROUND` for that one alone."""
     public, marked, number = key.partition("~")
     deployment, _, names = public.partition("_")
@@ -300,32 +313,37 @@ def instances_of(key: str) -> Q:
     return rows & Q(pk=public if number == FIRST_ROUND else key)
 
 
-def with_id(key: str) -> Q:
+def build_instance_id_filter(key: str) -> Q:
     """Return the filter for the instance that an id means: the one that serves now, unless it ends with `~ROUND`."""
-    return instances_of(key) if "~" in key else instances_of(key) & Q(current=True)
+    return build_instances_filter(key) if "~" in key else build_instances_filter(key) & Q(current=True)
 
 
-def key_of(allocation_id: str) -> str:
+def find_instance_key(allocation_id: str) -> str:
     """Return the key of the instance that an id means, empty if there is none."""
-    return Allocation.objects.filter(with_id(allocation_id)).values_list("pk", flat=True).first() or ""
+    return (
+        Allocation.objects.filter(build_instance_id_filter(allocation_id))
+        .values_list("pk", flat=True)
+        .first()
+        or ""
+    )
 
 
-def allocation_of(deployment: Deployment, name: str, *, replaced: bool = False) -> Allocation:
+def get_allocation_by_name(deployment: Deployment, name: str, *, replaced: bool = False) -> Allocation:
     """Return an allocation by `node.allocation`, name or id; with an empty `name`, the only allocation.
 
     A name that ends with `~ROUND` means one instance. Only with `replaced` may that be one that does not serve.
     """
     rows = list(deployment.allocations.all())
-    own, marked, number = name.partition("~")
+    base_name, marked, number = name.partition("~")
     if marked and replaced:
         # A version may have dropped its allocation, or put that on another ensemble node.
         rows += deployment.instances.filter(current=False).defer("spec")
-    match = next((row for row in rows if own in {str(row), row.name, row.public_id}), None)
+    match = next((row for row in rows if base_name in {str(row), row.name, row.public_id}), None)
     if not name and len(rows) == 1:
         match = rows[0]
     if match and marked:
         # Sites name an instance by its round, also their first one, whose key has none.
-        alike = deployment.instances.filter(instances_of(match.public_id))
+        alike = deployment.instances.filter(build_instances_filter(match.public_id))
         match = next(
             (row for row in alike if number in (str(row.round), row.instance_id.partition("~")[2])), None
         )
@@ -345,7 +363,7 @@ def allocation_of(deployment: Deployment, name: str, *, replaced: bool = False) 
     return match
 
 
-def with_version(rows: QuerySet[Row]) -> QuerySet[Row]:
+def select_related_version(rows: QuerySet[Row]) -> QuerySet[Row]:
     """Read the number of each row's version in the same query, without its documents."""
     return rows.select_related("version").defer("version__source", "version__ensemble")
 
@@ -389,8 +407,8 @@ class AllocationView(TypedDict):
     service: NotRequired[str]
 
 
-def allocation_view(allocation: Allocation) -> AllocationView:
-    """Return an allocation as behaviors show it. Read a list of them `with_version`."""
+def serialize_allocation(allocation: Allocation) -> AllocationView:
+    """Return an allocation as behaviors show it. Read a list of them `select_related_version`."""
     return {
         "id": allocation.public_id,
         "name": str(allocation),
@@ -430,53 +448,55 @@ def allocation_view(allocation: Allocation) -> AllocationView:
     }
 
 
-def launched(of: str = "") -> Q:
-    """Return the filter for `Deployment.launched`. `of` is the prefix that leads to the deployment."""
-    return Q(**{f"{of}status__in": states.LAUNCHED, f"{of}running_at__isnull": False})
+def build_launched_filter(prefix: str = "") -> Q:
+    """Return the filter for `Deployment.launched`. `prefix` is the prefix that leads to the deployment."""
+    return Q(**{f"{prefix}status__in": states.LAUNCHED, f"{prefix}running_at__isnull": False})
 
 
-def warnings_of(deployment: Deployment) -> list[Problem]:
+def list_placement_warnings(deployment: Deployment) -> list[Problem]:
     """Return the warnings about where the allocations of a deployment are."""
     nodes = deployment.ensemble["V1"].get("nodes", {})
     redundant = any(node.get("redundancy") for node in nodes.values())
-    ensemble = readable(deployment.version_id)
-    found = data_warnings(ensemble) if ensemble and redundant else []
-    found += writer_warnings(ensemble) if ensemble else []
-    if ensemble and (names := {name for name, spec in ensemble.allocations.items() if feels_rights(spec)}):
+    ensemble = find_readable_ensemble(deployment.version_id)
+    warnings = list_standby_data_warnings(ensemble) if ensemble and redundant else []
+    warnings += list_shared_writer_warnings(ensemble) if ensemble else []
+    if ensemble and (
+        names := {name for name, spec in ensemble.allocations.items() if is_affected_by_restrictions(spec)}
+    ):
         rows = (
-            deployment.allocations.filter(rights=Rights.TIGHT)
+            deployment.allocations.filter(rights=ContainerRights.TIGHT)
             .select_related("node")
             .only("name", "node", "deployment")
         )
         if tight := {row.node for row in rows if row.name in names}:
-            found += tight_warnings(tight, deployment.owner)
+            warnings += list_restriction_warnings(tight, deployment.owner)
     if len(nodes) < 2:
-        return found
+        return warnings
     placed = deployment.allocations.order_by("name").values_list("node_id", "node__name", "name")
     if not deployment.has_subnet:
-        return found + apart_warnings(placed)
-    troubles = Subnet.objects.filter(pk=deployment.pk).values_list("troubles", flat=True).first() or {}
-    why = [troubles[key] for key in sorted(troubles)]
-    if not deployment.allocations.filter(node__peer_id__in=list(troubles)).exists():
-        return found
-    return found + apart_warnings(placed, why)
+        return warnings + list_split_network_warnings(placed)
+    problems = Subnet.objects.filter(pk=deployment.pk).values_list("troubles", flat=True).first() or {}
+    reasons = [problems[key] for key in sorted(problems)]
+    if not deployment.allocations.filter(node__peer_id__in=list(problems)).exists():
+        return warnings
+    return warnings + list_split_network_warnings(placed, reasons)
 
 
-def levels_of(identity: Identity) -> dict[str, Level]:
+def load_share_levels(identity: Identity) -> dict[str, Level]:
     """Return the deployments that other people share with the identity, by id, with the level.
 
     They are read once per request, see `capabilities.services.enable_rights_cache`.
     """
-    kept: dict[str, Level] | None = identity.__dict__.get("_shared")
-    if kept is None:
+    levels: dict[str, Level] | None = identity.__dict__.get("_shared")
+    if levels is None:
         rows = Sharing.objects.filter(identity_id=identity.pk).values_list("deployment_id", "level")
-        kept = {key: Level(level) for key, level in rows}
+        levels = {key: Level(level) for key, level in rows}
         if "_remembers" in identity.__dict__:
-            identity.__dict__["_shared"] = kept
-    return kept
+            identity.__dict__["_shared"] = levels
+    return levels
 
 
-def team_share_lacks(identity: Identity, deployment: Deployment, path: str) -> str:
+def describe_team_share_denial(identity: Identity, deployment: Deployment, path: str) -> str:
     """Return why the share with a team, or the identity's role in it, does not allow `path`; empty if both do."""
     if deployment.team_id is None:
         return f"{deployment.owner} shares it with no team"

@@ -8,12 +8,12 @@ from deployments import views
 from deployments.lifecycle.allocation import views as allocation_views
 from deployments.pages.arrays.views import ROUTES as OF_ARRAYS
 from deployments.pages.change import views as change_views
-from deployments.pages.change.moving import deployment_move
+from deployments.pages.change.move_view import deployment_move
 from deployments.pages.form import gallery
 from deployments.pages.form import views as form_views
 from deployments.pages.tabs import hook, network
 from deployments.pages.tabs import views as tabs
-from deployments.pages.tabs.addresses import by_id, by_name
+from deployments.pages.tabs.addresses import make_id_route, make_name_route
 from deployments.spec.template.views import template_add
 
 # The pages of one deployment: the end of the address, the view, and the name of the route.
@@ -55,7 +55,7 @@ urlpatterns = [
     path("<str:pk>/leave/", views.deployment_leave, name="deployment-leave"),
     path("<str:pk>/shutdown/", views.deployment_shutdown, name="deployment-shutdown"),
     path("<str:pk>/head/", tabs.head_alone, name="deployment-head"),
-    *(by_id(*page) for page in PAGES),
+    *(make_id_route(*page) for page in PAGES),
     # These come last: an owner and a name could be read into most addresses above.
-    *(by_name(*page) for page in PAGES),
+    *(make_name_route(*page) for page in PAGES),
 ]

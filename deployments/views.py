@@ -10,11 +10,11 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.pages.allowances import give_posted
-from deployments.pages.listing import COLUMNS, listing, origins
-from deployments.pages.schedules import schedule_lines
+from deployments.pages.allowances import grant_posted_allowances
+from deployments.pages.listing import COLUMNS, get_origin_choices, load_deployment_listing
+from deployments.pages.schedules import list_schedule_lines
 from deployments.placement.consent.rules import CONSENT_NEEDED
-from deployments.placement.consent.views import accept_posted
+from deployments.placement.consent.views import accept_posted_sites
 from deployments.selectors import visible_to
 from node.actors import invocation
 from node.capability.rules.money import ABOVE_LIMIT
@@ -25,7 +25,7 @@ LIST = "/dms/node/deployment/list"
 NEW = "/dms/node/deployment/new"
 SHUTDOWN = "/dms/node/deployment/shutdown"
 START = "/dms/node/deployment/start"
-ALLOCATION_ACTS = {"restart": "restarted", "stop": "stopped"}
+ALLOCATION_ACTIONS = {"restart": "restarted", "stop": "stopped"}
 DELETE = "/dms/node/deployment/delete"
 LEAVE = "/dms/node/deployment/share/leave"
 SHARE = "/dms/node/deployment/share"
@@ -37,12 +37,12 @@ def deployment_list(request: HttpRequest) -> HttpResponse:
     """Show the deployments that the person may see, filtered and sorted by the query."""
     require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
-    schedules, more_schedules = schedule_lines(identity, request.GET.dict())
+    schedules, more_schedules = list_schedule_lines(identity, request.GET.dict())
     context = {
-        "listing": listing(identity, request.GET.dict()),
+        "listing": load_deployment_listing(identity, request.GET.dict()),
         "schedules": schedules,
         "more_schedules": more_schedules,
-        "origins": origins(identity),
+        "origins": get_origin_choices(identity),
         "columns": COLUMNS,
         "may_deploy": invocation.can_invoke(identity, NEW),
     }
@@ -56,8 +56,8 @@ def deployment_share(request: HttpRequest, pk: str) -> HttpResponse:
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     with flash_refusals(request):
         name, level = request.POST.get("with", "").strip(), request.POST.get("level") or None
-        answer = invoke_as_user(request, SHARE, {"ID": deployment.pk, "With": name, "Level": level})
-        names = ", ".join(one["Name"] for one in answer["Shared"]) or "nobody"
+        response = invoke_as_user(request, SHARE, {"ID": deployment.pk, "With": name, "Level": level})
+        names = ", ".join(share["Name"] for share in response["Shared"]) or "nobody"
         messages.info(request, f"{deployment.name} is shared with {names}.")
     return redirect("deployment-settings" if "settings" in request.POST else "deployment", pk=pk)
 
@@ -68,8 +68,8 @@ def deployment_leave(request: HttpRequest, pk: str) -> HttpResponse:
     """Give up a deployment that somebody shares with the person."""
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     with flash_refusals(request):
-        answer = invoke_as_user(request, LEAVE, {"ID": deployment.pk})
-        messages.info(request, f"{answer['Name']} is no longer shared with you.")
+        response = invoke_as_user(request, LEAVE, {"ID": deployment.pk})
+        messages.info(request, f"{response['Name']} is no longer shared with you.")
     return redirect("deployments")
 
 
@@ -91,8 +91,8 @@ def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
     """Start an ended deployment again, or ask first because of its price."""
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     try:
-        give_posted(request, deployment.owner)
-        accept_posted(request)
+        grant_posted_allowances(request, deployment.owner)
+        accept_posted_sites(request)
         invoke_as_user(request, START, {"ID": deployment.pk, "Agreed": bool(request.POST.get("agreed"))})
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
@@ -110,12 +110,14 @@ def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
 def deployment_allocation(request: HttpRequest, pk: str) -> HttpResponse:
     """Restart or stop one allocation."""
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
-    act, name = request.POST.get("act", ""), request.POST.get("allocation", "")
+    action, name = request.POST.get("act", ""), request.POST.get("allocation", "")
     with flash_refusals(request):
-        if act not in ALLOCATION_ACTS:
-            raise Refusal("invalid_request", f"there is no action {act[:20]!r}", hint="restart or stop")
-        invoke_as_user(request, f"/dms/node/allocation/{act}", {"ID": deployment.pk, "AllocationName": name})
-        messages.info(request, f"{name} is being {ALLOCATION_ACTS[act]}.")
+        if action not in ALLOCATION_ACTIONS:
+            raise Refusal("invalid_request", f"there is no action {action[:20]!r}", hint="restart or stop")
+        invoke_as_user(
+            request, f"/dms/node/allocation/{action}", {"ID": deployment.pk, "AllocationName": name}
+        )
+        messages.info(request, f"{name} is being {ALLOCATION_ACTIONS[action]}.")
     return redirect("deployment", pk=pk)
 
 

@@ -19,7 +19,7 @@ from channels.auth import AuthMiddlewareStack  # noqa: E402
 from channels.routing import ProtocolTypeRouter, URLRouter  # noqa: E402
 
 from capabilities.config.numbers import NUMBERS  # noqa: E402
-from deployments.lifecycle.hook.calls import is_secret  # noqa: E402
+from deployments.operations.hook.calls import is_hook_secret  # noqa: E402
 from dmsweb.accounts.password import middleware  # noqa: E402
 from dmsweb.accounts.password.gate import PasswordGate  # noqa: E402
 from dmsweb.api.bandwidth import Widths  # noqa: E402
@@ -40,7 +40,7 @@ from dmsweb.warm import warm  # noqa: E402
 async def hook_limit(scope: Scope) -> int:
     """Return the size of the largest body for a hook if the path has a hook's secret, and otherwise 0."""
     secret = scope["path"].removeprefix("/hooks/")
-    known = secret != scope["path"] and await in_request_thread(is_secret, secret)
+    known = secret != scope["path"] and await in_request_thread(is_hook_secret, secret)
     return NUMBERS.hook_request_max_bytes if known else 0
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.contrib import admin
 from django.urls import URLPattern, URLResolver, include, path
 
-from deployments.lifecycle.hook.views import hook_called
+from deployments.operations.hook.views import receive_hook_call
 from deployments.placement.pool.views import machine_invite, machines
 from dmsweb.api.monitoring import MetricsView, livez, readyz
 from dmsweb.site.views import first_run, site_settings
@@ -33,15 +33,15 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("volumes/", include("deployments.storage.backup.urls")),
     path("volumes/", include("deployments.storage.dataset.urls")),
     path("images/", include("deployments.storage.image.urls")),
-    path("schedules/", include("deployments.lifecycle.schedule.urls")),
+    path("schedules/", include("deployments.operations.schedule.urls")),
     path("secrets/", include("deployments.pages.secrets")),
-    path("vm-images/", include("deployments.lifecycle.vm.urls")),
+    path("vm-images/", include("deployments.operations.vm.urls")),
     path("queue/", include("deployments.placement.queue.urls")),
     path("usage/", include("deployments.billing.usage.urls")),
     path("costs/", include("deployments.billing.cost.urls")),
     path("jobs/", include("deployments.remote.urls")),
     path("notices/", include("node.notice.urls")),
-    path("hooks/<str:secret>", hook_called, name="hook"),
+    path("hooks/<str:secret>", receive_hook_call, name="hook"),
     path("peers/", include("node.peers.urls")),
     path("help/", include("dmsweb.manual.urls")),
     path("join/", landing, name="invitation"),

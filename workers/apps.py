@@ -13,7 +13,7 @@ class WorkersConfig(AppConfig):
         """Register the ports of `node` and `deployments`."""
         from django.conf import settings
 
-        from deployments.outside import OUTSIDE as DEPLOYMENTS
+        from deployments.access.worker_interfaces import WORKER_INTERFACES
         from node.outside import OUTSIDE as NODE
         from node.selectors import has_onboarded_gpus
         from workers.executors.registry import container_name
@@ -45,15 +45,17 @@ class WorkersConfig(AppConfig):
         NODE.site_ports, NODE.port_holder = site_ports, port_holder
         NODE.repository_open, NODE.storage_try = repository_open, storage_try
         NODE.is_shared_folder, NODE.address_of = is_shared_folder, address_of
-        DEPLOYMENTS.logs = AllocationLogs()
-        DEPLOYMENTS.container_name = container_name
-        DEPLOYMENTS.terminals = AllocationTerminals()
-        DEPLOYMENTS.connections = AllocationConnections()
-        DEPLOYMENTS.results = AllocationResults()
-        DEPLOYMENTS.templates = StoredTemplates()
-        DEPLOYMENTS.original = original_of
-        DEPLOYMENTS.files = lambda did: Store.of(settings.DMS_HOME.root, did)
-        DEPLOYMENTS.repository = lambda did, named: fetched(Store.of(settings.DMS_HOME.root, did), named)
-        DEPLOYMENTS.backed_up = entries_in
-        DEPLOYMENTS.digest, DEPLOYMENTS.image_id = digest_of, image_id_of
-        DEPLOYMENTS.volumes = lambda did: volume_names(settings.DMS_HOME.root, did)
+        WORKER_INTERFACES.logs = AllocationLogs()
+        WORKER_INTERFACES.container_name = container_name
+        WORKER_INTERFACES.terminals = AllocationTerminals()
+        WORKER_INTERFACES.connections = AllocationConnections()
+        WORKER_INTERFACES.results = AllocationResults()
+        WORKER_INTERFACES.templates = StoredTemplates()
+        WORKER_INTERFACES.original = original_of
+        WORKER_INTERFACES.files = lambda did: Store.of(settings.DMS_HOME.root, did)
+        WORKER_INTERFACES.repository = lambda did, named: fetched(
+            Store.of(settings.DMS_HOME.root, did), named
+        )
+        WORKER_INTERFACES.backed_up = entries_in
+        WORKER_INTERFACES.digest, WORKER_INTERFACES.image_id = digest_of, image_id_of
+        WORKER_INTERFACES.volumes = lambda did: volume_names(settings.DMS_HOME.root, did)

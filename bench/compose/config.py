@@ -19,9 +19,9 @@ from pathlib import Path
 import yaml
 
 from deployments.spec.ensemble import units
-from deployments.spec.ensemble.members.forms import SIZES
+from deployments.spec.ensemble.fields.field_types import SIZES
 from deployments.spec.ensemble.problems import Problem
-from deployments.spec.translate import Translation, translate
+from deployments.spec.translate import Translation, translate_compose
 from dmsweb.cli.files.compose import contents, lister, reader
 from dmsweb.cli.files.uploads import Uploads
 
@@ -146,15 +146,15 @@ class _Inside(Uploads):
         """Return whether a path stays in the folder."""
         return not name.startswith("~") and (self.folder / name).resolve().is_relative_to(self.folder)
 
-    def kind(self, name: str) -> str:
+    def detect_kind(self, name: str) -> str:
         """Return `file` or `folder`, and an empty text for anything else."""
-        return super().kind(name) if self.holds(name) else ""
+        return super().detect_kind(name) if self.holds(name) else ""
 
 
 def _translated(texts: Sequence[str], folder: Path) -> Translation:
     beside = _Inside()
     beside.folder = folder
-    return translate(
+    return translate_compose(
         texts[0],
         more=[(f"file {number}", text) for number, text in enumerate(texts[1:], 2)],
         project=folder.name,
@@ -181,11 +181,11 @@ def _flat(value: object, path: str = "") -> dict[str, str]:
 
 def _in_one_spelling(key: str, text: str) -> str:
     """Return a value so that `60s` equals `1m0s`, `1k` equals `1024`, and a device has its defaults."""
-    with suppress(units.UnitFault):
+    with suppress(units.InvalidQuantityError):
         if _DURATION.fullmatch(key):
-            return str(units.duration_ns(text))
+            return str(units.parse_duration_ns(text))
         if key in _SIZES:
-            return str(units.quantity(text, SIZES, 1))
+            return str(units.parse_quantity(text, SIZES, 1))
     if key == "external_volumes":
         return " ".join(sorted(text.split()))
     if key == "devices":

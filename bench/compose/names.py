@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from deployments.spec.translate.notes import Notes, Section
+from deployments.spec.translate.notes import ComposeSection, TranslationNotes
 from deployments.spec.translate.ports import read_ports
-from deployments.spec.translate.project.read import Project
-from deployments.spec.translate.project.variables import DOTENV, variables_of
+from deployments.spec.translate.project.reader import ProjectReader
+from deployments.spec.translate.project.variables import DOTENV, load_project_variables
 from dmsweb.cli.files.compose import contents, converted
 
 PATTERNS = ("compose.y*ml", "docker-compose.y*ml")
@@ -38,15 +38,15 @@ def images(file: Path) -> dict[str, set[int]]:
 
 def published(file: Path) -> dict[str, tuple[str, int, str]]:
     """Return the ports that a file publishes, as it names them: {"127.0.0.1:8080": (address, port, protocol)}."""
-    notes, beside = Notes(), contents(file.parent)
+    notes, beside = TranslationNotes(), contents(file.parent)
     dotenv = beside(DOTENV)
-    environ = variables_of([] if dotenv is None else [(DOTENV, dotenv)], os.environ, notes)
-    model = Project(notes, beside).model([("", file.read_bytes())], environ)
+    environ = load_project_variables([] if dotenv is None else [(DOTENV, dotenv)], os.environ, notes)
+    model = ProjectReader(notes, beside).read_project([("", file.read_bytes())], environ)
     assert model is not None, notes.errors
-    services = Section(notes, "", model.tree).part("services")
+    services = ComposeSection(notes, "", model.tree).read_section("services")
     found = {}
     for name in services.node.items if services else ():
-        service = services and services.part(name)
+        service = services and services.read_section(name)
         if service is None or service.take("profiles") is not None:
             continue
         for port in read_ports(service):

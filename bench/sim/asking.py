@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from bench.sim.links import WORLD, Delays
 from capabilities.config.numbers import NUMBERS
-from deployments.placement.bids.rules.sampling import Tally, answered, begin, widen
+from deployments.placement.bids.rules.sampling import BidTally, count_response, plan_next_wave, start_tally
 
 # Each picks half as many neighbours, and is picked by as many.
 DEGREE = 8
@@ -83,7 +83,7 @@ def ask(
     how many the orchestrator aims.
     """
     drawn = lots(request_id)
-    tally: Tally = begin(wanted, known)
+    tally: BidTally = start_tally(wanted, known)
     due: list[tuple[float, int, bool]] = []
     at, came, bidders = 0.0, 0, []
     while True:
@@ -98,13 +98,13 @@ def ask(
         while due and due[0][0] <= over:
             when, number, good = heapq.heappop(due)
             came += 1
-            tally = answered(tally, good=good)
+            tally = count_response(tally, good=good)
             if good:
                 bidders.append(number)
             if tally.good >= tally.wanted:
                 return Asked(came + len(due), tally.good, wave.number + 1, when, tuple(bidders))
         at = over
-        wider = widen(tally)
+        wider = plan_next_wave(tally)
         if wider is None or at >= window_s:
             return Asked(came + len(due), tally.good, wave.number + 1, at, tuple(bidders))
         tally = wider

@@ -10,19 +10,24 @@ from django.utils import timezone
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from deployments.lifecycle.allocation.rules.assignments import Ended, Ending, Started, Wish
-from deployments.lifecycle.allocation.services.assignments import assignments_on
-from deployments.lifecycle.allocation.services.reports import reports_store
+from deployments.lifecycle.allocation.rules.assignments import (
+    DesiredAction,
+    EndedReport,
+    ExecutionEnd,
+    StartedReport,
+)
+from deployments.lifecycle.allocation.services.assignments import list_node_assignments
+from deployments.lifecycle.allocation.services.reports import store_instance_reports
 from deployments.models import Allocation
 from deployments.rules.failures import Cause
-from deployments.services.stop import ADVANCE
+from deployments.services.stop import ADVANCE_TASK
 from node.broker import create_redis_client
 from node.models import Node, Onboarding
 from node.wake import enqueue_now, format_node_queue
 
 GIB = 1 << 30
 BEAT_S = 3.0
-DONE = Ending(Cause.COMPLETED, "exit code 0", 0)
+DONE = ExecutionEnd(Cause.COMPLETED, "exit code 0", 0)
 
 
 class Fleet:
@@ -69,9 +74,15 @@ def _node(number: int) -> UUID:
 def _run(node_id: UUID) -> None:
     """Make the two passes of a runner in which its due tasks start and end."""
     now = timezone.now()
-    due = [one for one in assignments_on(node_id, (), now) if one.wish is Wish.START and one.due_at]
-    reports_store([Started(key=one.key, deployment_id=one.deployment_id, attempt=1, at=now) for one in due])
-    reports_store(
-        [Ended(key=one.key, deployment_id=one.deployment_id, attempt=1, ending=DONE) for one in due]
+    due = [
+        one
+        for one in list_node_assignments(node_id, (), now)
+        if one.wish is DesiredAction.START and one.due_at
+    ]
+    store_instance_reports(
+        [StartedReport(key=one.key, deployment_id=one.deployment_id, attempt=1, at=now) for one in due]
     )
-    enqueue_now(ADVANCE, *(one.deployment_id for one in due), queue="orchestrator")
+    store_instance_reports(
+        [EndedReport(key=one.key, deployment_id=one.deployment_id, attempt=1, ending=DONE) for one in due]
+    )
+    enqueue_now(ADVANCE_TASK, *(one.deployment_id for one in due), queue="orchestrator")

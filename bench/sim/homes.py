@@ -15,10 +15,10 @@ from bench.sim.sites import faults
 from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import Node, Site, World
-from deployments.engine.subjects import Instance, Machine
+from deployments.engine.subjects import Instance, MachineFacts
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired
-from deployments.rules.versions import Wanted
+from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import AllocationSpec
 
 HOUR_S = 3_600.0
@@ -68,7 +68,7 @@ class Homes(World):
         self,
         deployment: Deployment,
         names: Sequence[str],
-        homes: Mapping[str, Machine],
+        homes: Mapping[str, MachineFacts],
         without: Collection[str],
     ) -> tuple[float, Mapping[str, Node]]:
         """Let any other site win that is on and lends."""
@@ -105,7 +105,7 @@ class Homes(World):
 
     def _submit(self, site: Site, kind: str, *, keeps_files: bool = False) -> Orchestrated:
         spec = AllocationSpec(name="main", type=kind)
-        wanted = Wanted(
+        wanted = DesiredAllocation(
             spec=spec, node="main", hash=kind, redeploy=False, pinned=False, bound_to_machine=keeps_files
         )
         return Orchestrated(self, site, f"{kind}-{len(self.services) + len(self.tasks)}", {"main": wanted})

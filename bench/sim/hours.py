@@ -10,7 +10,7 @@ from bench.sim.sites import faults
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import Node
 from bench.sim.uptime import Service
-from deployments.rules.versions import Wanted
+from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import AllocationSpec
 from node.machine.rules.resources import Resources
 
@@ -88,7 +88,7 @@ class Hours:
         for name in [f"s{at}" for at in range(self.chance.choice((1, 1, 2, 3)))]:
             cores = self.chance.choice((1, 1, 2, 4))
             self.market.services[key, name] = Service(Resources(cores * 100, cores * GIB, 10 * GIB))
-            version[name] = Wanted(
+            version[name] = DesiredAllocation(
                 spec=AllocationSpec(name=name), node=name, hash="", redeploy=True, pinned=False
             )
         home = self.chance.choice(self.machines).site if self.plan.homes else self.market.add_site(key, 0)

@@ -11,9 +11,16 @@ from bench.sim.asking import Mesh, ask
 from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.world import Node, World
 from bench.sim.uptime import Service
-from deployments.engine.subjects import Instance, Machine
-from deployments.placement.bids.rules.sampling import lot
-from deployments.placement.matching import NodeDemand, NodeTraits, Offer, Problem, cost_of, place
+from deployments.engine.subjects import Instance, MachineFacts
+from deployments.placement.bids.rules.sampling import compute_lot
+from deployments.placement.matching import (
+    CostedOffer,
+    NodeDemand,
+    NodeTraits,
+    PlacementProblem,
+    compute_cost_terms,
+    solve_placement,
+)
 from node.machine.rules.ledger import LedgerItem, LedgerView, build_ledger_view, list_capacity_gaps
 from node.machine.rules.resources import Resources
 
@@ -53,7 +60,7 @@ class Market(World):
         self,
         deployment: Deployment,
         names: Sequence[str],
-        homes: Mapping[str, Machine],
+        homes: Mapping[str, MachineFacts],
         without: Collection[str],
     ) -> tuple[float, Mapping[str, Node]]:
         """Ask a sample of the providers, and spread the services over the cheapest."""
@@ -66,7 +73,7 @@ class Market(World):
 
         asked = ask(
             f"{key}/{deployment.rows.round}",
-            lambda request: [lot(request, name) for name in self.providers],
+            lambda request: [compute_lot(request, name) for name in self.providers],
             able,
             lambda: self.chance.choice(self._ways),
             self.chance,
@@ -78,10 +85,12 @@ class Market(World):
         offers = [
             self._offer(one, key, name) for one in bidders for name in names if self._bids_for(one, key, name)
         ]
-        kept = [Offer(one.node, one.site) for one in deployment.rows.active]
+        kept = [CostedOffer(one.node, one.site) for one in deployment.rows.active]
         nodes = [*names, *(one.node for one in deployment.rows.active)]
-        placement = place(Problem([NodeDemand(name) for name in nodes], offers + kept, spread=True))
-        won = names if placement.complete else ()
+        placement = solve_placement(
+            PlacementProblem([NodeDemand(name) for name in nodes], offers + kept, spread=True)
+        )
+        won = names if placement.is_complete else ()
         return asked.took_s, {name: self.providers[placement.providers[name]].node for name in won}
 
     def keeps_bid(self, deployment: str, node: Node, names: Sequence[str]) -> bool:
@@ -110,8 +119,8 @@ class Market(World):
         here = ((key, row.name) for key, job in jobs.items() for row in job.rows.live if not row.site)
         return build_ledger_view(one.onboarded, [], [self.services[service].needs for service in here])
 
-    def _offer(self, one: Provider, deployment: str, name: str) -> Offer:
+    def _offer(self, one: Provider, deployment: str, name: str) -> CostedOffer:
         free = max(1, self._ledger(one).free.cpu_centicores)
         load = min(1.0, self.services[deployment, name].needs.cpu_centicores / free)
         traits = NodeTraits(Decimal(f"{one.price:.4f}"), 50.0, 0.5, 1.0, None, load)
-        return Offer(name, one.node.site.name, sum(cost_of(traits, Decimal(1)).values()))
+        return CostedOffer(name, one.node.site.name, sum(compute_cost_terms(traits, Decimal(1)).values()))

@@ -7,7 +7,7 @@ import random
 from dataclasses import dataclass
 
 from bench.sim.asking import Mesh, ask
-from deployments.placement.bids.rules.sampling import begin, entitled, lot
+from deployments.placement.bids.rules.sampling import compute_lot, entitled, start_tally
 
 WANTED = 5
 
@@ -36,7 +36,7 @@ def sybils(honest: int, old: int, made: int, seed: int, *, requests: int = 40) -
         times = mesh.arrivals(chance.randrange(honest), chance)
         found = ask(
             request,
-            lambda request: [lot(request, name) for name in names],
+            lambda request: [compute_lot(request, name) for name in names],
             lambda _: True,
             lambda times=times: times,  # type: ignore[misc]
             chance,
@@ -45,8 +45,12 @@ def sybils(honest: int, old: int, made: int, seed: int, *, requests: int = 40) -
         )
         bids += len(found.bidders)
         taken += sum(bidder >= honest for bidder in found.bidders)
-        wave = begin(WANTED, len(names)).wave
-        fresh = [name for name in (f"{request} {one}" for one in range(made)) if wave.asks(request, name)]
+        wave = start_tally(WANTED, len(names)).wave
+        fresh = [
+            name
+            for name in (f"{request} {one}" for one in range(made))
+            if wave.includes_provider(request, name)
+        ]
         drawn += len(fresh)
         # The attacker hears of the request first, and the new ids are members a moment later.
         counted += sum(not entitled(request, name, wave, known_since=0.1, asked_at=0.0) for name in fresh)

@@ -9,41 +9,44 @@ from itertools import zip_longest
 from typing import TypeGuard
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.open.publishing import publications_pass_on
+from deployments.access.open.publishing import transfer_publications
 from deployments.billing.cost.services.mirror import suspend_spans
 from deployments.engine import instances
 from deployments.engine import plan as actions
-from deployments.engine.effects import after as facts_after
-from deployments.engine.effects import wish_of
-from deployments.engine.facts import Facts
-from deployments.engine.plan import Action, Plan
-from deployments.engine.rules.pausing import choose_news
-from deployments.engine.rules.retiring import displacement
+from deployments.engine.effects import derive_desired_state, predict_facts_after
+from deployments.engine.facts import DeploymentFacts
+from deployments.engine.plan import Action, StepPlan
+from deployments.engine.rules.evictions import choose_news
+from deployments.engine.rules.retirement import choose_displacement_news
 from deployments.engine.rules.wording import describe_eviction, describe_lost_files
-from deployments.engine.update import course
+from deployments.engine.update import active_update
 from deployments.lifecycle.allocation.services.checkpoints import mark_interrupted
 from deployments.lifecycle.allocation.services.lifecycle import (
-    allocations_stop,
-    allocations_write_off,
-    ask_start,
+    request_first_attempts,
+    request_instances_stop,
+    write_off_allocations,
 )
-from deployments.lifecycle.allocation.services.waking import wake_nodes
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.allocation.services.wakeups import wake_nodes
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import LOCK_ORDER, Allocation, Deployment, Job, Part
 from deployments.models.allocation import PAUSED_INSTANCE
 from deployments.placement.queue.services import queue
-from deployments.remote.services.parts import part_release, parts_tell
+from deployments.remote.services.parts import push_desired_to_parts, release_part
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.rules.failures import Cause
-from deployments.rules.outcomes import outcome_of
+from deployments.rules.outcomes import derive_outcome
 from deployments.rules.states import Desired, Status
-from deployments.services.series import series_wake
-from deployments.services.sleep import sleep_begin
-from deployments.services.stop import ADVANCE, stop_ask
-from deployments.services.succession import hook_pass_on, succession_given_up
-from deployments.services.timeline import announce, record
-from deployments.storage.recovery.services import restores_abandon, restores_open, volumes_adopt
+from deployments.services.series import wake_array
+from deployments.services.sleep import mark_asleep
+from deployments.services.stop import ADVANCE_TASK, request_deployment_stop
+from deployments.services.succession import record_abandoned_succession, transfer_hook
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.storage.recovery.services import (
+    abandon_recovery,
+    adopt_restored_volumes,
+    start_recovery_restores,
+)
 from node.logger.rules.context import bind_log_ids
 from node.logger.rules.spans import add_span_event
 from node.machine.services.kept_containers import remove_kept_containers
@@ -52,206 +55,243 @@ from node.pages.rules.formats import format_count
 from node.wake import enqueue_on_commit
 
 logger = logging.getLogger(__name__)
-CLEAN_UP = "workers.tasks.execute.clean_up"
-ROOM_ELSEWHERE = "workers.tasks.orchestrate.room_elsewhere"
+CLEAN_UP_TASK = "workers.tasks.execute.clean_up"
+REMOTE_CAPACITY_TASK = "workers.tasks.orchestrate.room_elsewhere"
 
 
-def apply(plans: Mapping[Deployment, Plan], now: datetime) -> None:
+def apply_plans(plans: Mapping[Deployment, StepPlan], now: datetime) -> None:
     """Carry out the plans of locked deployments, but for their bids. Each plan keeps the order of its actions."""
     queues = [
-        [(deployment, action) for action in plan.actions if not isinstance(action, actions.OnAllocations)]
+        [(deployment, action) for action in plan.actions if not isinstance(action, actions.PlacementAction)]
         for deployment, plan in plans.items()
     ]
     for column in zip_longest(*queues):
         due = list(filter(None, column))
-        _launch(due)
+        _apply_launch_actions(due)
         for deployment, action in due:
-            _carry_out(deployment, plans[deployment].facts, action, now)
+            _apply_action(deployment, plans[deployment].facts, action, now)
     for deployment, plan in plans.items():
-        if isinstance(plan.placing, actions.Commit):
-            record(deployment, EventKind.BID, plan.placing.reason)
-    _store_all({deployment: _status_after(deployment, plan, now) for deployment, plan in plans.items()})
+        if isinstance(plan.placement_action, actions.Commit):
+            record_timeline_event(deployment, EventKind.BID, plan.placement_action.reason)
+    _save_changed_fields(
+        {deployment: _record_status_change(deployment, plan, now) for deployment, plan in plans.items()}
+    )
     for deployment, plan in plans.items():
-        _follow_status(deployment, plan)
-        announce(deployment, {one.machine.id for one in plan.facts.live if not one.site})
+        _propagate_status(deployment, plan)
+        broadcast_deployment_change(
+            deployment, {instance.machine.id for instance in plan.facts.live if not instance.site}
+        )
     ended = ((deployment.pk, plan.expected) for deployment, plan in plans.items() if plan.expected.ended)
     wake_nodes(
-        ((one.machine.id, key) for key, facts in ended for one in facts.instances if not one.site), CLEAN_UP
+        (
+            (instance.machine.id, key)
+            for key, facts in ended
+            for instance in facts.instances
+            if not instance.site
+        ),
+        CLEAN_UP_TASK,
     )
 
 
-def _launch(due: Sequence[tuple[Deployment, Action]]) -> None:
+def _apply_launch_actions(due: Sequence[tuple[Deployment, Action]]) -> None:
     """Write the two actions of every launch for all deployments at once."""
     if serving := [key for _, action in due if _is_first_to_serve(action) for key in action.keys]:
-        instances.serve(Allocation.objects.filter(pk__in=serving))
+        instances.mark_serving(Allocation.objects.filter(pk__in=serving))
     if starting := [
-        Allocation(pk=one.key, deployment=deployment, attempt=one.attempt, node_id=one.machine.id)
+        Allocation(
+            pk=instance.key, deployment=deployment, attempt=instance.attempt, node_id=instance.machine.id
+        )
         for deployment, action in due
         if isinstance(action, actions.Start)
-        for one in action.instances
+        for instance in action.instances
     ]:
-        ask_start(starting)
+        request_first_attempts(starting)
 
 
 def _is_first_to_serve(action: Action) -> TypeGuard[actions.SwitchOver]:
-    return isinstance(action, actions.SwitchOver) and all(one.current for one in action.instances)
+    return isinstance(action, actions.SwitchOver) and all(instance.current for instance in action.instances)
 
 
-def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: datetime) -> None:
+def _apply_action(deployment: Deployment, facts: DeploymentFacts, action: Action, now: datetime) -> None:
     match action:
-        case actions.OnInstances():
-            _on_instances(deployment, facts, action, now)
+        case actions.InstanceAction():
+            _apply_instance_action(deployment, facts, action, now)
         case actions.MarkLost():
             Part.objects.filter(deployment=deployment, site=action.site).update(lost_at=now)
             if (part := facts.parts[action.site]).offline_limit_s:
                 suspend_spans(deployment.pk, part.site, part.heard_at)
-            record(deployment, EventKind.RECOVERY, f"{action.name}: {action.reason}", site=action.site)
-        case actions.Release():
-            part_release(deployment, action.site, now)
+            record_timeline_event(
+                deployment, EventKind.RECOVERY, f"{action.name}: {action.reason}", site=action.site
+            )
+        case actions.ReleasePart():
+            release_part(deployment, action.site, now)
         case actions.Enqueue():
-            queue.enter(deployment, list(action.lines), most_s=action.most_s)
+            queue.enqueue_deployment(deployment, list(action.lines), max_wait_s=action.most_s)
         case actions.Explain() if not facts.launching and action.reason not in facts.reason:
-            record(deployment, EventKind.RECOVERY, action.reason)
-        case actions.OnUpdate():
-            course.turn(deployment, action, now)
-        case actions.BeginMove():
-            course.begin_move(deployment, action, now)
-        case actions.CopyVolumes() | actions.CopyRest():
-            course.copy(deployment, action)
-        case actions.OnRecovery():
-            _on_recovery(deployment, facts, action, now)
-        case actions.Widen():
-            course.widen(deployment, action.reason, now)
+            record_timeline_event(deployment, EventKind.RECOVERY, action.reason)
+        case actions.UpdateAction():
+            active_update.set_update_state(deployment, action, now)
+        case actions.StartMove():
+            active_update.start_notice_move(deployment, action, now)
+        case actions.CopyVolumes() | actions.FinishVolumeCopy():
+            active_update.apply_copy_action(deployment, action)
+        case actions.RecoveryAction():
+            _apply_recovery_action(deployment, facts, action, now)
+        case actions.WidenPlacement():
+            active_update.widen_placement(deployment, action.reason, now)
         case actions.StopPredecessors():
             _stop_predecessors(deployment, facts, action.reason, now)
         case actions.AllowQueueing():
-            after = facts_after(facts, action, now)
-            _store(
+            after = predict_facts_after(facts, action, now)
+            _save_fields(
                 deployment, queue_wanted=True, queue_until=after.queue_until, deadline_at=after.deadline_at
             )
         case actions.Suspend():
             _suspend(deployment, action.reason, now)
         case actions.Fail():
-            _store(deployment, desired=Desired.STOP, failure=action.reason)
+            _save_fields(deployment, desired=Desired.STOP, failure=action.reason)
             if action.given_back:
                 Job.objects.filter(pk=deployment.pk).update(lapsed=True)
             if action.sleeps_on:
-                sleep_begin(deployment, now)
+                mark_asleep(deployment, now)
 
 
 def _suspend(deployment: Deployment, reason: str, now: datetime) -> None:
-    _store(deployment, desired=Desired.STOP)
+    _save_fields(deployment, desired=Desired.STOP)
     if deployment.site and deployment.instances.filter(PAUSED_INSTANCE).exists():
-        _store(deployment, asleep_at=now)  # so that no pruning takes the job
-    record(deployment, EventKind.SHUTDOWN, reason)
+        _save_fields(deployment, asleep_at=now)  # so that no pruning takes the job
+    record_timeline_event(deployment, EventKind.SHUTDOWN, reason)
 
 
-def _on_recovery(deployment: Deployment, facts: Facts, action: actions.OnRecovery, now: datetime) -> None:
+def _apply_recovery_action(
+    deployment: Deployment, facts: DeploymentFacts, action: actions.RecoveryAction, now: datetime
+) -> None:
     if isinstance(action, actions.RestoreVolumes):
-        restores_open(deployment, action.recovery, now)
+        start_recovery_restores(deployment, action.recovery, now)
         return
     if isinstance(action, actions.AdoptVolumes):
-        volumes_adopt(deployment, action.recovery, now)
+        adopt_restored_volumes(deployment, action.recovery, now)
     else:
-        restores_abandon(deployment, action.recovery)
-    _store(deployment, deadline_at=max(deployment.deadline_at, facts_after(facts, action, now).deadline_at))
+        abandon_recovery(deployment, action.recovery)
+    _save_fields(
+        deployment,
+        deadline_at=max(deployment.deadline_at, predict_facts_after(facts, action, now).deadline_at),
+    )
     deployment.updates.filter(pk=deployment.update_id or 0).update(changed_at=now)
 
 
-def _on_instances(deployment: Deployment, facts: Facts, action: actions.OnInstances, now: datetime) -> None:
+def _apply_instance_action(
+    deployment: Deployment, facts: DeploymentFacts, action: actions.InstanceAction, now: datetime
+) -> None:
     rows = Allocation.objects.filter(pk__in=action.keys)
     if held := [
-        one for one in action.instances if one.desired is Desired.HOLD and wish_of(action) in states.WANTED
+        instance
+        for instance in action.instances
+        if instance.desired is Desired.HOLD and derive_desired_state(action) in states.WANTED
     ]:
-        record(deployment, EventKind.COMMIT, f"committed {format_count(len(held), 'allocation')}")
-    if isinstance(action, actions.End) and action.interruption:
+        record_timeline_event(
+            deployment, EventKind.COMMIT, f"committed {format_count(len(held), 'allocation')}"
+        )
+    if isinstance(action, actions.EndAction) and action.interruption:
         mark_interrupted(deployment, rows, action.interruption)
     match action:
         case actions.Start():
-            return  # see `_launch`
+            return  # see `_apply_launch_actions`
         case actions.WriteOff():
-            allocations_write_off(rows, action.cause, action.reason, now)
+            write_off_allocations(rows, action.cause, action.reason, now)
             kind = EventKind.SHUTDOWN if action.cause == Cause.UNCONFIRMED else EventKind.RECOVERY
-            record(deployment, kind, f"{action.subject}: {action.reason}"[:1000], cause=action.cause)
+            record_timeline_event(
+                deployment, kind, f"{action.subject}: {action.reason}"[:1000], cause=action.cause
+            )
             return
         case actions.Prepare():
-            instances.prepare(rows)
+            instances.request_preparation(rows)
         case actions.RunBeside():
-            instances.run_beside(deployment, rows)
-            instances.give_addresses(deployment, rows)
-            record(deployment, EventKind.UPDATE, f"starting {action.subject} beside what it replaces"[:1000])
+            instances.run_beside_predecessors(deployment, rows)
+            instances.inject_peer_addresses(deployment, rows)
+            record_timeline_event(
+                deployment, EventKind.UPDATE, f"starting {action.subject} beside what it replaces"[:1000]
+            )
         case actions.SwitchOver():
             if not _is_first_to_serve(action):
                 instances.switch_over(deployment, rows)
-            instances.give_addresses(deployment, rows)
-        case actions.CallUp():
+            instances.inject_peer_addresses(deployment, rows)
+        case actions.ActivateStandby():
             rows.update(spare=False)
             first = action.instances[0]
             text = f"{action.reason}: the standby on {first.machine.name} takes over {first.node}"
-            record(deployment, EventKind.RECOVERY, text)
+            record_timeline_event(deployment, EventKind.RECOVERY, text)
         case actions.Resume():
-            instances.resume(deployment, rows, now)
+            instances.resume_ended(deployment, rows, now)
         case actions.Evict():
-            allocations_stop(rows, Desired.STOP, action.reason)
+            request_instances_stop(rows, Desired.STOP, action.reason)
             rows.update(evicted=True)
             news = choose_news(action.instances[0])
-            record(deployment, EventKind.RECOVERY, describe_eviction(facts, action), news=news)
+            record_timeline_event(deployment, EventKind.RECOVERY, describe_eviction(facts, action), news=news)
         case actions.Stop():
-            allocations_stop(rows, Desired.STOP, action.reason)
+            request_instances_stop(rows, Desired.STOP, action.reason)
         case actions.Retire():
             kind = EventKind.UPDATE if deployment.update_id else EventKind.RECOVERY
-            what = "the standby of " * action.instances[0].spare + action.subject
-            text = f"{action.reason}: stopping {what}"[:1000]
-            record(deployment, kind, text, news=displacement(action.instances))
+            subject = "the standby of " * action.instances[0].spare + action.subject
+            text = f"{action.reason}: stopping {subject}"[:1000]
+            record_timeline_event(deployment, kind, text, news=choose_displacement_news(action.instances))
             if lost_files := describe_lost_files(facts, action):
-                record(deployment, EventKind.NOTICE, lost_files)
+                record_timeline_event(deployment, EventKind.NOTICE, lost_files)
             if isinstance(action, actions.Drop):
                 rows.update(current=False)
-            allocations_stop(rows, Desired.RETIRE, action.reason)
+            request_instances_stop(rows, Desired.RETIRE, action.reason)
         case actions.Discard():
             release_reservations(action.keys)
             rows.delete()
         case actions.LiftLease():
             rows.update(leased=False)
-    if sites := {one.site for one in action.instances} - {""}:
-        asked = None if isinstance(action, actions.LiftLease) else rows
-        parts_tell(deployment, sites, wish_of(action), now, asked)
+    if sites := {instance.site for instance in action.instances} - {""}:
+        changed_rows = None if isinstance(action, actions.LiftLease) else rows
+        push_desired_to_parts(deployment, sites, derive_desired_state(action), now, changed_rows)
 
 
-def _stop_predecessors(deployment: Deployment, facts: Facts, why: str, now: datetime) -> None:
-    running = {one.id: one for one in facts.predecessors if not one.stopping}
+def _stop_predecessors(deployment: Deployment, facts: DeploymentFacts, reason: str, now: datetime) -> None:
+    running = {predecessor.id: predecessor for predecessor in facts.predecessors if not predecessor.stopping}
     # A predecessor may be a successor too, and lock the older ones. So everybody locks the newest first.
     rows = Deployment.objects.select_for_update(no_key=True).filter(pk__in=running).order_by(*LOCK_ORDER)
     for old in list(rows):
-        stop_ask(old, f"replaced by a new deployment of {deployment.owner}", actor=deployment.owner.did)
+        request_deployment_stop(
+            old, f"replaced by a new deployment of {deployment.owner}", actor=deployment.owner.did
+        )
         # Its containers go, or each version would leave its own on the disk. `start` gives it new ones.
-        instances.stop(old, old.instances.all(), Desired.RETIRE, f"replaced by {deployment.pk[:8]}", now)
+        instances.request_stop(
+            old, old.instances.all(), Desired.RETIRE, f"replaced by {deployment.pk[:8]}", now
+        )
         remove_kept_containers(deployment_id=old.pk)
-        record(deployment, EventKind.NOTICE, f"stopping {running[old.pk]}: {why}", stopped=old.pk)
+        record_timeline_event(
+            deployment, EventKind.NOTICE, f"stopping {running[old.pk]}: {reason}", stopped=old.pk
+        )
         if old.completed_at:  # it has slept, so no end of it will wake its successor
-            enqueue_on_commit(ADVANCE, deployment.pk, queue="orchestrator")
-    hook_pass_on(deployment, running)
+            enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
+    transfer_hook(deployment, running)
     # A deadline must not end it between the stop of the former version and its own start.
-    _store(
+    _save_fields(
         deployment,
         deadline_at=max(deployment.deadline_at, now + timedelta(seconds=NUMBERS.commit_lifetime_s / 2)),
     )
 
 
-def _take_over(deployment: Deployment, now: datetime) -> None:
+def _complete_succession(deployment: Deployment, now: datetime) -> None:
     """Forget the predecessors, which have ended: one that is started again is in nobody's way."""
-    _store(deployment, predecessors=[])
+    _save_fields(deployment, predecessors=[])
     if not deployment.site:
-        publications_pass_on(deployment, ensemble_in(deployment.version_id), replaces=True, now=now)
+        transfer_publications(
+            deployment, load_version_ensemble(deployment.version_id), replaces=True, now=now
+        )
 
 
-def _status_after(deployment: Deployment, plan: Plan, now: datetime) -> dict[str, object]:
+def _record_status_change(deployment: Deployment, plan: StepPlan, now: datetime) -> dict[str, object]:
     """Return the fields of a deployment's status after a plan, and put a change on its timeline."""
     before, after = plan.facts, plan.expected
     if deployment.predecessors and not before.predecessors and before.desired is Desired.RUN:
-        _take_over(deployment, now)
+        _complete_succession(deployment, now)
     if not after.queued:
-        queue.leave(deployment)
+        queue.dequeue_deployment(deployment)
     values: dict[str, object] = {
         "reason": after.reason,
         "reasons": list(after.reasons),
@@ -265,46 +305,48 @@ def _status_after(deployment: Deployment, plan: Plan, now: datetime) -> dict[str
             {"reason": after.reason} if after.reason else {}
         )
         news = News.END if after.ended else None
-        record(deployment, EventKind.STATUS, plan.news, news=news, **data)  # type: ignore[arg-type]
+        record_timeline_event(deployment, EventKind.STATUS, plan.news, news=news, **data)  # type: ignore[arg-type]
         with bind_log_ids(deployment=deployment.pk):
             logger.info(
                 "%s: %s -> %s: %s", deployment, before.status, after.status, after.reason or plan.news
             )
         add_span_event("status", status=after.status.value)
     if after.ended:
-        unconfirmed = any(one.cause == Cause.UNCONFIRMED for one in after.instances)
+        unconfirmed = any(instance.cause == Cause.UNCONFIRMED for instance in after.instances)
         stopped, ran = after.desired is Desired.STOP, after.running_at is not None or after.asleep
-        values["outcome"] = outcome_of(after.status, stopped=stopped, ran=ran, unconfirmed=unconfirmed)
+        values["outcome"] = derive_outcome(after.status, stopped=stopped, ran=ran, unconfirmed=unconfirmed)
         values["completed_at"] = now
     return values
 
 
-def _follow_status(deployment: Deployment, plan: Plan) -> None:
+def _propagate_status(deployment: Deployment, plan: StepPlan) -> None:
     before, after = plan.facts, plan.expected
     if after.ended or (after.status is not before.status and after.status is Status.PROVISIONING):
-        series_wake(deployment.series)
+        wake_array(deployment.series)
     if after.ended:
-        _finish(deployment, after)
+        _wake_dependents(deployment, after)
 
 
-def _finish(deployment: Deployment, facts: Facts) -> None:
+def _wake_dependents(deployment: Deployment, facts: DeploymentFacts) -> None:
     """Wake the deployments that wait for one that has ended."""
-    if any(one.site for one in facts.instances) and queue.anybody_waits():
-        enqueue_on_commit(ROOM_ELSEWHERE, str(deployment.orchestrator_id), queue="orchestrator")
-    if spared := [one.id for one in facts.predecessors if not one.stopping]:
-        succession_given_up(deployment, spared)
+    if any(instance.site for instance in facts.instances) and queue.has_queued_deployments():
+        enqueue_on_commit(REMOTE_CAPACITY_TASK, str(deployment.orchestrator_id), queue="orchestrator")
+    if spared := [predecessor.id for predecessor in facts.predecessors if not predecessor.stopping]:
+        record_abandoned_succession(deployment, spared)
     if facts.desired is Desired.STOP:
-        alike = Deployment.objects.filter(owner=deployment.owner_id, name=deployment.name, completed_at=None)
-        for key, predecessors in alike.values_list("pk", "predecessors"):
+        same_name = Deployment.objects.filter(
+            owner=deployment.owner_id, name=deployment.name, completed_at=None
+        )
+        for key, predecessors in same_name.values_list("pk", "predecessors"):
             if deployment.pk in predecessors:
-                enqueue_on_commit(ADVANCE, key, queue="orchestrator")
+                enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")
 
 
-def _store(deployment: Deployment, **values: object) -> None:
-    _store_all({deployment: values})
+def _save_fields(deployment: Deployment, **values: object) -> None:
+    _save_changed_fields({deployment: values})
 
 
-def _store_all(wanted: Mapping[Deployment, Mapping[str, object]]) -> None:
+def _save_changed_fields(wanted: Mapping[Deployment, Mapping[str, object]]) -> None:
     """Store the values that differ, in the rows and in the objects. Rows with the same change share a statement."""
     changes = {
         deployment: {name: value for name, value in values.items() if getattr(deployment, name) != value}

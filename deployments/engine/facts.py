@@ -10,10 +10,18 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import cached_property
 
-from deployments.engine.rules.phases import TOLD_TO_RUN, Phase
-from deployments.engine.subjects import Instance, Job, Machine, Move, Part, Predecessor, Update
-from deployments.lifecycle.allocation.rules.health import Unwaited
-from deployments.rules.reasons import Line
+from deployments.engine.rules.phases import DISPATCHED, Phase
+from deployments.engine.subjects import (
+    Instance,
+    JobFacts,
+    MachineFacts,
+    MoveFacts,
+    PartFacts,
+    Predecessor,
+    UpdateFacts,
+)
+from deployments.lifecycle.allocation.rules.health import NonBlockingAllocations
+from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import (
     WANTED,
     AllocationStatus,
@@ -21,31 +29,31 @@ from deployments.rules.states import (
     Status,
     UpdateState,
 )
-from deployments.rules.versions import Wanted, canaries
-from deployments.spec.ensemble.groups import groups_of
+from deployments.rules.versions import DesiredAllocation, choose_canaries
+from deployments.spec.ensemble.groups import collect_replica_groups
 from deployments.spec.ensemble.model import UpdateSpec
 from deployments.storage.recovery.rules import Recovery
 
 
 @dataclass(frozen=True, slots=True)
-class Open:
+class RoundOpen:
     """A bidding round has begun, and is not decided."""
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
+class RoundPending:
     """The bids cannot be decided in this step."""
 
 
 @dataclass(frozen=True, slots=True)
-class Won:
+class RoundWon:
     """The bids are decided: the machine for each ensemble node."""
 
-    machines: Mapping[str, Machine]
+    machines: Mapping[str, MachineFacts]
 
 
 @dataclass(frozen=True, slots=True)
-class Unplaced:
+class RoundFailed:
     """The bids do not suffice. `may_wait`: they may later. `outage`: only an executor is missing, for a moment.
 
     `late` names the sites that were asked and have not answered in time. `elsewhere` names the waking ensemble nodes
@@ -53,7 +61,7 @@ class Unplaced:
     """
 
     nodes: tuple[str, ...]
-    lines: tuple[Line, ...]
+    lines: tuple[ReasonLine, ...]
     may_wait: bool = False
     outage: bool = False
     late: tuple[str, ...] = ()
@@ -62,19 +70,19 @@ class Unplaced:
 
 
 @dataclass(frozen=True, slots=True)
-class Uncommitted:
+class CommitRefused:
     """A node of this site did not keep its bid. `final`: another round would not help."""
 
     detail: str
-    lines: tuple[Line, ...]
+    lines: tuple[ReasonLine, ...]
     final: bool = False
 
 
-Bidding = Open | Waiting | Won | Unplaced | Uncommitted | None
+BiddingState = RoundOpen | RoundPending | RoundWon | RoundFailed | CommitRefused | None
 
 
 @dataclass(frozen=True, slots=True)
-class Trouble:
+class DeploymentProblem:
     """The worst problem of a started deployment. `restless`: an instance keeps ending before it is up."""
 
     restless: bool = False
@@ -82,18 +90,18 @@ class Trouble:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Facts:
+class DeploymentFacts:
     """A deployment with its instances. Replaced instances that have ended are left out."""
 
     id: str
     desired: Desired = Desired.RUN
     failure: str = ""  # why it ends as Failed
-    version: Mapping[str, Wanted]  # the allocations of the wanted version, by name
+    version: Mapping[str, DesiredAllocation]  # the allocations of the wanted version, by name
     instances: tuple[Instance, ...] = ()  # by level
-    parts: Mapping[str, Part] = field(default_factory=dict)  # by site
-    job: Job | None = None  # only at a provider
+    parts: Mapping[str, PartFacts] = field(default_factory=dict)  # by site
+    job: JobFacts | None = None  # only at a provider
     predecessors: tuple[Predecessor, ...] = ()
-    update: Update | None = None
+    update: UpdateFacts | None = None
     moved_at: datetime | None = None  # the end of the last move; only read if an instance has notice
     # When the runs of each group have failed; only read while an instance counts as failed.
     group_failures: Mapping[str, tuple[datetime, ...]] = field(default_factory=dict)
@@ -103,7 +111,7 @@ class Facts:
 
     status: Status = Status.PREPARING
     reason: str = ""
-    reasons: tuple[Line, ...] = ()
+    reasons: tuple[ReasonLine, ...] = ()
     changed_at: datetime  # of the status
     begun_at: datetime  # it was submitted, or started again
     deadline_at: datetime
@@ -113,7 +121,7 @@ class Facts:
 
     round: int = 0
     asked_at: datetime | None = None  # of the last bid request
-    bidding: Bidding = None
+    bidding: BiddingState = None
     sought: str = ""  # the ensemble node for which the last round has sought a standby
     awaits: bool = False  # for the end of other work
     may_sleep: bool = False
@@ -128,8 +136,8 @@ class Facts:
     awake_at: datetime | None = None  # the end of this site's last stall; only read if it has parts
     unlinked: str = ""  # what the private network lacks, while new instances wait for it
     setbacks: int = 0  # the rounds of this launch that a provider has ended
-    unwaited: Unwaited = Unwaited()
-    trouble: Trouble = Trouble()
+    unwaited: NonBlockingAllocations = NonBlockingAllocations()
+    trouble: DeploymentProblem = DeploymentProblem()
 
     @property
     def launching(self) -> bool:
@@ -139,62 +147,72 @@ class Facts:
     @cached_property
     def redundant(self) -> bool:
         """Whether the wanted version asks for standbys."""
-        return any(one.standbys for one in self.version.values())
+        return any(desired.standbys for desired in self.version.values())
 
     @cached_property
     def groups(self) -> Mapping[str, tuple[str, ...]]:
         """The names of the copies of each group. Only the orchestrator knows all of them."""
-        found = groups_of(one.spec for one in self.version.values()) if self.job is None else {}
-        return {service: tuple(copy.name for copy in copies) for service, copies in found.items()}
+        by_service = (
+            collect_replica_groups(desired.spec for desired in self.version.values())
+            if self.job is None
+            else {}
+        )
+        return {
+            service: tuple(replica.name for replica in replicas) for service, replicas in by_service.items()
+        }
 
     @cached_property
     def spares(self) -> tuple[Instance, ...]:
         """The instances of the standbys."""
-        return tuple(one for one in self.instances if one.spare)
+        return tuple(instance for instance in self.instances if instance.spare)
 
     @property
-    def primaries(self) -> Facts:
+    def primaries(self) -> DeploymentFacts:
         """These facts without the standbys and their bids."""
         return self._primaries if self.spares or self.sought else self
 
     @cached_property
-    def _primaries(self) -> Facts:
+    def _primaries(self) -> DeploymentFacts:
         return replace(
             self,
-            instances=tuple(one for one in self.instances if not one.spare),
-            bidding=None if self.sought and self.bidding != Waiting() else self.bidding,
+            instances=tuple(instance for instance in self.instances if not instance.spare),
+            bidding=None if self.sought and self.bidding != RoundPending() else self.bidding,
             sought="",
-            covered=frozenset(one.node for one in self.spares if one.active and not self.away(one)),
+            covered=frozenset(
+                instance.node
+                for instance in self.spares
+                if instance.active and not self.is_unreachable(instance)
+            ),
         )
 
     @cached_property
     def live(self) -> tuple[Instance, ...]:
         """The instances that run, or may do so at any moment."""
-        return tuple(one for one in self.instances if one.live)
+        return tuple(instance for instance in self.instances if instance.live)
 
     @cached_property
     def active(self) -> tuple[Instance, ...]:
         """The instances that are wanted and have not ended for good."""
-        return tuple(one for one in self.instances if one.active)
+        return tuple(instance for instance in self.instances if instance.active)
 
     @cached_property
-    def told_to_run(self) -> tuple[Instance, ...]:
+    def dispatched(self) -> tuple[Instance, ...]:
         """The instances that were told to run, and have not ended for good."""
-        return tuple(one for one in self.instances if one.phase in TOLD_TO_RUN)
+        return tuple(instance for instance in self.instances if instance.phase in DISPATCHED)
 
-    def in_phase(self, *phases: Phase) -> tuple[Instance, ...]:
+    def list_in_phase(self, *phases: Phase) -> tuple[Instance, ...]:
         """Return the instances that are in one of these phases."""
-        return tuple(one for one in self.instances if one.phase in phases)
+        return tuple(instance for instance in self.instances if instance.phase in phases)
 
     @cached_property
     def current(self) -> Mapping[str, Instance]:
         """The instance that the id of each allocation means, by name."""
-        return {one.name: one for one in self.instances if one.current}
+        return {instance.name: instance for instance in self.instances if instance.current}
 
     @property
     def waking(self) -> tuple[Instance, ...]:
         """The instances that have slept, and wait for room on their machines."""
-        return self.in_phase(Phase.RESUMING) if self.asleep else ()
+        return self.list_in_phase(Phase.RESUMING) if self.asleep else ()
 
     @cached_property
     def paused(self) -> Mapping[str, Instance]:
@@ -206,7 +224,7 @@ class Facts:
         """The paused instances that ask their machines for bids. An update would take a refusal for its own."""
         if self.update and self.update.state not in (UpdateState.PAUSED, UpdateState.HALTED):
             return {}
-        return {name: instance for name, instance in self.paused.items() if not self.outdated(instance)}
+        return {name: instance for name, instance in self.paused.items() if not self.is_outdated(instance)}
 
     @cached_property
     def missing(self) -> tuple[str, ...]:
@@ -222,8 +240,8 @@ class Facts:
         if instance.retired or instance.spare:
             return False
         if instance.paused:
-            return not (self.outdated(instance) or instance.name in self.returning)
-        return instance.desired is Desired.STOP or not self.outdated(instance)
+            return not (self.is_outdated(instance) or instance.name in self.returning)
+        return instance.desired is Desired.STOP or not self.is_outdated(instance)
 
     @property
     def pausing(self) -> bool:
@@ -242,57 +260,80 @@ class Facts:
         After the launch only an update replaces what works. So what one could not take back stays until the next.
         """
         if (update := self.update) is None:
-            kept = (one for one in self.current.values() if self.outdated(one) and one.up and not one.retired)
+            kept = (
+                instance
+                for instance in self.current.values()
+                if self.is_outdated(instance) and instance.up and not instance.retired
+            )
             # Without `running_at`, an update has just ended, or tasks that have completed are to run again.
-            return frozenset(one.name for one in kept if self.running_at or (one.live and not self.launching))
+            return frozenset(
+                instance.name
+                for instance in kept
+                if self.running_at or (instance.live and not self.launching)
+            )
         if not self.pausing:
             return frozenset()
         first = (
-            () if update.state is UpdateState.HALTED else canaries(update.other, self.version, update.canary)
+            ()
+            if update.state is UpdateState.HALTED
+            else choose_canaries(update.other, self.version, update.canary)
         )
-        gone = {name for name, one in self.current.items() if one.retired or one.paused}
+        gone = {name for name, instance in self.current.items() if instance.retired or instance.paused}
         return frozenset(self.version.keys() - gone - set(first))
 
     @cached_property
-    def kept_on(self) -> Mapping[str, Machine]:
+    def held_back_machines(self) -> Mapping[str, MachineFacts]:
         """The machine of each ensemble node of which a running allocation is held back. It has no successor."""
-        held = (one for name, one in self.current.items() if name in self.held_back and self.serving(name))
-        return {one.node: one.machine for one in held}
+        held = (
+            instance
+            for name, instance in self.current.items()
+            if name in self.held_back and self.is_serving(name)
+        )
+        return {instance.node: instance.machine for instance in held}
 
     @cached_property
     def on_trial(self) -> tuple[Instance, ...]:
         """The instances that have to get ready for the update to succeed."""
         if (update := self.update) is None:
             return ()
-        later = (one for one in self.instances if one.round > update.round and one.desired in WANTED)
-        return tuple(one for one in later if not self.outdated(one))
+        later = (
+            instance
+            for instance in self.instances
+            if instance.round > update.round and instance.desired in WANTED
+        )
+        return tuple(instance for instance in later if not self.is_outdated(instance))
 
-    def policy(self, name: str) -> UpdateSpec:
+    def resolve_update_policy(self, name: str) -> UpdateSpec:
         """Return how the instances of an allocation are replaced now."""
-        return self.version[name].policy(back=self.update is not None and self.update.back)
+        return self.version[name].resolve_update_policy(back=self.update is not None and self.update.back)
 
     @cached_property
-    def unprepared(self) -> frozenset[str]:
+    def unprepared_nodes(self) -> frozenset[str]:
         """The ensemble nodes with an allocation that is missing, or whose new instance is not prepared."""
-        new = (one for one in self.instances if one.new and not self.outdated(one))
-        return frozenset((*self.nodes_of(self.missing), *(one.node for one in new if not self.prepared(one))))
+        new = (instance for instance in self.instances if instance.new and not self.is_outdated(instance))
+        return frozenset(
+            (
+                *self.list_ensemble_nodes(self.missing),
+                *(instance.node for instance in new if not self.is_prepared(instance)),
+            )
+        )
 
-    def outdated(self, instance: Instance) -> bool:
+    def is_outdated(self, instance: Instance) -> bool:
         """Say whether the wanted version has something else, or nothing, under the name of an instance.
 
         An instance that has to move counts as outdated, too.
         """
         wanted = self.version.get(instance.name)
         return self.job is None and (
-            wanted is None or wanted.hash != instance.hash or self.misplaced(instance)
+            wanted is None or wanted.hash != instance.hash or self.is_misplaced(instance)
         )
 
     @property
-    def move(self) -> Move | None:
+    def move(self) -> MoveFacts | None:
         """The move that is under way."""
         return self.update.move if self.update else None
 
-    def misplaced(self, instance: Instance) -> bool:
+    def is_misplaced(self, instance: Instance) -> bool:
         """Say whether a move has to replace an instance. What had ended before it stays as it is."""
         if (
             self.update is None
@@ -304,16 +345,16 @@ class Facts:
             return instance.machine.id != origin.id and instance.status is not AllocationStatus.COMPLETED
         return instance.machine.id == origin.id and (instance.live or instance.active or instance.paused)
 
-    def serving(self, name: str) -> bool:
+    def is_serving(self, name: str) -> bool:
         """Say whether the instance that the id of an allocation means is to run."""
-        one = self.current.get(name)
-        return one is not None and one.phase in (Phase.SERVING, Phase.RESUMING)
+        instance = self.current.get(name)
+        return instance is not None and instance.phase in (Phase.SERVING, Phase.RESUMING)
 
-    def confirmed(self, instance: Instance) -> bool:
+    def is_confirmed(self, instance: Instance) -> bool:
         """Say whether the site of an instance knows its wish."""
         return not instance.site or self.parts[instance.site].observed_generation >= instance.generation
 
-    def away(self, instance: Instance) -> bool:
+    def is_unreachable(self, instance: Instance) -> bool:
         """Say whether the node or the site of an instance does not answer."""
         machine = instance.machine
         return bool(self.parts[machine.site].lost_at if machine.site else machine.lost_at or machine.offline)
@@ -330,14 +371,14 @@ class Facts:
         """The evicted tasks whose successors wait for their results, by name."""
         return {name: instance for name, instance in self.current.items() if instance.checkpoint_due}
 
-    def whole(self, instance: Instance) -> bool:
+    def is_on_legacy_site(self, instance: Instance) -> bool:
         """Say whether an instance is on a site that cannot change a part."""
         return bool(instance.site) and self.parts[instance.site].whole
 
-    def prepared(self, instance: Instance) -> bool:
+    def is_prepared(self, instance: Instance) -> bool:
         """Say whether only its start remains. A site that cannot change a part gives just its commit beforehand."""
-        return instance.phase is Phase.STANDING_BY and (instance.prepared or self.whole(instance))
+        return instance.phase is Phase.STANDING_BY and (instance.prepared or self.is_on_legacy_site(instance))
 
-    def nodes_of(self, names: tuple[str, ...]) -> tuple[str, ...]:
+    def list_ensemble_nodes(self, names: tuple[str, ...]) -> tuple[str, ...]:
         """Return the ensemble nodes of these allocations."""
         return tuple(dict.fromkeys(self.version[name].node for name in names))

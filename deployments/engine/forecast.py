@@ -7,14 +7,14 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from deployments.engine.facts import Facts, Unplaced, Won
-from deployments.engine.plan import Action, AskForBids, Commit, names_of
+from deployments.engine.facts import DeploymentFacts, RoundFailed, RoundWon
+from deployments.engine.plan import Action, Commit, RequestBids, format_instance_names
 from deployments.engine.reconcile import reconcile
-from deployments.engine.rules import standby, turns
-from deployments.engine.rules.groups import grouped
-from deployments.engine.rules.parts import awaited
-from deployments.engine.rules.wording import place_of
-from deployments.engine.subjects import Instance, Machine, Part
+from deployments.engine.rules import rollout, standby
+from deployments.engine.rules.batches import group_instances
+from deployments.engine.rules.parts import is_part_end_awaited
+from deployments.engine.rules.wording import format_host_name
+from deployments.engine.subjects import Instance, MachineFacts, PartFacts
 from deployments.rules.states import AllocationStatus, Desired, PartState, UpdateState
 
 # Each step reads all instances, and a chain of dependencies takes one step for each of them.
@@ -25,12 +25,12 @@ DECISIONS: Final = {
 }
 
 
-def forecast(
-    facts: Facts,
-    bids: Won | Unplaced,
-    standbys: Mapping[str, Sequence[Machine]],
+def forecast_launch_actions(
+    facts: DeploymentFacts,
+    bids: RoundWon | RoundFailed,
+    standbys: Mapping[str, Sequence[MachineFacts]],
     levels: Mapping[str, int],
-    sites: Mapping[str, Part],
+    sites: Mapping[str, PartFacts],
     now: datetime,
 ) -> Iterator[Action]:
     """Yield the actions of a launch with these bids, if every node then does what it is asked.
@@ -40,27 +40,33 @@ def forecast(
     """
     for _ in range(STEPS_MAX):
         plan = reconcile(facts, now)
-        if plan.empty and facts == _obeyed(facts):
+        if plan.empty and facts == _simulate_success(facts):
             return
         yield from plan.actions
-        facts = _obeyed(plan.expected)
+        facts = _simulate_success(plan.expected)
         for action in plan.actions:
-            if isinstance(action, AskForBids):
-                answer = _for_standby(facts, action.standby, standbys) if action.standby else bids
-                facts = replace(facts, round=facts.round + 1, asked_at=now, bidding=answer)
+            if isinstance(action, RequestBids):
+                outcome = _simulate_standby_round(facts, action.standby, standbys) if action.standby else bids
+                facts = replace(facts, round=facts.round + 1, asked_at=now, bidding=outcome)
             elif isinstance(action, Commit):
-                parts = {one.site: sites[one.site] for one in action.machines.values() if one.site}
-                instances = facts.instances + _held(facts, action, levels)
+                parts = {
+                    machine.site: sites[machine.site] for machine in action.machines.values() if machine.site
+                }
+                instances = facts.instances + _build_held_instances(facts, action, levels)
                 facts = replace(facts, instances=instances, parts={**parts, **facts.parts}, bidding=None)
 
 
-def _for_standby(facts: Facts, node: str, standbys: Mapping[str, Sequence[Machine]]) -> Won | Unplaced:
-    taken = {one.machine for one in facts.spares if one.node == node}
-    free = [one for one in standbys.get(node, ()) if one not in taken]
-    return Won({node: free[0]}) if free else Unplaced((node,), ())
+def _simulate_standby_round(
+    facts: DeploymentFacts, node: str, standbys: Mapping[str, Sequence[MachineFacts]]
+) -> RoundWon | RoundFailed:
+    taken = {spare.machine for spare in facts.spares if spare.node == node}
+    free = [machine for machine in standbys.get(node, ()) if machine not in taken]
+    return RoundWon({node: free[0]}) if free else RoundFailed((node,), ())
 
 
-def _held(facts: Facts, commit: Commit, levels: Mapping[str, int]) -> tuple[Instance, ...]:
+def _build_held_instances(
+    facts: DeploymentFacts, commit: Commit, levels: Mapping[str, int]
+) -> tuple[Instance, ...]:
     return tuple(
         Instance(
             key=f"{name}~{facts.round}",
@@ -78,68 +84,81 @@ def _held(facts: Facts, commit: Commit, levels: Mapping[str, int]) -> tuple[Inst
     )
 
 
-def _obeyed(facts: Facts) -> Facts:
+def _simulate_success(facts: DeploymentFacts) -> DeploymentFacts:
     """Return the facts once all that was asked for has happened. A queued deployment's turn cannot be foreseen."""
 
-    def done(one: Instance) -> Instance:
-        if one.desired is Desired.STANDBY:
-            return replace(one, prepared=True)
-        starts = one.begun or (one.site and one.desired is Desired.RUN)
-        return replace(one, status=AllocationStatus.RUNNING) if starts else one
+    def advance_instance(instance: Instance) -> Instance:
+        if instance.desired is Desired.STANDBY:
+            return replace(instance, prepared=True)
+        starts = instance.begun or (instance.site and instance.desired is Desired.RUN)
+        return replace(instance, status=AllocationStatus.RUNNING) if starts else instance
 
     return replace(
         facts,
-        instances=tuple(map(done, facts.instances)),
-        parts={site: replace(one, observed_generation=one.generation) for site, one in facts.parts.items()},
-        predecessors=tuple(one for one in facts.predecessors if facts.queued or not one.stopping),
+        instances=tuple(map(advance_instance, facts.instances)),
+        parts={
+            site: replace(part, observed_generation=part.generation) for site, part in facts.parts.items()
+        },
+        predecessors=tuple(
+            predecessor for predecessor in facts.predecessors if facts.queued or not predecessor.stopping
+        ),
     )
 
 
-def waits_for(facts: Facts, now: datetime) -> Iterator[str]:
+def describe_pending_conditions(facts: DeploymentFacts, now: datetime) -> Iterator[str]:
     """Yield what has to happen outside the engine before it can go on."""
     if facts.ended:
         return
     if facts.missing and facts.desired is Desired.RUN:
-        why = f" ({facts.reason})" if facts.reason else ""
-        yield f"a place for {', '.join(facts.nodes_of(facts.missing))}{why}"
-    yield from (f"a place for a standby of {node}" for node in standby.lacking(facts))
+        reason = f" ({facts.reason})" if facts.reason else ""
+        yield f"a place for {', '.join(facts.list_ensemble_nodes(facts.missing))}{reason}"
+    yield from (f"a place for a standby of {node}" for node in standby.count_missing_standbys(facts))
     yield from (f"the restore of the volumes of {node}" for node in facts.recoveries)
-    yield from (f"the end of {one}" for one in facts.predecessors if one.stopping)
-    for what, instances in grouped(facts.live, lambda one: _lacks(one) or _on_trial(facts, one, now)).items():
-        if what:
-            yield what.format(names_of(instances))
+    yield from (f"the end of {predecessor}" for predecessor in facts.predecessors if predecessor.stopping)
+    for template, instances in group_instances(
+        facts.live,
+        lambda instance: _describe_pending_step(instance) or _describe_pending_trial(facts, instance, now),
+    ).items():
+        if template:
+            yield template.format(format_instance_names(instances))
     if facts.update is not None and facts.update.state in DECISIONS:
         yield DECISIONS[facts.update.state]
     for part in facts.parts.values():
         behind = part.state is not PartState.ENDED and part.observed_generation < part.generation
-        if part.lost_at is None and (behind or awaited(part, now)):
+        if part.lost_at is None and (behind or is_part_end_awaited(part, now)):
             yield f"the answer of {part.name}" + (f" ({part.trouble})" if part.trouble else "")
-    yield from dict.fromkeys(f"the return of {place_of(facts, one)}" for one in facts.live if facts.away(one))
+    yield from dict.fromkeys(
+        f"the return of {format_host_name(facts, instance)}"
+        for instance in facts.live
+        if facts.is_unreachable(instance)
+    )
 
 
-def _lacks(one: Instance) -> str:
+def _describe_pending_step(instance: Instance) -> str:
     """Return what is awaited of a live instance, with `{}` for its name; "" if nothing is."""
-    if not one.active:
+    if not instance.active:
         return "the end of {}"
-    if one.desired is Desired.STANDBY:
-        return "" if one.prepared else "the preparation of {}"
-    if one.status is AllocationStatus.PENDING:
-        return "the start of {}" if one.begun or (one.site and one.desired is Desired.RUN) else ""
-    if one.ready:
+    if instance.desired is Desired.STANDBY:
+        return "" if instance.prepared else "the preparation of {}"
+    if instance.status is AllocationStatus.PENDING:
+        return (
+            "the start of {}" if instance.begun or (instance.site and instance.desired is Desired.RUN) else ""
+        )
+    if instance.ready:
         return ""
-    return "the completion of {}" if one.awaited_to_end else "a passed health check of {}"
+    return "the completion of {}" if instance.awaited_to_end else "a passed health check of {}"
 
 
-def _on_trial(facts: Facts, one: Instance, now: datetime) -> str:
+def _describe_pending_trial(facts: DeploymentFacts, instance: Instance, now: datetime) -> str:
     """Return what an update awaits of an instance that is ready, with `{}` for its name; "" if nothing."""
-    if one.status is not AllocationStatus.RUNNING or one not in facts.primaries.on_trial:
+    if instance.status is not AllocationStatus.RUNNING or instance not in facts.primaries.on_trial:
         return ""
-    policy = facts.policy(one.name)
-    if not turns.passed(facts, one, now):
+    policy = facts.resolve_update_policy(instance.name)
+    if not rollout.has_passed_trial(facts, instance, now):
         return "the readiness of {}"
-    if any(other.new for other in facts.primaries.on_trial) and not turns.passed(
-        facts, one, now, policy.delay_s
+    if any(other.new for other in facts.primaries.on_trial) and not rollout.has_passed_trial(
+        facts, instance, now, policy.delay_s
     ):
         return "the end of the delay after {}"
-    monitored = turns.passed(facts, one, now, turns.monitored_s(facts, one))
+    monitored = rollout.has_passed_trial(facts, instance, now, rollout.compute_monitoring_s(facts, instance))
     return "" if monitored else "the end of the monitoring of {}"

@@ -18,21 +18,25 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.selectors import get_site_context
 from deployments import models
-from deployments.engine.facts import Bidding, Facts, Open, Trouble
-from deployments.engine.rules import recovering
-from deployments.engine.subjects import Instance, Job, Machine, Part, Predecessor
-from deployments.engine.update.course import moved_at, update_of
-from deployments.lifecycle.allocation.rules.health import UNREADY, Unwaited
-from deployments.lifecycle.allocation.services.health import unwaited
-from deployments.lifecycle.allocation.services.uptime import trouble_of
+from deployments.engine.facts import BiddingState, DeploymentFacts, DeploymentProblem, RoundOpen
+from deployments.engine.rules import restores
+from deployments.engine.subjects import Instance, JobFacts, MachineFacts, PartFacts, Predecessor
+from deployments.engine.update.active_update import find_last_move_time, load_update_facts
+from deployments.lifecycle.allocation.rules.health import UNREADY, NonBlockingAllocations
+from deployments.lifecycle.allocation.services.health import load_non_blocking_allocations
+from deployments.lifecycle.allocation.services.uptime import find_worst_problem
 from deployments.lifecycle.nodes.selectors import find_offline_sleeper
-from deployments.lifecycle.version.selectors import sleep_after_s, wanted_in, wanted_now
+from deployments.lifecycle.version.selectors import (
+    load_scaled_allocations,
+    load_sleep_timeout_s,
+    load_version_allocations,
+)
 from deployments.models import EXPECTED_TO_RUN, Deployment
-from deployments.placement.queue.services.queue import right_lost
+from deployments.placement.queue.services.queue import explain_lost_permission
 from deployments.remote.lending.pauses import find_evicting_pauses
 from deployments.remote.rules.offline import find_pause_reason
-from deployments.remote.rules.parts import refusal_lines
-from deployments.rules.failures import ENDED_THERE, OF_THE_MACHINE, Cause
+from deployments.remote.rules.parts import parse_refusal_reasons
+from deployments.rules.failures import ENDED_BY_PROVIDER, MACHINE_CAUSES, Cause
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
     EVICTIONS,
@@ -43,11 +47,11 @@ from deployments.rules.states import (
     PartState,
     Status,
 )
-from deployments.rules.versions import Wanted
-from deployments.services.deadlines import not_restored, restarts
-from deployments.services.timeline import begun_at
-from deployments.storage.recovery.progress import recoveries_of
-from deployments.storage.recovery.selectors import is_gone
+from deployments.rules.versions import DesiredAllocation
+from deployments.services.deadlines import describe_stall_after_restart, list_worker_restarts
+from deployments.services.timeline import load_last_start_time
+from deployments.storage.recovery.progress import load_recoveries
+from deployments.storage.recovery.selectors import is_node_gone
 from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_within_hours
 from node.hosts.selectors import get_leader_node
 from node.models import Node
@@ -55,7 +59,7 @@ from node.peers.selectors.names import SiteNames
 from node.workers.downtime import measure_downtime_s
 from node.workers.selectors import find_listening_start
 
-MACHINE: Final = (
+MACHINE_COLUMNS: Final = (
     "node__name",
     "node__site",
     "node__lost_at",
@@ -74,12 +78,14 @@ COLUMNS: Final = (
 )  # fmt: skip
 
 
-def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> Facts:
+def load_deployment_facts(
+    deployment: Deployment, now: datetime, bidding: BiddingState = None
+) -> DeploymentFacts:
     """Return the facts of a deployment. `bidding` is what this transaction has learned of its bids."""
-    return observe_all({deployment: bidding}, now)[0]
+    return load_facts_in_bulk({deployment: bidding}, now)[0]
 
 
-def observe_all(biddings: Mapping[Deployment, Bidding], now: datetime) -> list[Facts]:
+def load_facts_in_bulk(biddings: Mapping[Deployment, BiddingState], now: datetime) -> list[DeploymentFacts]:
     """Return the facts of several deployments. One query reads the instances of all."""
     replaced = Q(current=False, desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL)
     rows: dict[str, list[Any]] = {deployment.pk: [] for deployment in biddings}
@@ -89,28 +95,35 @@ def observe_all(biddings: Mapping[Deployment, Bidding], now: datetime) -> list[F
             .exclude(replaced)
             .order_by("level", "pk")
         )
-        for row in kept.values_list(*COLUMNS, *MACHINE, named=True):
+        for row in kept.values_list(*COLUMNS, *MACHINE_COLUMNS, named=True):
             rows[row.deployment_id].append(row)
-    return [_facts(deployment, rows[deployment.pk], bidding, now) for deployment, bidding in biddings.items()]
+    return [
+        _build_facts(deployment, rows[deployment.pk], bidding, now)
+        for deployment, bidding in biddings.items()
+    ]
 
 
-def _facts(deployment: Deployment, rows: Sequence[Any], bidding: Bidding, now: datetime) -> Facts:
-    version, unreadable = _version(deployment)
-    instances = tuple(_instances(deployment, rows, version, now))
+def _build_facts(
+    deployment: Deployment, rows: Sequence[Any], bidding: BiddingState, now: datetime
+) -> DeploymentFacts:
+    version, unreadable = _load_desired_version(deployment)
+    instances = tuple(_build_instances(deployment, rows, version, now))
     # A first round that has placed something here has left no part without instances.
-    may_have_parts = deployment.attempt > bool(instances) or any(one.site for one in instances)
-    parts = _parts(deployment, now) if may_have_parts and not deployment.site else {}
-    facts = Facts(
+    may_have_parts = deployment.attempt > bool(instances) or any(instance.site for instance in instances)
+    parts = _load_parts(deployment, now) if may_have_parts and not deployment.site else {}
+    facts = DeploymentFacts(
         id=deployment.pk,
         desired=Desired(deployment.desired),
         failure=deployment.failure,
         version=version,
         instances=instances,
         parts=parts,
-        job=_job(deployment, now) if deployment.site else None,
-        predecessors=predecessors_of(deployment),
-        update=update_of(deployment),
-        moved_at=moved_at(deployment) if any(one.notice or one.interruption for one in instances) else None,
+        job=_load_job(deployment, now) if deployment.site else None,
+        predecessors=load_predecessor_facts(deployment),
+        update=load_update_facts(deployment),
+        moved_at=find_last_move_time(deployment)
+        if any(instance.notice or instance.interruption for instance in instances)
+        else None,
         status=Status(deployment.status),
         reason=deployment.reason,
         reasons=tuple(deployment.reasons),
@@ -123,41 +136,45 @@ def _facts(deployment: Deployment, rows: Sequence[Any], bidding: Bidding, now: d
         round=deployment.attempt,
         bidding=bidding,
         awaits=bool(deployment.awaits),
-        may_sleep=bool(sleep_after_s(deployment)),
+        may_sleep=bool(load_sleep_timeout_s(deployment)),
         asleep=deployment.asleep_at is not None and not deployment.site,
         queue_wanted=deployment.queue_wanted,
         queued=deployment.queued_at is not None,
         queue_until=deployment.queue_until,
-        forbidden=unreadable or right_lost(deployment),
-        stalled=not_restored(deployment, now),
+        forbidden=unreadable or explain_lost_permission(deployment),
+        stalled=describe_stall_after_restart(deployment, now),
         awake_at=find_listening_start() if parts else None,
-        unwaited=unwaited(deployment) if any(map(_unready, instances)) else Unwaited(),
-        trouble=Trouble(*trouble_of(deployment)) if any(map(_troubled, instances)) else Trouble(),
+        unwaited=load_non_blocking_allocations(deployment)
+        if any(map(_is_unready, instances))
+        else NonBlockingAllocations(),
+        trouble=DeploymentProblem(*find_worst_problem(deployment))
+        if any(map(_has_problem, instances))
+        else DeploymentProblem(),
     )
     if facts.launching and (
-        now > deployment.deadline_at or any(one.cause in ENDED_THERE for one in instances)
+        now > deployment.deadline_at or any(instance.cause in ENDED_BY_PROVIDER for instance in instances)
     ):
-        begun = begun_at(deployment)
-        ended = deployment.instances.filter(reason__in=ENDED_THERE, created_at__gte=begun)
+        begun = load_last_start_time(deployment)
+        ended = deployment.instances.filter(reason__in=ENDED_BY_PROVIDER, created_at__gte=begun)
         facts = replace(facts, begun_at=begun, setbacks=ended.order_by().values("round").distinct().count())
     if facts.waking and (sleeper := find_offline_sleeper(deployment)):
         facts = replace(facts, offline_reason=sleeper.describe())
-    if facts.groups and any(one.status is AllocationStatus.FAILED for one in instances):
-        facts = replace(facts, group_failures=_group_failures(deployment, facts))
-    if targets := recovering.targets(facts):
-        facts = replace(facts, recoveries=recoveries_of(deployment, targets, now))
+    if facts.groups and any(instance.status is AllocationStatus.FAILED for instance in instances):
+        facts = replace(facts, group_failures=_load_group_failures(deployment, facts))
+    if targets := restores.map_restore_targets(facts):
+        facts = replace(facts, recoveries=load_recoveries(deployment, targets, now))
     # An instance may go missing again within this step.
     placing = facts.missing or facts.status is Status.UPDATING or facts.redundant
-    return _with_round(deployment, facts) if deployment.attempt and placing else facts
+    return _add_round_facts(deployment, facts) if deployment.attempt and placing else facts
 
 
-def _group_failures(deployment: Deployment, facts: Facts) -> dict[str, tuple[datetime, ...]]:
+def _load_group_failures(deployment: Deployment, facts: DeploymentFacts) -> dict[str, tuple[datetime, ...]]:
     """Return when each run of a group has failed. Its copies are placed in one round."""
     failed = deployment.instances.filter(
         status=AllocationStatus.FAILED,
         version=deployment.version_id,
-        ended_at__gte=begun_at(deployment),
-    ).exclude(reason__in={*OF_THE_MACHINE, *ENDED_THERE, Cause.NODE_LOST})
+        ended_at__gte=load_last_start_time(deployment),
+    ).exclude(reason__in={*MACHINE_CAUSES, *ENDED_BY_PROVIDER, Cause.NODE_LOST})
     # The peers of a replica that was evicted, or whose card has failed, are not to blame either.
     excused = deployment.instances.filter(Q(reason=Cause.GPU_FAILED) | Q(interruption__in=EVICTIONS))
     failed = failed.exclude(round__in=excused.values("round"))
@@ -168,22 +185,22 @@ def _group_failures(deployment: Deployment, facts: Facts) -> dict[str, tuple[dat
     }
 
 
-def _version(deployment: Deployment) -> tuple[Mapping[str, Wanted], str]:
+def _load_desired_version(deployment: Deployment) -> tuple[Mapping[str, DesiredAllocation], str]:
     """Return the wanted version, or nothing and why it cannot be read. Such a deployment can still fail or stop."""
     try:
-        return wanted_now(deployment), ""
-    except ValueError as fault:
+        return load_scaled_allocations(deployment), ""
+    except ValueError as error:
         if not deployment.stopping and (deployment.running_at or deployment.status == Status.UPDATING):
             raise  # an empty version would retire what runs
-        return {}, f"its ensemble cannot be read: {fault}"
+        return {}, f"its ensemble cannot be read: {error}"
 
 
-def _instances(
-    deployment: Deployment, rows: Sequence[Any], version: Mapping[str, Wanted], now: datetime
+def _build_instances(
+    deployment: Deployment, rows: Sequence[Any], version: Mapping[str, DesiredAllocation], now: datetime
 ) -> Iterator[Instance]:
     columns = {row.node_id: row[len(COLUMNS) :] for row in rows}
     # A node that is away gets locked. All do that in the same order, or two deployments could deadlock.
-    machines = {key: _machine(deployment, key, columns[key], now) for key in sorted(columns)}
+    machines = {key: _build_machine(deployment, key, columns[key], now) for key in sorted(columns)}
     if awaited := {row.node_id for row in rows if row.evicted}:
         for key in Node.objects.filter(pk__in=awaited, onboarding=None).values_list("pk", flat=True):
             machines[key] = replace(machines[key], offboarded=True)
@@ -194,7 +211,7 @@ def _instances(
     for row in rows:
         contract_ends = row.contract__leave_at is not None and row.contract__leave_at <= now
         unreadable = row.version_id == deployment.version_id and not version
-        wanted = None if unreadable else wanted_in(row.version_id).get(row.name)
+        wanted = None if unreadable else load_version_allocations(row.version_id).get(row.name)
         yield Instance(
             key=row.id,
             name=row.name,
@@ -237,10 +254,10 @@ def _instances(
         )
 
 
-def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: datetime) -> Machine:
+def _build_machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: datetime) -> MachineFacts:
     name, site, lost_at, left_at, vacating, vacate_by, draining_at, hours = columns
     if site:
-        return Machine(id=key, name=name, site=site, offline_since=lost_at)
+        return MachineFacts(id=key, name=name, site=site, offline_since=lost_at)
     if lost_at or left_at:
         # The lock keeps the node from coming back, and continuing its instances, while this step writes them off.
         locked = Node.objects.select_for_update(no_key=True).filter(pk=key)
@@ -249,13 +266,13 @@ def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: dat
     offline = (
         left_at is not None and key != get_leader_node().pk
     )  # a leader that starts stops its instances itself
-    return Machine(
+    return MachineFacts(
         id=key,
         name=name,
         lost_at=lost_at,
         offline=offline,
         offline_since=left_at if offline else lost_at,
-        given_up=node is not None and is_gone(node, now),
+        given_up=node is not None and is_node_gone(node, now),
         removed=node is not None and node.removed_at is not None,
         moves_services=vacating and vacate_by is None,
         draining=draining_at is not None,
@@ -264,11 +281,11 @@ def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: dat
     )
 
 
-def _unready(instance: Instance) -> bool:
+def _is_unready(instance: Instance) -> bool:
     return instance.status is AllocationStatus.RUNNING and instance.health in UNREADY
 
 
-def _troubled(instance: Instance) -> bool:
+def _has_problem(instance: Instance) -> bool:
     return (
         bool(instance.early_ends)
         or instance.health == HealthState.UNHEALTHY
@@ -276,10 +293,10 @@ def _troubled(instance: Instance) -> bool:
     )
 
 
-def _parts(deployment: Deployment, now: datetime) -> dict[str, Part]:
+def _load_parts(deployment: Deployment, now: datetime) -> dict[str, PartFacts]:
     names = SiteNames()
     return {
-        row.site: Part(
+        row.site: PartFacts(
             site=row.site,
             name=(name := names.name(row.site)),
             whole=row.whole,
@@ -299,28 +316,30 @@ def _parts(deployment: Deployment, now: datetime) -> dict[str, Part]:
             tries=row.tries,
             trouble=row.trouble,
             refusal=str(row.problem.get("detail", "")),
-            refusal_lines=refusal_lines(row.problem, name),
-            abandoned=_abandoned(deployment, row, name, now) if row.lost_at else "",
+            refusal_lines=parse_refusal_reasons(row.problem, name),
+            abandoned=_find_abandonment_reason(deployment, row, name, now) if row.lost_at else "",
         )
         for row in deployment.parts.order_by("pk")
     }
 
 
-def _abandoned(deployment: Deployment, part: models.Part, name: str, now: datetime) -> str:
+def _find_abandonment_reason(deployment: Deployment, part: models.Part, name: str, now: datetime) -> str:
     if part.problem.get("parted"):
         return str(part.problem["parted"])
     if part.site in get_site_context().ended:
         return f"this site has ended its agreement with {name}"
-    if restarts(deployment.orchestrator_id, part.heard_at, NUMBERS.restore_running_s, now).exists():
+    if list_worker_restarts(
+        deployment.orchestrator_id, part.heard_at, NUMBERS.restore_running_s, now
+    ).exists():
         return f"{name} has been silent since {part.heard_at:%Y-%m-%d %H:%M} UTC"
     return ""
 
 
-def _job(deployment: Deployment, now: datetime) -> Job:
+def _load_job(deployment: Deployment, now: datetime) -> JobFacts:
     row = models.Job.objects.get(pk=deployment.pk)
     parted = row.site in get_site_context().ended
     overdue = find_pause_reason((now - row.confirmed_at).total_seconds(), row.offline_limit_s, row.budget_s)
-    return Job(
+    return JobFacts(
         whole=row.whole,
         confirmed_at=row.confirmed_at,
         lease_s=row.lease_s,
@@ -332,7 +351,7 @@ def _job(deployment: Deployment, now: datetime) -> Job:
     )
 
 
-def predecessors_of(deployment: Deployment) -> tuple[Predecessor, ...]:
+def load_predecessor_facts(deployment: Deployment) -> tuple[Predecessor, ...]:
     """Return the unfinished deployments that one replaces."""
     if not deployment.predecessors:
         return ()
@@ -346,7 +365,7 @@ def predecessors_of(deployment: Deployment) -> tuple[Predecessor, ...]:
     )
 
 
-def _with_round(deployment: Deployment, facts: Facts) -> Facts:
+def _add_round_facts(deployment: Deployment, facts: DeploymentFacts) -> DeploymentFacts:
     """Return the facts with the time of the last bid request, and whether its round is open."""
     requests = deployment.bid_requests.order_by("-pk")  # not by time: a clock may be set back
     last = requests.values_list("created_at", "round", "decided", "standby").first()
@@ -355,5 +374,8 @@ def _with_round(deployment: Deployment, facts: Facts) -> Facts:
     asked_at, number, decided, sought = last
     is_open_round = number == deployment.attempt and not decided
     return replace(
-        facts, asked_at=asked_at, sought=sought, bidding=facts.bidding or (Open() if is_open_round else None)
+        facts,
+        asked_at=asked_at,
+        sought=sought,
+        bidding=facts.bidding or (RoundOpen() if is_open_round else None),
     )

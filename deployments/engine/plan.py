@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar
 
-from deployments.engine.facts import Facts
-from deployments.engine.subjects import Instance, Machine
+from deployments.engine.facts import DeploymentFacts
+from deployments.engine.subjects import Instance, MachineFacts
 from deployments.rules.failures import Cause
-from deployments.rules.reasons import Line
+from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import Interruption, UpdateState
 from deployments.storage.recovery.rules import Recovery
 
@@ -31,7 +31,7 @@ class Action:
 
 
 @dataclass(frozen=True, slots=True)
-class OnInstances(Action):
+class InstanceAction(Action):
     """An action on instances. A changed wish reaches another site with the next generation of its part."""
 
     instances: tuple[Instance, ...]
@@ -39,58 +39,58 @@ class OnInstances(Action):
     @property
     def subject(self) -> str:
         """The names of the instances."""
-        return names_of(self.instances)
+        return format_instance_names(self.instances)
 
     @property
     def keys(self) -> frozenset[str]:
         """The keys of the instances."""
-        return frozenset(one.key for one in self.instances)
+        return frozenset(instance.key for instance in self.instances)
 
 
-class Prepare(OnInstances):
+class Prepare(InstanceAction):
     """Get everything that can fail before they run: image or build, files, secrets."""
 
     verb = "prepare"
 
 
-class RunBeside(OnInstances):
+class RunBeside(InstanceAction):
     """Let them run beside the instances before them, which go on serving."""
 
     verb = "try"
 
 
-class SwitchOver(OnInstances):
+class SwitchOver(InstanceAction):
     """Let them run, and take the place of the instances before them."""
 
     verb = "switch over to"
 
 
-class CallUp(OnInstances):
+class ActivateStandby(InstanceAction):
     """Let spare instances be the new ones of their allocations."""
 
     verb = "call up the standby of"
 
 
-class Start(OnInstances):
+class Start(InstanceAction):
     """Ask for their first attempt on a node of this site."""
 
     verb = "start"
 
 
-class Resume(OnInstances):
+class Resume(InstanceAction):
     """Give ended instances room and another attempt, where they were."""
 
     verb = "start again"
 
 
 @dataclass(frozen=True, slots=True)
-class End(OnInstances):
+class EndAction(InstanceAction):
     """An action that stops instances. With an `interruption`, their owner still wants them."""
 
     interruption: Interruption | None = None
 
 
-class Stop(End):
+class Stop(EndAction):
     """Stop them. Somebody may start them again."""
 
     verb = "stop"
@@ -102,7 +102,7 @@ class Evict(Stop):
     verb = "evict"
 
 
-class Retire(End):
+class Retire(EndAction):
     """Stop them for good. An allocation without another instance is then missing, and is placed."""
 
     verb = "retire"
@@ -114,20 +114,20 @@ class Drop(Retire):
     verb = "remove"
 
 
-class Discard(OnInstances):
+class Discard(InstanceAction):
     """Forget instances that only held room."""
 
     verb = "give up the room of"
 
 
-class LiftLease(OnInstances):
+class LiftLease(InstanceAction):
     """Let them run on even if their site hears nothing of this one."""
 
     verb = "lift the lease of"
 
 
 @dataclass(frozen=True, slots=True)
-class WriteOff(OnInstances):
+class WriteOff(InstanceAction):
     """Count them as ended, although their node has not said so."""
 
     verb = "write off"
@@ -135,7 +135,7 @@ class WriteOff(OnInstances):
 
 
 @dataclass(frozen=True, slots=True)
-class OnSite(Action):
+class SiteAction(Action):
     """An action on the part that another site has."""
 
     site: str
@@ -147,24 +147,24 @@ class OnSite(Action):
         return self.name
 
 
-class MarkLost(OnSite):
+class MarkLost(SiteAction):
     """Count the site as lost: its leases are certainly over."""
 
     verb = "count as lost"
 
 
-class Release(OnSite):
+class ReleasePart(SiteAction):
     """Tell the site that nothing is wanted of it any more."""
 
     verb = "release"
 
 
 @dataclass(frozen=True, slots=True)
-class OnAllocations(Action):
+class PlacementAction(Action):
     """An action on allocations that need an instance. `machines` has the machine of some of their ensemble nodes."""
 
     names: tuple[str, ...]
-    machines: Mapping[str, Machine]
+    machines: Mapping[str, MachineFacts]
     standby: str = ""  # the ensemble node whose standby the instances are
 
     @property
@@ -173,13 +173,13 @@ class OnAllocations(Action):
         return ", ".join(self.names)
 
 
-class AskForBids(OnAllocations):
+class RequestBids(PlacementAction):
     """Begin a bidding round, or decide the open one. An ensemble node with a machine stays there."""
 
     verb = "ask for bids for"
 
 
-class Commit(OnAllocations):
+class Commit(PlacementAction):
     """Create instances on the machines that have won, which hold their room."""
 
     verb = "commit"
@@ -190,7 +190,7 @@ class Enqueue(Action):
     """Wait in the queue; for `most_s` at most if the owner did not ask to wait."""
 
     verb = "wait in the queue"
-    lines: tuple[Line, ...]
+    lines: tuple[ReasonLine, ...]
     most_s: float | None = None
 
 
@@ -199,7 +199,7 @@ class Explain(Action):
     """Tell the owner why something has no place."""
 
     verb = "tell the owner"
-    lines: tuple[Line, ...] = ()
+    lines: tuple[ReasonLine, ...] = ()
 
 
 class AllowQueueing(Action):
@@ -221,38 +221,38 @@ class StopPredecessors(Action):
 
 
 @dataclass(frozen=True, slots=True)
-class OnUpdate(Action):
+class UpdateAction(Action):
     """Give the update another state. `failed` is the instance that did not get ready."""
 
     state: UpdateState
-    lines: tuple[Line, ...] = ()
+    lines: tuple[ReasonLine, ...] = ()
     failed: Instance | None = None
 
 
-class Pause(OnUpdate):
+class PauseUpdate(UpdateAction):
     """Replace nothing more until somebody decides."""
 
     verb = "pause"
 
 
-class GoBack(OnUpdate):
+class RollBack(UpdateAction):
     """Want the version before the update again."""
 
     verb = "go back"
 
 
-class Conclude(OnUpdate):
+class FinishUpdate(UpdateAction):
     """End the update."""
 
     verb = "end the update"
 
 
 @dataclass(frozen=True, slots=True)
-class BeginMove(Action):
+class StartMove(Action):
     """Begin an update that takes ensemble nodes away from these machines."""
 
     verb = "move"
-    origins: Mapping[str, Machine]
+    origins: Mapping[str, MachineFacts]
 
     @property
     def subject(self) -> str:
@@ -266,14 +266,14 @@ class CopyVolumes(Action):
     verb = "copy the volumes"
 
 
-class CopyRest(Action):
+class FinishVolumeCopy(Action):
     """Copy what has changed in the volumes of a move, and check the copies."""
 
     verb = "copy the rest of the volumes"
 
 
 @dataclass(frozen=True, slots=True)
-class OnRecovery(Action):
+class RecoveryAction(Action):
     """An action on the volumes that an ensemble node has on a lost machine."""
 
     recovery: Recovery
@@ -284,25 +284,25 @@ class OnRecovery(Action):
         return self.recovery.node
 
 
-class RestoreVolumes(OnRecovery):
+class RestoreVolumes(RecoveryAction):
     """Begin to restore their newest backups where the new instances stand by."""
 
     verb = "restore the volumes of"
 
 
-class AdoptVolumes(OnRecovery):
+class AdoptVolumes(RecoveryAction):
     """Let the restored volumes take their place, and keep them under other names. There is no way back from here."""
 
     verb = "take the restored volumes for"
 
 
-class AbandonRestores(OnRecovery):
+class AbandonRestores(RecoveryAction):
     """Delete what has been restored of them."""
 
     verb = "give up the restores of"
 
 
-class Widen(Action):
+class WidenPlacement(Action):
     """Let the ensemble nodes that an update replaces as a whole have other machines."""
 
     verb = "ask other machines"
@@ -313,22 +313,22 @@ class Fail(Action):
     """Stop everything, and end as Failed. `given_back`: the orchestrator of this job shall place it again."""
 
     verb = "fail"
-    lines: tuple[Line, ...] = ()
+    lines: tuple[ReasonLine, ...] = ()
     given_back: bool = False
     sleeps_on: bool = False  # the next use tries again
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class StepPlan:
     """The actions of one step, in their order.
 
     `expected` are the facts once the plan is applied, with the status and its reason. `news` is the sentence for the
     timeline if the status changes.
     """
 
-    facts: Facts
+    facts: DeploymentFacts
     actions: tuple[Action, ...]
-    expected: Facts
+    expected: DeploymentFacts
     news: str = ""
 
     @property
@@ -337,11 +337,13 @@ class Plan:
         return not self.actions and self.expected is self.facts
 
     @property
-    def placing(self) -> OnAllocations | None:
+    def placement_action(self) -> PlacementAction | None:
         """Its action that asks for bids or commits them."""
-        return next((action for action in reversed(self.actions) if isinstance(action, OnAllocations)), None)
+        return next(
+            (action for action in reversed(self.actions) if isinstance(action, PlacementAction)), None
+        )
 
 
-def names_of(instances: Iterable[Instance]) -> str:
+def format_instance_names(instances: Iterable[Instance]) -> str:
     """Return the names of instances as a list in a sentence."""
     return ", ".join(map(str, instances))

@@ -8,54 +8,67 @@ from datetime import datetime, timedelta
 from django.db import transaction
 
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.bidding import Bidder, machine_of, won_by
-from deployments.engine.facts import Facts, Unplaced, Won
-from deployments.engine.forecast import forecast, waits_for
-from deployments.engine.observe import observe, predecessors_of
+from deployments.engine.bidding import Bidder, build_machine_facts, build_won_round
+from deployments.engine.facts import DeploymentFacts, RoundFailed, RoundWon
+from deployments.engine.forecast import describe_pending_conditions, forecast_launch_actions
+from deployments.engine.observe import load_deployment_facts, load_predecessor_facts
 from deployments.engine.plan import Action
 from deployments.engine.reconcile import reconcile
-from deployments.engine.subjects import Part
+from deployments.engine.subjects import PartFacts
 from deployments.messages import NextStep, PlannedAction
 from deployments.models import Deployment
-from deployments.placement.bids.services.rounds import changes_parts
-from deployments.placement.plan.services import Trial
-from deployments.rules.versions import outline
-from deployments.spec.ensemble import levels
+from deployments.placement.bids.services.rounds import can_change_parts
+from deployments.placement.plan.services import TrialRound
+from deployments.rules.versions import build_desired_allocations
+from deployments.spec.ensemble import compute_start_levels
 from node.peers.selectors.names import SiteNames
 
 
-def launch_of(trial: Trial, now: datetime) -> list[PlannedAction]:
+def preview_launch(trial: TrialRound, now: datetime) -> list[PlannedAction]:
     """Return what the engine would do with the deployment and the bids of a trial."""
     deployment = trial.deployment
-    facts = Facts(
+    facts = DeploymentFacts(
         id=deployment.pk,
-        version=outline(trial.ensemble),
-        predecessors=predecessors_of(deployment),
+        version=build_desired_allocations(trial.ensemble),
+        predecessors=load_predecessor_facts(deployment),
         changed_at=now,
         begun_at=now,
         deadline_at=now + timedelta(seconds=NUMBERS.deployment_deadline_s),
         queue_wanted=deployment.queue_wanted,
         forbidden=trial.forbidden,
     )
-    bids: Won | Unplaced = won_by(trial.providers)
+    bids: RoundWon | RoundFailed = build_won_round(trial.providers)
     if trial.missing:
-        bids = Bidder(deployment).unplaced(facts, trial.ensemble, trial.missing, trial.lines, now)
-    standbys = {name: [machine_of(one.node) for one in found] for name, found in trial.standbys.items()}
-    nodes = [*trial.providers.values(), *(one.node for found in trial.standbys.values() for one in found)]
+        bids = Bidder(deployment).assess_failed_round(facts, trial.ensemble, trial.missing, trial.lines, now)
+    standbys = {
+        name: [build_machine_facts(bid.node) for bid in standby_bids]
+        for name, standby_bids in trial.standbys.items()
+    }
+    nodes = [
+        *trial.providers.values(),
+        *(bid.node for standby_bids in trial.standbys.values() for bid in standby_bids),
+    ]
     names = SiteNames()
     sites = {
-        site: Part(site=site, name=names.name(site), whole=not changes_parts(site), heard_at=now)
+        site: PartFacts(site=site, name=names.name(site), whole=not can_change_parts(site), heard_at=now)
         for site in {node.site for node in nodes} - {""}
     }
-    return _shown(forecast(facts, bids, standbys, levels(trial.ensemble), sites, now))
+    return _serialize_actions(
+        forecast_launch_actions(facts, bids, standbys, compute_start_levels(trial.ensemble), sites, now)
+    )
 
 
-def next_step_of(deployment: Deployment, now: datetime) -> NextStep:
+def preview_next_step(deployment: Deployment, now: datetime) -> NextStep:
     """Return the actions of the engine's next step, and what it then waits for."""
-    with transaction.atomic():  # `observe` locks the rows of lost nodes
-        plan = reconcile(observe(deployment, now), now)
-    return NextStep(actions=_shown(plan.actions), waits_for=list(waits_for(plan.expected, now)))
+    with transaction.atomic():  # `load_deployment_facts` locks the rows of lost nodes
+        plan = reconcile(load_deployment_facts(deployment, now), now)
+    return NextStep(
+        actions=_serialize_actions(plan.actions),
+        waits_for=list(describe_pending_conditions(plan.expected, now)),
+    )
 
 
-def _shown(actions: Iterable[Action]) -> list[PlannedAction]:
-    return [PlannedAction(action=one.verb, subject=one.subject, reason=one.reason) for one in actions]
+def _serialize_actions(actions: Iterable[Action]) -> list[PlannedAction]:
+    return [
+        PlannedAction(action=action.verb, subject=action.subject, reason=action.reason) for action in actions
+    ]

@@ -1,6 +1,6 @@
 """A provider takes what an orchestrator wants of it as the wishes of its job, and reconciles that like any deployment.
 
-Releases since 0.3 send the whole wanted part (`part_accept`). Earlier ones commit and start a part in two messages.
+Releases since 0.3 send the whole wanted part (`accept_part_request`). Earlier ones commit and start a part in two messages.
 """
 
 from __future__ import annotations
@@ -13,102 +13,118 @@ from django.db.models import F, QuerySet
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.subnet.provider import plan_accept
+from deployments.access.subnet.provider import accept_network_plan
 from deployments.engine import admission, instances
-from deployments.engine.advance import advance_without_bids, locked
+from deployments.engine.advance import advance_without_bids, lock_deployment
 from deployments.lifecycle.allocation.services.checkpoints import clear_interruption
-from deployments.lifecycle.allocation.services.lifecycle import allocations_stop
+from deployments.lifecycle.allocation.services.lifecycle import request_instances_stop
 from deployments.models import Allocation, Deployment, Job
-from deployments.placement.services.commit import lock_for_commits, promise_again
-from deployments.remote.messages import AllocateRequest, CommitRequest, PartOf, PartRequest, WantedInstance
-from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
+from deployments.placement.services.commit import extend_commits, lock_for_commits
+from deployments.remote.messages import (
+    AllocateRequest,
+    CommitRequest,
+    PartHeader,
+    PartRequest,
+    WantedInstance,
+)
+from deployments.remote.rules.desired_state import (
+    DESIRED_ORDER,
+    merge_received_desired,
+    needs_another_attempt,
+)
 from deployments.remote.services import jobs
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
-from deployments.services.stop import stop_ask
-from deployments.services.timeline import record
-from deployments.spec.ensemble import parse_document
+from deployments.services.stop import request_deployment_stop
+from deployments.services.timeline import record_timeline_event
+from deployments.spec.ensemble import parse_ensemble_document
 
 
-def part_accept(invoker: Identity, asked: PartRequest, now: datetime) -> Deployment:
+def accept_part_request(invoker: Identity, request: PartRequest, now: datetime) -> Deployment:
     """Make a job what its orchestrator wants. A message of a generation that it has reached changes nothing.
 
     Raise Refusal, and change nothing, if a new instance cannot be committed. An instance that cannot start again fails.
     """
-    ensemble = parse_document(asked.ensemble).required() if asked.ensemble else None
+    ensemble = parse_ensemble_document(request.ensemble).require_ensemble() if request.ensemble else None
     with transaction.atomic():
-        deployment, job = _known(invoker, asked)
-        if deployment is not None and job is not None and asked.generation <= job.generation:
+        deployment, job = _lock_existing_job(invoker, request)
+        if deployment is not None and job is not None and request.generation <= job.generation:
             return deployment
         # A job that this site deletes counts as gone, although a worker has yet to take its rows away.
-        had: set[tuple[str, int]] = set()
+        existing: set[tuple[str, int]] = set()
         if deployment is not None and not deployment.delete_wanted:
-            had = _take_wishes(invoker, deployment, asked, now)
+            existing = _apply_desired_states(invoker, deployment, request, now)
         rounds: dict[int, list[WantedInstance]] = {}
-        for one in asked.instances:
-            if one.desired is Desired.HOLD and one.key not in had:
-                rounds.setdefault(one.round, []).append(one)
+        for instance in request.instances:
+            if instance.desired is Desired.HOLD and instance.key not in existing:
+                rounds.setdefault(instance.round, []).append(instance)
         for number in sorted(rounds):
-            deployment = admission.admit(invoker, deployment, asked, ensemble, number, rounds[number], now)
+            deployment = admission.admit_new_instances(
+                invoker, deployment, request, ensemble, number, rounds[number], now
+            )
         if deployment is None or deployment.delete_wanted:
-            raise jobs.not_found(asked.ensemble_id)
+            raise jobs.build_job_not_found_refusal(request.ensemble_id)
         Job.objects.filter(pk=deployment.pk).update(
-            epoch=asked.epoch,
-            generation=asked.generation,
+            epoch=request.epoch,
+            generation=request.generation,
             over=False,
-            person_name=asked.person_name or ("" if rounds else F("person_name")),
+            person_name=request.person_name or ("" if rounds else F("person_name")),
         )
-        if deployment.completed_at is None and all(one.desired in states.UNWANTED for one in asked.instances):
-            stop_ask(deployment, f"ended by {invoker}")
+        if deployment.completed_at is None and all(
+            instance.desired in states.UNWANTED for instance in request.instances
+        ):
+            request_deployment_stop(deployment, f"ended by {invoker}")
             deployment.desired = Desired.STOP
-        if asked.asleep or deployment.asleep_at:
+        if request.asleep or deployment.asleep_at:
             # A job whose wake this site has refused has ended without a stop.
-            rests = deployment.stopping or deployment.completed_at is not None
-            deployment.asleep_at = now if asked.asleep and rests else None
+            is_stopped = deployment.stopping or deployment.completed_at is not None
+            deployment.asleep_at = now if request.asleep and is_stopped else None
             deployment.save(update_fields=["asleep_at"])
         advance_without_bids(deployment)
-        plan_accept(deployment, asked.network, now)
+        accept_network_plan(deployment, request.network, now)
     return deployment
 
 
-def job_commit(invoker: Identity, asked: CommitRequest, now: datetime) -> Deployment:
+def commit_legacy_job(invoker: Identity, request: CommitRequest, now: datetime) -> Deployment:
     """Commit what was bid as a whole job; a repeated request changes nothing."""
-    ensemble = parse_document(asked.ensemble).required()
-    if set(ensemble.nodes) != set(asked.nodes):
+    ensemble = parse_ensemble_document(request.ensemble).require_ensemble()
+    if set(ensemble.nodes) != set(request.nodes):
         raise Refusal(
             "invalid_request", "Nodes does not have the same names as the ensemble's nodes", status=400
         )
     with transaction.atomic():
-        deployment, job = _known(invoker, asked)
-        if deployment is not None and job is not None and job.epoch == asked.epoch:
+        deployment, job = _lock_existing_job(invoker, request)
+        if deployment is not None and job is not None and job.epoch == request.epoch:
             if deployment.status in states.TERMINAL or deployment.stopping:
-                raise jobs.stale(asked.epoch, job.epoch)
+                raise jobs.build_stale_epoch_refusal(request.epoch, job.epoch)
             return deployment
         held = [
             WantedInstance(
                 name=name,
-                round=asked.epoch,
-                peer=asked.nodes[node.name],
+                round=request.epoch,
+                peer=request.nodes[node.name],
                 desired=Desired.HOLD,
-                attempts=asked.attempts.get(name, 0),
+                attempts=request.attempts.get(name, 0),
             )
             for node in ensemble.nodes.values()
             for name in node.allocations
         ]
         if deployment is not None:
             deployment.instances.update(desired=Desired.RETIRE)
-        deployment = admission.admit(invoker, deployment, asked, ensemble, asked.nonce, held, now)
-        Job.objects.filter(pk=deployment.pk).update(epoch=asked.epoch, generation=0, lease_s=0, over=False)
+        deployment = admission.admit_new_instances(
+            invoker, deployment, request, ensemble, request.nonce, held, now
+        )
+        Job.objects.filter(pk=deployment.pk).update(epoch=request.epoch, generation=0, lease_s=0, over=False)
         advance_without_bids(deployment)
     return deployment
 
 
-def job_allocate(invoker: Identity, asked: AllocateRequest, now: datetime) -> Deployment:
+def start_legacy_job(invoker: Identity, request: AllocateRequest, now: datetime) -> Deployment:
     """Start a job that was committed as a whole; a repeated request changes nothing."""
     with transaction.atomic():
-        deployment, job = jobs.job_of(invoker, asked.ensemble_id, asked.epoch, lock=True)
+        deployment, job = jobs.get_job(invoker, request.ensemble_id, request.epoch, lock=True)
         rows = deployment.instances.filter(round=job.epoch)
         ending = deployment.stopping or deployment.status in states.TERMINAL
         if rows.exclude(execution_id="").exists() or not (
@@ -118,20 +134,20 @@ def job_allocate(invoker: Identity, asked: AllocateRequest, now: datetime) -> De
         if ending or (job.committed_until is not None and job.committed_until < now):
             raise Refusal(
                 "commit_expired",
-                f"the commit for ensemble {asked.ensemble_id[:8]} has expired",
+                f"the commit for ensemble {request.ensemble_id[:8]} has expired",
                 status=409,
                 hint="ask for bids again",
             )
-        promise_again(deployment, list(rows.select_related("node")), now)
-        _take_over(deployment, rows, asked.environment)
-        Job.objects.filter(pk=job.pk).update(lease_s=asked.lease_s, confirmed_at=now)
+        extend_commits(deployment, list(rows.select_related("node")), now)
+        _make_serving(deployment, rows, request.environment)
+        Job.objects.filter(pk=job.pk).update(lease_s=request.lease_s, confirmed_at=now)
         advance_without_bids(deployment)
     return deployment
 
 
-def _known(invoker: Identity, asked: PartOf) -> tuple[Deployment | None, Job | None]:
+def _lock_existing_job(invoker: Identity, request: PartHeader) -> tuple[Deployment | None, Job | None]:
     """Return the locked job of this ensemble, if there is one. Raise Refusal unless the message may change it."""
-    deployment = locked(asked.ensemble_id)
+    deployment = lock_deployment(request.ensemble_id)
     if deployment is None:
         return None, None
     job = Job.objects.filter(pk=deployment.pk, site=invoker.did).first()
@@ -142,97 +158,105 @@ def _known(invoker: Identity, asked: PartOf) -> tuple[Deployment | None, Job | N
             status=409,
             hint="an ensemble's id is made of its orchestrator's peer id and a UUID",
         )
-    if job.epoch > asked.epoch:
-        raise jobs.stale(asked.epoch, job.epoch)
-    if job.epoch < asked.epoch and deployment.status not in states.TERMINAL:
-        raise jobs.ending(job.epoch)  # the answer to its next report ends it
+    if job.epoch > request.epoch:
+        raise jobs.build_stale_epoch_refusal(request.epoch, job.epoch)
+    if job.epoch < request.epoch and deployment.status not in states.TERMINAL:
+        raise jobs.build_job_ending_refusal(job.epoch)  # the answer to its next report ends it
     return deployment, job
 
 
-def _take_wishes(
-    invoker: Identity, deployment: Deployment, asked: PartRequest, now: datetime
+def _apply_desired_states(
+    invoker: Identity, deployment: Deployment, request: PartRequest, now: datetime
 ) -> set[tuple[str, int]]:
     """Give the instances that the job has their wishes; return their names and rounds."""
     rows = {(row.name, row.round): row for row in deployment.instances.select_related("node").defer("spec")}
-    wishes = {one.key: one for one in asked.instances}
+    desired_by_key = {instance.key: instance for instance in request.instances}
     changes: dict[Desired, list[str]] = {}
     leases: dict[bool, list[str]] = {}
-    again: list[Allocation] = []
+    to_restart: list[Allocation] = []
     serving = [
-        row.pk for key, row in rows.items() if key in wishes and wishes[key].current and not row.current
+        row.pk
+        for key, row in rows.items()
+        if key in desired_by_key and desired_by_key[key].current and not row.current
     ]
     for key, row in rows.items():
-        wish, had = wishes.get(key), Desired(row.desired)
-        if desired := wish_taken(had, row.status, wish.desired if wish else None):
+        wanted, previous = desired_by_key.get(key), Desired(row.desired)
+        if desired := merge_received_desired(previous, row.status, wanted.desired if wanted else None):
             changes.setdefault(desired, []).append(row.pk)
-            if wish and wish.checkpoint and desired is Desired.RUN:
-                Allocation.objects.filter(pk=row.pk).update(checkpoint=wish.checkpoint)
-        elif wish and starts_again(had, row.attempt, wish.desired, wish.desired_attempt):
-            again.append(row)
-        if wish and wish.leased != row.leased:
-            leases.setdefault(wish.leased, []).append(row.pk)
-    if called := [
-        row.pk for key, row in rows.items() if row.spare and key in wishes and not wishes[key].spare
+            if wanted and wanted.checkpoint and desired is Desired.RUN:
+                Allocation.objects.filter(pk=row.pk).update(checkpoint=wanted.checkpoint)
+        elif wanted and needs_another_attempt(previous, row.attempt, wanted.desired, wanted.desired_attempt):
+            to_restart.append(row)
+        if wanted and wanted.leased != row.leased:
+            leases.setdefault(wanted.leased, []).append(row.pk)
+    if activated := [
+        row.pk
+        for key, row in rows.items()
+        if row.spare and key in desired_by_key and not desired_by_key[key].spare
     ]:
-        Allocation.objects.filter(pk__in=called).update(spare=False)
-    if len(changes) + bool(again) + (not wishes.keys() <= rows.keys()) > 1:
+        Allocation.objects.filter(pk__in=activated).update(spare=False)
+    if len(changes) + bool(to_restart) + (not desired_by_key.keys() <= rows.keys()) > 1:
         lock_for_commits([deployment])
     for leased, keys in leases.items():
         Allocation.objects.filter(pk__in=keys).update(leased=leased)
-    for desired in (one for one in reversed(ORDER) if one in changes):
+    for desired in (state for state in reversed(DESIRED_ORDER) if state in changes):
         changed = Allocation.objects.filter(pk__in=changes[desired])
         if desired in states.UNWANTED:
-            allocations_stop(changed, desired, f"asked for by {invoker}")
+            request_instances_stop(changed, desired, f"asked for by {invoker}")
         elif desired is Desired.RUN:
-            admission.refuse_early(listed := list(changed.select_related("node")))
-            promise_again(deployment, listed, now)
-            instances.run_beside(deployment, changed)
-            instances.give_environment(changed.filter(execution_id=""), asked.environment)
+            admission.require_lenders_retired(starting := list(changed.select_related("node")))
+            extend_commits(deployment, starting, now)
+            instances.run_beside_predecessors(deployment, changed)
+            instances.inject_environment(changed.filter(execution_id=""), request.environment)
         else:
-            promise_again(deployment, list(changed.select_related("node")), now)
-            instances.prepare(changed)
+            extend_commits(deployment, list(changed.select_related("node")), now)
+            instances.request_preparation(changed)
     if serving:
-        taking = Allocation.objects.filter(pk__in=serving, desired=Desired.RUN)
-        instances.switch_over(deployment, taking)
+        taking_over = Allocation.objects.filter(pk__in=serving, desired=Desired.RUN)
+        instances.switch_over(deployment, taking_over)
     if Desired.RETIRE in changes:
-        admission.recount(deployment)
-    _again(invoker, deployment, asked, again, now)
+        admission.recompute_job_demand(deployment)
+    _restart_instances(invoker, deployment, request, to_restart, now)
     # Only a message that starts something gives a lease: see `deployments.remote.rules.leases`.
-    if again or changes.keys() & states.WANTED:
-        Job.objects.filter(pk=deployment.pk).update(confirmed_at=now, lease_s=asked.lease_s)
+    if to_restart or changes.keys() & states.WANTED:
+        Job.objects.filter(pk=deployment.pk).update(confirmed_at=now, lease_s=request.lease_s)
     return set(rows)
 
 
-def _take_over(deployment: Deployment, rows: QuerySet[Allocation], environment: Mapping[str, str]) -> None:
+def _make_serving(deployment: Deployment, rows: QuerySet[Allocation], environment: Mapping[str, str]) -> None:
     if rows.filter(current=False).exists():
         instances.switch_over(deployment, rows)
     else:
-        instances.serve(rows)
-    instances.give_environment(rows.filter(execution_id=""), environment)
+        instances.mark_serving(rows)
+    instances.inject_environment(rows.filter(execution_id=""), environment)
 
 
-def _again(
-    invoker: Identity, deployment: Deployment, asked: PartRequest, rows: Sequence[Allocation], now: datetime
+def _restart_instances(
+    invoker: Identity, deployment: Deployment, request: PartRequest, rows: Sequence[Allocation], now: datetime
 ) -> None:
     """Ask for the next attempts. The attempt of an ended instance fails if that gets no room."""
     if rows and deployment.stopping and deployment.completed_at is None:
-        raise jobs.ending(asked.epoch)
+        raise jobs.build_job_ending_refusal(request.epoch)
     for row in rows:
         if row.status not in ALLOCATION_TERMINAL and row.execution_id:
-            instances.again(deployment, row, f"asked for by {invoker}", now)
+            instances.request_next_attempt(deployment, row, f"asked for by {invoker}", now)
     ended = [row for row in rows if row.status in ALLOCATION_TERMINAL]
     if not ended:
         return
-    admission.go_on(deployment, asked, now)
+    admission.continue_job(deployment, request, now)
     chosen = Allocation.objects.filter(pk__in=[row.pk for row in ended])
     # The wish to run may have been overtaken by the one to stop.
-    _take_over(deployment, chosen, asked.environment)
+    _make_serving(deployment, chosen, request.environment)
     clear_interruption(chosen)
     try:
         with transaction.atomic():
-            admission.readmit(invoker, deployment, asked, list(chosen.select_related("node")), now)
+            admission.readmit_ended_instances(
+                invoker, deployment, request, list(chosen.select_related("node")), now
+            )
     except Refusal as refusal:
         failed = Allocation.Status.FAILED
         chosen.update(attempt=F("attempt") + 1, status=failed, reason=Cause.REFUSED, detail=refusal.detail)
         names = ", ".join(map(str, ended))
-        record(deployment, EventKind.ALLOCATION, f"{names} cannot start again: {refusal.detail}"[:1000])
+        record_timeline_event(
+            deployment, EventKind.ALLOCATION, f"{names} cannot start again: {refusal.detail}"[:1000]
+        )

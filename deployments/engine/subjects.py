@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from uuid import UUID
 
-from deployments.engine.rules.phases import ACTIVE, LIVE, NEW, RETIRED, Phase, phase_of
-from deployments.lifecycle.allocation.rules.health import ready
-from deployments.rules.reasons import Line
+from deployments.engine.rules.phases import ACTIVE, LIVE, NEW, RETIRED, Phase, derive_phase
+from deployments.lifecycle.allocation.rules.health import is_ready_for_dependents
+from deployments.rules.reasons import ReasonLine
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
-    GOING_BACK,
+    ROLLBACK_STATES,
     AllocationStatus,
     Desired,
     HealthState,
@@ -22,13 +22,13 @@ from deployments.rules.states import (
     UpdateState,
     is_paused,
 )
-from deployments.rules.versions import Wanted
+from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import HEALTHY, STARTED
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Machine:
-    """A node that has instances. Only a node of this site is ever lost, offline or reclaimed here; see `Part`."""
+class MachineFacts:
+    """A node that has instances. Only a node of this site is ever lost, offline or reclaimed here; see `PartFacts`."""
 
     id: UUID
     name: str
@@ -52,7 +52,7 @@ class Instance:
     key: str
     name: str
     node: str  # its ensemble node
-    machine: Machine
+    machine: MachineFacts
     round: int  # the bidding round that placed it
     hash: str  # of what it runs
     level: int = 0
@@ -94,7 +94,9 @@ class Instance:
     def __post_init__(self) -> None:
         ended, again = self.status in ALLOCATION_TERMINAL, self.desired_attempt > self.attempt
         object.__setattr__(
-            self, "phase", phase_of(self.desired, ended=ended, current=self.current, again=again)
+            self,
+            "phase",
+            derive_phase(self.desired, ended=ended, current=self.current, restart_requested=again),
         )
 
     def __str__(self) -> str:
@@ -147,17 +149,17 @@ class Instance:
     @property
     def ready(self) -> bool:
         """Whether what depends on it may start."""
-        return ready(self.status, self.health, self.awaited_to_end)
+        return is_ready_for_dependents(self.status, self.health, self.awaited_to_end)
 
-    def meets(self, condition: str | None) -> bool:
+    def meets_condition(self, condition: str | None) -> bool:
         """Say whether an allocation may start that waits for this condition, or without one until it is ready."""
         if condition == STARTED:
             return self.status is not AllocationStatus.PENDING
-        return ready(self.status, self.health, self.awaited_to_end and condition != HEALTHY)
+        return is_ready_for_dependents(self.status, self.health, self.awaited_to_end and condition != HEALTHY)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Part:
+class PartFacts:
     """The orchestrator's view of another site that has, or had, instances of the deployment."""
 
     site: str
@@ -177,12 +179,12 @@ class Part:
     tries: int = 0
     trouble: str = ""
     refusal: str = ""  # why the site did not keep its last bid
-    refusal_lines: tuple[Line, ...] = ()
+    refusal_lines: tuple[ReasonLine, ...] = ()
     abandoned: str = ""  # why there is no point in waiting for the site once it is lost
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Job:
+class JobFacts:
     """The provider's view of the site that orchestrates the deployment."""
 
     whole: bool = False
@@ -209,10 +211,10 @@ class Predecessor:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Move:
+class MoveFacts:
     """The ensemble nodes that an update takes to other machines, and how far their volumes are."""
 
-    origins: Mapping[str, Machine]
+    origins: Mapping[str, MachineFacts]
     by_notice: bool = False
     ran_elsewhere: bool = (
         False  # a new instance was told to run, so the newest data is no longer at its origin
@@ -224,12 +226,12 @@ class Move:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Update:
+class UpdateFacts:
     """The update that is under way."""
 
     number: int  # of its version
     previous: int
-    other: Mapping[str, Wanted]  # that one of both versions which is not the wanted one
+    other: Mapping[str, DesiredAllocation]  # that one of both versions which is not the wanted one
     state: UpdateState = UpdateState.ROLLING
     round: int  # the instances of later rounds are on trial
     canary: int = 0
@@ -237,9 +239,9 @@ class Update:
     patience_s: float
     changed_at: datetime
     reason: str = ""
-    move: Move | None = None
+    move: MoveFacts | None = None
 
     @property
     def back(self) -> bool:
         """Whether it goes back."""
-        return self.state in GOING_BACK
+        return self.state in ROLLBACK_STATES

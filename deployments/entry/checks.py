@@ -4,32 +4,32 @@ from __future__ import annotations
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.exec.selectors import AllocationEnded, find_stop_reason
+from deployments.access.exec.selectors import AllocationEndedError, find_stop_reason
 from deployments.access.exec.services import EXEC
-from deployments.access.sharing.checks import allocation_refused
+from deployments.access.sharing.checks import find_allocation_refusal
 from deployments.models import Allocation, ExecSession, SshLogin
 from deployments.rules import states
 from deployments.rules.browsing import CHANGING
-from deployments.rules.paths import path_at
-from deployments.storage.volume.remote.selectors import stored_refused
-from deployments.storage.volume.selectors import volume_refused
+from deployments.rules.paths import build_allocation_path
+from deployments.storage.volume.remote.selectors import find_hosted_volume_refusal
+from deployments.storage.volume.selectors import find_volume_refusal
 from node.peers.exclusions import describe_block
 
 
-def exec_refused(identity: Identity, session: ExecSession) -> Refusal | None:
+def find_exec_refusal(identity: Identity, session: ExecSession) -> Refusal | None:
     """Return why the session may not continue, or None."""
     allocation = session.allocation
     if allocation is None:
-        refused = stored_refused if session.source == "peer" else volume_refused
+        refused = find_hosted_volume_refusal if session.source == "peer" else find_volume_refusal
         return refused(identity, session.volume_id or 0)
-    path = path_at(allocation.deployment_id, "exec") if session.source == "peer" else EXEC
-    if refusal := allocation_refused(identity, allocation.pk, path):
+    path = build_allocation_path(allocation.deployment_id, "exec") if session.source == "peer" else EXEC
+    if refusal := find_allocation_refusal(identity, allocation.pk, path):
         return refusal
     reads = session.files and session.files not in CHANGING
     allowed = (Allocation.Status.RUNNING, *(states.ALLOCATION_TERMINAL if reads else ()))
     same = Allocation.objects.filter(pk=allocation.pk, status__in=allowed, execution_id=session.execution_id)
     if not same.exists():
-        return AllocationEnded(find_stop_reason(session))
+        return AllocationEndedError(find_stop_reason(session))
     return None
 
 
@@ -38,5 +38,5 @@ def is_ssh_login_revoked(login: SshLogin) -> bool:
     unrevoked = SshLogin.objects.filter(pk=login.pk, revoked=False).exclude(owner__user__is_active=False)
     if not unrevoked.exists() or (login.from_peer and describe_block(login.owner.did)):
         return True
-    path = path_at(login.allocation.deployment_id, "exec") if login.from_peer else EXEC
-    return allocation_refused(login.owner, login.allocation_id, path) is not None
+    path = build_allocation_path(login.allocation.deployment_id, "exec") if login.from_peer else EXEC
+    return find_allocation_refusal(login.owner, login.allocation_id, path) is not None

@@ -1,9 +1,9 @@
 """The rows of this room, a module for each topic. All other code imports them from here."""
 
 from deployments.models.allocation import (
-    BEGUN,
     PAUSED_INSTANCE,
     RESTARTING,
+    START_REQUESTED,
     STOPPING,
     Allocation,
     AllocationAttempt,
@@ -17,15 +17,15 @@ from deployments.models.clients import SubnetClient
 from deployments.models.consent import AcceptedSite, LendingPause, OwnMachinesRule
 from deployments.models.cost import Budget, Charge, Contract, PriceLimit, Statement
 from deployments.models.deployment import (
+    ARRAY_SERIES_PREFIX,
     ASLEEP,
-    DOCUMENTS,
     EXPECTED_TO_RUN,
     HOLDS_NAME,
     IN_SERVICE,
+    LIST_DEFERRED_FIELDS,
     LOCK_ORDER,
-    OF_ARRAY,
     PAUSED,
-    UNLISTED,
+    RELATED_DEFERRED_FIELDS,
     Deployment,
     DeploymentEvent,
 )
@@ -45,7 +45,7 @@ from deployments.models.vm import VmImage
 
 __all__ = [
     "ASLEEP",
-    "DOCUMENTS",
+    "RELATED_DEFERRED_FIELDS",
     "EXPECTED_TO_RUN",
     "HOLDS_NAME",
     "PAUSED",
@@ -54,13 +54,13 @@ __all__ = [
     "DatasetCopy",
     "DatasetVersion",
     "Wait",
-    "BEGUN",
+    "START_REQUESTED",
     "LOCK_ORDER",
-    "OF_ARRAY",
+    "ARRAY_SERIES_PREFIX",
     "RESTARTING",
     "STOPPING",
     "PAUSED_INSTANCE",
-    "UNLISTED",
+    "LIST_DEFERRED_FIELDS",
     "AcceptedSite",
     "Access",
     "Allocation",

@@ -12,7 +12,7 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from deployments.rules import states
-from deployments.rules.failures import Cause, explain
+from deployments.rules.failures import Cause, describe_cause
 from deployments.rules.ports import PortBinding
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
 from deployments.spec.ensemble.model import AllocationSpec
@@ -25,7 +25,7 @@ from node.volume.person_keys import build_keeper_id
 # The attempt that runs has to end: for good, or for the next one.
 STOPPING = Q(desired__in=sorted(UNWANTED)) | Q(desired_attempt__gt=F("attempt"))
 # Its node was told to run it. One that never began still has the count of the attempts before it.
-BEGUN = ~Q(execution_id="") | Q(started_at__isnull=False)
+START_REQUESTED = ~Q(execution_id="") | Q(started_at__isnull=False)
 SERVING_OR_SPARE = Q(current=True) | Q(spare=True, desired__in=[Desired.HOLD, Desired.STANDBY])
 # It is on its way from one attempt to the next.
 RESTARTING = Q(desired=Desired.RUN) & (Q(desired_attempt__gt=F("attempt")) | Q(restart_at__isnull=False))
@@ -159,7 +159,7 @@ class Allocation(Recorded):
         help_text="The size of the ended execution, while it stays for results that were not stored.",
     )
     desired = models.CharField(
-        max_length=7, default=Desired.RUN.value, choices=[(one.value, one.value) for one in Desired]
+        max_length=7, default=Desired.RUN.value, choices=[(choice.value, choice.value) for choice in Desired]
     )
     desired_attempt = models.PositiveIntegerField(
         default=0, help_text="Above `attempt`: it is to start again."
@@ -194,7 +194,9 @@ class Allocation(Recorded):
         default=False, help_text="Its site ends it without word of the orchestrator."
     )
     generation = models.BigIntegerField(default=0, help_text="That of its part when its wish last changed.")
-    status = models.CharField(max_length=10, choices=states.choices_of(Status), default=Status.PENDING.value)
+    status = models.CharField(
+        max_length=10, choices=states.build_enum_choices(Status), default=Status.PENDING.value
+    )
     prepared_at = models.DateTimeField(
         null=True, blank=True, editable=False, help_text="Since then it has its image, files and secrets."
     )
@@ -296,7 +298,7 @@ class Allocation(Recorded):
         return self.replaces_id and to_instance_id(self.replaces_id)
 
     @property
-    def declared(self) -> AllocationSpec:
+    def parsed_spec(self) -> AllocationSpec:
         """Its `spec`, parsed. The node has added addresses of others and unnamed volumes to its version's."""
         return AllocationSpec.load(self.spec, name=self.name)
 
@@ -304,7 +306,7 @@ class Allocation(Recorded):
     def workload(self) -> Workload:
         """The workload in its `spec`."""
         execution = self.spec["execution"]
-        return Workload.of(execution["params"], execution["type"])
+        return Workload.from_params(execution["params"], execution["type"])
 
     @property
     def resources(self) -> Resources:
@@ -349,14 +351,14 @@ class Allocation(Recorded):
         return self.desired_why if self.restarting else ""
 
     @property
-    def keeper(self) -> str:
+    def storage_owner_key(self) -> str:
         """For whom the node keeps its files and images: its owner, or one person of the site that owns it."""
         return build_keeper_id(self.owner.did, self.deployment.person)
 
     @property
     def why(self) -> str:
         """The cause of its end in words."""
-        return explain(self.reason, self.detail)
+        return describe_cause(self.reason, self.detail)
 
     @property
     def why_replaced(self) -> str:

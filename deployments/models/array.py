@@ -7,8 +7,8 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from deployments.models.deployment import OF_ARRAY, Deployment
-from deployments.rules.states import ArrayState, TaskState, choices_of
+from deployments.models.deployment import ARRAY_SERIES_PREFIX, Deployment
+from deployments.rules.states import ArrayState, TaskState, build_enum_choices
 from node.models import Node
 
 
@@ -38,7 +38,9 @@ class Array(Recorded):
     )
     orchestrator = models.ForeignKey(Node, on_delete=models.PROTECT, related_name="+")
     name = models.CharField(max_length=200)
-    state = models.CharField(max_length=9, choices=choices_of(ArrayState), default=ArrayState.RUNNING.value)
+    state = models.CharField(
+        max_length=9, choices=build_enum_choices(ArrayState), default=ArrayState.RUNNING.value
+    )
     reason = models.TextField(blank=True, help_text="Why no further task starts now, or why it was given up.")
     stopping = models.BooleanField(default=False, help_text="Somebody has cancelled it.")
     at_once = models.PositiveIntegerField(default=0, help_text="The most tasks that run at once; 0: any.")
@@ -84,7 +86,7 @@ class Array(Recorded):
     @property
     def series(self) -> str:
         """The mark of the deployments of its tasks."""
-        return f"{OF_ARRAY}{self.id}"
+        return f"{ARRAY_SERIES_PREFIX}{self.id}"
 
     @property
     def waiting(self) -> int:
@@ -105,7 +107,9 @@ class ArrayTask(models.Model):
 
     array = models.ForeignKey(Array, on_delete=models.CASCADE, related_name="tasks", db_index=False)
     index = models.PositiveIntegerField()
-    state = models.CharField(max_length=9, choices=choices_of(TaskState), default=TaskState.WAITING.value)
+    state = models.CharField(
+        max_length=9, choices=build_enum_choices(TaskState), default=TaskState.WAITING.value
+    )
     deployment = models.OneToOneField(
         Deployment,
         null=True,

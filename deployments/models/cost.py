@@ -14,8 +14,8 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from deployments.billing.cost.rules.amounts import ChargeKind
-from deployments.billing.cost.rules.contract import SignedContract, short
-from deployments.billing.cost.rules.spans import OPEN, Span, moment
+from deployments.billing.cost.rules.contract import SignedContract, shorten_contract_did
+from deployments.billing.cost.rules.spans import OPEN, Span, from_epoch_second
 from deployments.billing.cost.rules.statement import SignedStatement, StatementState
 
 
@@ -64,7 +64,7 @@ class Between(models.Model):
 class Charge(Between):
     """A span of the meter, at one price. It has copies of all names, because it outlives its deployment."""
 
-    kind = models.CharField(max_length=10, choices=[(one.value, one.value) for one in ChargeKind])
+    kind = models.CharField(max_length=10, choices=[(choice.value, choice.value) for choice in ChargeKind])
     subject = models.CharField(
         max_length=160, blank=True, help_text="Id of the deployment, or name of the volume."
     )
@@ -107,7 +107,7 @@ class Charge(Between):
         ]
 
     def __str__(self) -> str:
-        return f"{self.kind} {self.name} from {moment(self.start):%Y-%m-%d %H:%M:%S}"
+        return f"{self.kind} {self.name} from {from_epoch_second(self.start):%Y-%m-%d %H:%M:%S}"
 
     @property
     def span(self) -> Span:
@@ -145,7 +145,7 @@ class Contract(Recorded, Exchanged):
         ordering = ["-created_at", "did"]
 
     def __str__(self) -> str:
-        return f"contract {short(self.did)}"
+        return f"contract {shorten_contract_did(self.did)}"
 
     @cached_property
     def paper(self) -> SignedContract:
@@ -167,7 +167,7 @@ class Statement(Recorded, Exchanged):
     standing = models.CharField(
         max_length=11,
         default=StatementState.DUE.value,
-        choices=[(one.value, one.value) for one in StatementState],
+        choices=[(choice.value, choice.value) for choice in StatementState],
     )
     seconds = models.BigIntegerField(default=0, help_text="The time of all instances.")
     totals = models.JSONField(default=list, blank=True, help_text="The money that is due.")

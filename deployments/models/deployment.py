@@ -25,13 +25,13 @@ from node.pages.rules.states import derive_display_state
 from node.volume.person_keys import KEY_LENGTH
 
 # Long columns that no list of deployments shows; the queries of lists leave them out.
-UNLISTED = ("reasons",)
+LIST_DEFERRED_FIELDS = ("reasons",)
 # The same for lists of what belongs to deployments.
-DOCUMENTS = (*UNLISTED, "demand")
+RELATED_DEFERRED_FIELDS = (*LIST_DEFERRED_FIELDS, "demand")
 # Whoever locks several deployments does so in this order. A successor comes before its predecessors.
 LOCK_ORDER = ("-created_at", "pk")
 # The beginning of `Deployment.series` for the tasks of an array, and for the runs of a schedule.
-OF_ARRAY, OF_SCHEDULE = "array:", "schedule:"
+ARRAY_SERIES_PREFIX, SCHEDULE_SERIES_PREFIX = "array:", "schedule:"
 # Inside an OR, SQLite uses the index for a comparison, and reads all rows for IS NOT NULL.
 ASLEEP = models.Q(asleep_at__gt=datetime.fromtimestamp(0, UTC))
 OFF_HOURS = models.Q(off_hours_at__gt=datetime.fromtimestamp(0, UTC))
@@ -93,7 +93,7 @@ class Deployment(Recorded):
         max_length=8,
         default="any",
         db_default="any",
-        choices=[(one, one) for one in ("any", "accepted", "own")],
+        choices=[(choice, choice) for choice in ("any", "accepted", "own")],
         help_text="Whose machines it may use: those of any site, of sites that its owner accepts, or this site's own.",
     )
     orchestrator = models.ForeignKey(Node, on_delete=models.PROTECT, related_name="orchestrated")
@@ -113,12 +113,12 @@ class Deployment(Recorded):
         max_length=200, help_text="The name that people see; from metadata.name or the allocations."
     )
     status = models.CharField(
-        max_length=12, choices=states.choices_of(Status), default=Status.PREPARING.value
+        max_length=12, choices=states.build_enum_choices(Status), default=Status.PREPARING.value
     )
     outcome = models.CharField(
         max_length=11,
         blank=True,
-        choices=[(one.value, one.value) for one in Outcome],
+        choices=[(choice.value, choice.value) for choice in Outcome],
         help_text="How it has ended; empty while it has not. `unconfirmed`: who runs a part could not be told yet.",
     )
     reason = models.TextField(blank=True, help_text="Why it failed or is where it is.")
@@ -150,7 +150,7 @@ class Deployment(Recorded):
     desired = models.CharField(
         max_length=4,
         default=Desired.RUN.value,
-        choices=[(one.value, one.value) for one in (Desired.RUN, Desired.STOP)],
+        choices=[(choice.value, choice.value) for choice in (Desired.RUN, Desired.STOP)],
     )
     failure = models.TextField(blank=True, help_text="Why it ends as Failed once everything is stopped.")
     unreconciled = models.BooleanField(
@@ -209,7 +209,7 @@ class Deployment(Recorded):
     copies = models.JSONField(
         null=True, blank=True, editable=False, help_text="The wanted copies of services with `autoscale`."
     )
-    # The span in which the row was created (`deployments/tracing.py`); empty while traces are off.
+    # The span in which the row was created (`deployments/monitoring/tracing.py`); empty while traces are off.
     trace = models.CharField(max_length=TRACEPARENT_LENGTH, default=carried, blank=True, editable=False)
     created_at = models.DateTimeField(default=timezone.now, editable=False)
     updated_at = models.DateTimeField(default=timezone.now, editable=False)
@@ -336,12 +336,16 @@ class Deployment(Recorded):
     @property
     def is_array_task(self) -> bool:
         """Whether it is one try of a task of an array."""
-        return self.series.startswith(OF_ARRAY)
+        return self.series.startswith(ARRAY_SERIES_PREFIX)
 
     @property
     def run_of(self) -> str:
         """The id of the schedule of which it is a run; empty if it is none."""
-        return self.series.removeprefix(OF_SCHEDULE) if self.series.startswith(OF_SCHEDULE) else ""
+        return (
+            self.series.removeprefix(SCHEDULE_SERIES_PREFIX)
+            if self.series.startswith(SCHEDULE_SERIES_PREFIX)
+            else ""
+        )
 
     @property
     def stopping(self) -> bool:

@@ -10,8 +10,8 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from deployments.models.deployment import OF_SCHEDULE
-from deployments.rules.states import RunState, choices_of
+from deployments.models.deployment import SCHEDULE_SERIES_PREFIX
+from deployments.rules.states import RunState, build_enum_choices
 from deployments.spec.ensemble.model import IfMissed, IfRunning, Timing
 
 
@@ -83,8 +83,12 @@ class Schedule(Recorded):
     )
     when = models.CharField(max_length=200, help_text="A cron line or an interval; for a service, its hours.")
     time_zone = models.CharField(max_length=64, default="UTC")
-    if_running = models.CharField(max_length=8, choices=choices_of(IfRunning), default=IfRunning.SKIP.value)
-    if_missed = models.CharField(max_length=8, choices=choices_of(IfMissed), default=IfMissed.ONCE.value)
+    if_running = models.CharField(
+        max_length=8, choices=build_enum_choices(IfRunning), default=IfRunning.SKIP.value
+    )
+    if_missed = models.CharField(
+        max_length=8, choices=build_enum_choices(IfMissed), default=IfMissed.ONCE.value
+    )
     paused = models.BooleanField(default=False)
     next_at = models.DateTimeField(db_index=True, help_text="The first time that has no run yet.")
     reckoned_at = models.DateTimeField(help_text="When that was worked out. It shows a clock that went back.")
@@ -123,7 +127,7 @@ class Schedule(Recorded):
     @property
     def series(self) -> str:
         """The value of `Deployment.series` in its runs."""
-        return f"{OF_SCHEDULE}{self.pk}"
+        return f"{SCHEDULE_SERIES_PREFIX}{self.pk}"
 
     @property
     def timing(self) -> Timing:
@@ -147,7 +151,9 @@ class ScheduleRun(models.Model):
     asked_by = models.CharField(
         max_length=200, blank=True, help_text='The person who chose "Run now"; empty: the clock.'
     )
-    state = models.CharField(max_length=8, choices=choices_of(RunState), default=RunState.WAITING.value)
+    state = models.CharField(
+        max_length=8, choices=build_enum_choices(RunState), default=RunState.WAITING.value
+    )
     reason = models.TextField(blank=True, help_text="Why it waits, or has no deployment.")
     not_before = models.DateTimeField(null=True, blank=True, help_text="It waits at least until then.")
     deployment = models.ForeignKey(

@@ -25,7 +25,7 @@ class Part(Leased):
     whole = models.BooleanField(default=False, help_text="The site runs a release that cannot change a part.")
     state = models.CharField(
         max_length=10,
-        choices=[(one.value, one.value.title()) for one in PartState],
+        choices=[(choice.value, choice.value.title()) for choice in PartState],
         default=PartState.WANTED.value,
     )
     generation = models.BigIntegerField(default=0, help_text="Counts the changes of what is wanted.")

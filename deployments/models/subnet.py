@@ -5,8 +5,8 @@ from __future__ import annotations
 from django.db import models
 from django.utils import timezone
 
-from deployments.access.subnet.rules.parties import Memory, Outage
-from deployments.access.subnet.rules.wire import Plan, Report
+from deployments.access.subnet.rules.parties import Outage, PlannerState
+from deployments.access.subnet.rules.wire import NetworkPlan, Report
 from node.models import Node
 
 
@@ -32,24 +32,24 @@ class Subnet(models.Model):
         return f"private network of {self.deployment_id[:8]}"
 
     @property
-    def planned(self) -> Plan:
+    def parsed_plan(self) -> NetworkPlan:
         """Its `plan`, parsed."""
-        return Plan.model_validate(self.plan or {"generation": 1})
+        return NetworkPlan.model_validate(self.plan or {"generation": 1})
 
     @property
-    def reported(self) -> dict[str, Report]:
+    def parsed_reports(self) -> dict[str, Report]:
         """Its `reports`, parsed."""
-        return {key: Report.model_validate(one) for key, one in self.reports.items()}
+        return {key: Report.model_validate(report) for key, report in self.reports.items()}
 
     @property
-    def remembered(self) -> Memory:
+    def parsed_memory(self) -> PlannerState:
         """Its `memory`, parsed."""
-        return Memory.model_validate(self.memory)
+        return PlannerState.model_validate(self.memory)
 
     @property
     def outages(self) -> tuple[Outage, ...]:
         """The pairs of machines that have no way to each other."""
-        return self.remembered.outages
+        return self.parsed_memory.outages
 
 
 class Router(models.Model):
@@ -68,11 +68,11 @@ class Router(models.Model):
         return f"router of {self.deployment_id[:8]} on {self.node}"
 
     @property
-    def planned(self) -> Plan:
+    def parsed_plan(self) -> NetworkPlan:
         """Its `plan`, parsed."""
-        return Plan.model_validate(self.plan)
+        return NetworkPlan.model_validate(self.plan)
 
     @property
-    def reported(self) -> Report | None:
+    def parsed_report(self) -> Report | None:
         """Its `report`, parsed."""
         return Report.model_validate(self.report) if self.report else None

@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from deployments.rules.states import UpdateState, choices_of
+from deployments.rules.states import UpdateState, build_enum_choices
 
 
 class Version(models.Model):
@@ -57,7 +57,7 @@ class Update(models.Model):
         help_text="The version to which it would go back.",
     )
     state = models.CharField(
-        max_length=10, choices=choices_of(UpdateState), default=UpdateState.ROLLING.value
+        max_length=10, choices=build_enum_choices(UpdateState), default=UpdateState.ROLLING.value
     )
     round = models.PositiveIntegerField(help_text="The instances of later bidding rounds have to get ready.")
     canary = models.PositiveIntegerField(default=0, help_text="It pauses after so many copies; 0: never.")

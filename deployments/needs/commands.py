@@ -7,7 +7,7 @@ from typing import Final
 
 from deployments.needs import data, rights
 from deployments.needs.machines import find_machine_needs
-from deployments.needs.watching import Finder, begin_watch
+from deployments.needs.watch import NeedFinder, start_needs_watch
 from node.actors.impact import WATCHES, ImpactWatch
 
 PLACE: Final = (find_machine_needs,)
@@ -17,7 +17,7 @@ TOKENS: Final = (rights.find_role_needs, data.find_predecessor_needs, find_machi
 # Secrets, datasets and allowances also come with a team.
 MEMBERSHIP: Final = (*TOKENS, data.find_secret_needs, data.find_dataset_needs)
 
-AT_RISK: Final[dict[str, tuple[Finder, ...]]] = {
+AT_RISK: Final[dict[str, tuple[NeedFinder, ...]]] = {
     "/dms/allowance/withdraw": PLACE,
     "/dms/backup/remove": (data.find_backup_needs,),
     "/dms/cap/anchor": TOKENS,
@@ -84,4 +84,4 @@ WARN_ONLY: Final = (
 def register_watches() -> None:
     """Let the dispatcher check these behaviors."""
     for path, finders in AT_RISK.items():
-        WATCHES[path] = ImpactWatch(partial(begin_watch, finders), can_roll_back=path not in WARN_ONLY)
+        WATCHES[path] = ImpactWatch(partial(start_needs_watch, finders), can_roll_back=path not in WARN_ONLY)

@@ -6,90 +6,92 @@ from collections.abc import Iterator
 from functools import partial
 
 from capabilities.rules.snapshot import read_once
-from deployments.lifecycle.allocation.services.kept import containers_kept
-from deployments.lifecycle.chain.selectors import Chained, chained_get, open_waits
-from deployments.lifecycle.chain.waits import demand_possible, has_ended
-from deployments.lifecycle.run.rules import RUN_OF, needed_by, service_in
-from deployments.lifecycle.schedule.checks import work_of
-from deployments.lifecycle.schedule.messages import OneOff
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.allocation.services.kept_containers import list_kept_containers
+from deployments.lifecycle.chain.selectors import ChainedWork, find_chained_work, list_open_waits
+from deployments.lifecycle.chain.waits import has_ended, require_satisfiable_wait
+from deployments.lifecycle.version.pending_work import PlannedWork
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment, Schedule, Transfer, Wait
-from deployments.needs.watching import Check, Need, for_pending_work
+from deployments.needs.watch import Need, NeedCheck, for_pending_work
+from deployments.operations.run.rules import RUN_OF, collect_dependency_conditions, get_one_off_service
+from deployments.operations.schedule.checks import build_run_submission
+from deployments.operations.schedule.messages import OneOff
 from deployments.rules.references import NameOwners
 from deployments.rules.states import TRANSFER_OPEN, Desired
 from deployments.spec.ensemble.model import AllocationType, Ensemble
-from deployments.spec.ensemble.secrets import names_in
-from deployments.storage.dataset.selectors import demand_datasets, with_datasets
-from deployments.storage.image.services import with_images
-from deployments.storage.secret.services import secrets_missing, with_logins
-from deployments.storage.volume.places import VolumeHomes, places_of, shown
-from deployments.waiting import Planned
+from deployments.spec.ensemble.secrets import list_ensemble_secrets
+from deployments.storage.dataset.selectors import pin_dataset_versions, require_mountable_datasets
+from deployments.storage.image.services import resolve_disk_images
+from deployments.storage.secret.services import add_registry_logins, list_missing_secrets
+from deployments.storage.volume.homes import VolumeHomes, format_volume_label, locate_volume_homes
 from node.backup.selectors import find_backup_repository
 from node.machine.services.kept_containers import list_counted_kept_containers
 from node.models import Volume
 
 
 @for_pending_work
-def find_secret_needs(work: Planned) -> Iterator[Check]:
+def find_secret_needs(work: PlannedWork) -> Iterator[NeedCheck]:
     """Its owner has to find each of its secrets and registry logins."""
     owner, name_owners = work.by.owner, NameOwners.parse(work.by.name_owners)
     # A deployment has got its logins at its submission.
-    ensemble = work.ensemble if isinstance(work.by, Deployment) else with_logins(owner, work.ensemble)
+    ensemble = work.ensemble if isinstance(work.by, Deployment) else add_registry_logins(owner, work.ensemble)
 
     def check_secret(name: str) -> str:
-        return "; ".join(reason.message for reason in secrets_missing(owner, {"": [name]}, name_owners))
+        return "; ".join(reason.message for reason in list_missing_secrets(owner, {"": [name]}, name_owners))
 
-    return (partial(check_secret, name) for name in sorted(names_in(ensemble)))
+    return (partial(check_secret, name) for name in sorted(list_ensemble_secrets(ensemble)))
 
 
 @for_pending_work
-def find_dataset_needs(work: Planned) -> Iterator[Check]:
+def find_dataset_needs(work: PlannedWork) -> Iterator[NeedCheck]:
     """Its datasets have to stay published to its owner."""
-    yield lambda: demand_datasets(work.by.owner, resolve_datasets(work))
+    yield lambda: require_mountable_datasets(work.by.owner, resolve_datasets(work))
 
 
-def resolve_datasets(work: Planned) -> Ensemble:
+def resolve_datasets(work: PlannedWork) -> Ensemble:
     """Return the ensemble with the versions of datasets that a start would mount now. Raise Refusal if one is gone."""
-    return with_datasets(work.by.owner, work.ensemble, NameOwners.parse(work.by.name_owners))
+    return pin_dataset_versions(work.by.owner, work.ensemble, NameOwners.parse(work.by.name_owners))
 
 
 @for_pending_work
-def find_disk_image_needs(work: Planned) -> Iterator[Check]:
+def find_disk_image_needs(work: PlannedWork) -> Iterator[NeedCheck]:
     """A schedule looks its disk images up for each run."""
 
     def require_images() -> None:
-        with_images(work.by.owner, work.ensemble, NameOwners.parse(work.by.name_owners))
+        resolve_disk_images(work.by.owner, work.ensemble, NameOwners.parse(work.by.name_owners))
 
     yield require_images
 
 
-def find_volume_homes(work: Planned) -> dict[str, VolumeHomes]:
+def find_volume_homes(work: PlannedWork) -> dict[str, VolumeHomes]:
     """Return the existing volumes of each ensemble node."""
     key = work.by.pk if isinstance(work.by, Deployment) else ""
-    places = places_of(work.by.owner, work.ensemble, work.by.name, key)
-    return {name: homes.existing() for name, homes in places.items()}
+    places = locate_volume_homes(work.by.owner, work.ensemble, work.by.name, key)
+    return {name: homes.filter_existing() for name, homes in places.items()}
 
 
 @for_pending_work
-def find_volume_needs(work: Planned) -> Iterator[Check]:
+def find_volume_needs(work: PlannedWork) -> Iterator[NeedCheck]:
     """Its volumes, named or not, have to keep their owner and their files."""
     for homes in find_volume_homes(work).values():
         yield from (
-            partial(_check_volume, volume) for volume in homes.on(homes.peer) if not volume.missing_at
+            partial(_check_volume, volume)
+            for volume in homes.list_copies_on(homes.peer)
+            if not volume.missing_at
         )
 
 
 def _check_volume(volume: Volume) -> str:
     same = {"owner": volume.owner_id, "name": volume.name}
     if not Volume.objects.filter(**same, pk=volume.pk, delete_wanted=False).exists():
-        return f"it loses the volume {shown(volume)}"
+        return f"it loses the volume {format_volume_label(volume)}"
     if Transfer.objects.filter(**same, target=volume.node, replace=True, state__in=TRANSFER_OPEN).exists():
-        return f"files of its volume {shown(volume)} are replaced"
+        return f"files of its volume {format_volume_label(volume)} are replaced"
     return ""
 
 
 @for_pending_work
-def find_backup_needs(work: Planned) -> Iterator[Check]:
+def find_backup_needs(work: PlannedWork) -> Iterator[NeedCheck]:
     """Work with `failure_recovery: restore` needs the site's backups."""
     if any(node.restores for node in work.ensemble.nodes.values()):
         yield lambda: "" if find_backup_repository() else "no backup brings it back if its machine is lost"
@@ -110,23 +112,23 @@ def _check_container(instance: Allocation) -> str:
 
 @read_once
 def _list_kept_instances() -> set[str]:
-    return set(containers_kept().values_list("pk", flat=True))
+    return set(list_kept_containers().values_list("pk", flat=True))
 
 
 def find_predecessor_needs() -> Iterator[Need]:
     """A job that waits for another needs that one to succeed, and the right to see it."""
-    for wait in open_waits().filter(met=False).select_related("deployment__owner", "array__owner"):
+    for wait in list_open_waits().filter(met=False).select_related("deployment__owner", "array__owner"):
         if waiter := wait.deployment or wait.array:
             yield Need(waiter, partial(_check_predecessor, waiter, wait))
 
 
-def _check_predecessor(waiter: Chained, wait: Wait) -> str:
-    predecessor = chained_get(wait.after)
+def _check_predecessor(waiter: ChainedWork, wait: Wait) -> str:
+    predecessor = find_chained_work(wait.after)
     if predecessor is None:
         return f"it waits for {wait.name}, which is deleted"
     if predecessor.stopping and not (wait.any_end or has_ended(predecessor)):
         return f"it waits for {wait.name}, which is stopped"
-    demand_possible(waiter.owner, wait, predecessor)
+    require_satisfiable_wait(waiter.owner, wait, predecessor)
     return ""
 
 
@@ -139,14 +141,18 @@ def find_service_needs() -> Iterator[Need]:
 
 
 def _check_service(schedule: Schedule, *, with_dependencies: bool) -> str:
-    run = work_of(schedule, dependencies=False).given.parsed.required()  # dependencies would wake a sleeper
+    run = build_run_submission(
+        schedule, dependencies=False
+    ).given.parsed.require_ensemble()  # dependencies would wake a sleeper
     deployment = Deployment.objects.filter(pk=run.metadata.get(RUN_OF, "")).first()
     if not with_dependencies or deployment is None or deployment.paused:
         return ""
-    ensemble = ensemble_in(deployment.version_id)
-    dependencies = needed_by(ensemble, service_in(ensemble, schedule.one_off["Service"]))
+    ensemble = load_version_ensemble(deployment.version_id)
+    dependencies = collect_dependency_conditions(
+        ensemble, get_one_off_service(ensemble, schedule.one_off["Service"])
+    )
     for instance in deployment.allocations.filter(type=AllocationType.SERVICE):
-        if instance.declared.service in dependencies and (
+        if instance.parsed_spec.service in dependencies and (
             deployment.stopping or (instance.desired == Desired.STOP and not instance.paused)
         ):
             return f"it depends on {instance.name} of {deployment.name}, which is stopped"

@@ -10,24 +10,24 @@ from django.utils import timezone
 
 from capabilities.models import Identity, Team
 from capabilities.rules.snapshot import read_once
-from deployments import gate
-from deployments.access.sharing.teams import START, demand_rights
-from deployments.lifecycle.schedule.checks import NEW, RUN, demand_price
+from deployments.access.sharing.teams import START, require_owner_permission
+from deployments.lifecycle.version.pending_work import PlannedWork
 from deployments.models import Contract, Deployment, Schedule
 from deployments.needs.data import resolve_datasets
-from deployments.needs.watching import Check, for_pending_work
-from deployments.placement.bids.services.bidding import demand_of
+from deployments.needs.watch import NeedCheck, for_pending_work
+from deployments.operations.schedule.checks import NEW, RUN, require_agreed_price
+from deployments.placement.bids.services.bidding import compute_demand
 from deployments.placement.consent.rules import Machines
-from deployments.placement.price.services import total_of
-from deployments.placement.quota.services import demand_within, quota_reasons
-from deployments.spec.ensemble.copies import with_copies
-from deployments.waiting import Planned
+from deployments.placement.price.services import sum_hourly_price
+from deployments.placement.quota.services import list_quota_violations, require_within_limits
+from deployments.spec.ensemble.replica_expansion import apply_replica_counts
+from deployments.submission import gate
 from node.capability.rules.money import HourlyTotal, Money
 from node.selectors import host_node
 
 
 @for_pending_work
-def find_role_needs(work: Planned) -> Iterator[Check]:
+def find_role_needs(work: PlannedWork) -> Iterator[NeedCheck]:
     """Its owner needs an open account and a role that starts it. Schedules and arrays need one in their team, too."""
     row = work.by
     if not isinstance(row, Deployment):
@@ -39,36 +39,38 @@ def find_role_needs(work: Planned) -> Iterator[Check]:
 
 @read_once
 def _require_role(owner_id: int, team_id: int | None, path: str) -> None:
-    demand_rights(Identity.objects.get(pk=owner_id), Team.objects.filter(pk=team_id or 0).first(), path)
+    require_owner_permission(
+        Identity.objects.get(pk=owner_id), Team.objects.filter(pk=team_id or 0).first(), path
+    )
 
 
 @for_pending_work
-def find_quota_needs(work: Planned) -> Iterator[Check]:
+def find_quota_needs(work: PlannedWork) -> Iterator[NeedCheck]:
     """It has to fit into its owner's quota beside their other work; or by itself, if that fills the quota already."""
     row, runtime_s = work.by, work.ensemble.max_runtime_s
     if isinstance(row, Deployment) and row.launched and not row.paused:
         return  # evicted work keeps its part of the quota
-    demand = demand_of(with_copies(work.ensemble))
+    demand = compute_demand(apply_replica_counts(work.ensemble))
 
     def check_beside_others() -> str:
-        reasons = quota_reasons(row.owner, demand, without=row.pk, running_time_s=runtime_s or None)
+        reasons = list_quota_violations(row.owner, demand, without=row.pk, running_time_s=runtime_s or None)
         return "; ".join(reason.message for reason in reasons)
 
     if check_beside_others():
-        yield partial(demand_within, row.owner, demand, runtime_s)
+        yield partial(require_within_limits, row.owner, demand, runtime_s)
     else:
         yield check_beside_others
 
 
 @for_pending_work
-def find_budget_needs(work: Planned) -> Iterator[Check]:
+def find_budget_needs(work: PlannedWork) -> Iterator[NeedCheck]:
     """Work that may go to another site needs a budget that is not used up."""
     yield partial(_require_budget, work)
 
 
-def _require_budget(work: Planned) -> None:
+def _require_budget(work: PlannedWork) -> None:
     row = type(work.by).objects.get(pk=work.by.pk)  # it may have another team by now
-    asking = gate.Work(
+    admission = gate.AdmissionRequest(
         owner=row.owner,
         node=host_node(),
         ensemble=resolve_datasets(work),
@@ -76,22 +78,22 @@ def _require_budget(work: Planned) -> None:
         team=row.team,
         deployment=row if isinstance(row, Deployment) else None,
     )
-    gate.admit(asking, timezone.now(), counted=True)
+    gate.require_admission(admission, timezone.now(), counted=True)
 
 
 @for_pending_work
-def find_price_needs(work: Planned) -> Iterator[Check]:
+def find_price_needs(work: PlannedWork) -> Iterator[NeedCheck]:
     """Schedules and hours start nothing above their owner's price limit. This takes the last known price."""
     if isinstance(work.by, Schedule):
         price = HourlyTotal(tuple(map(Money.parse, work.by.agreed_price)))
-        yield partial(demand_price, work.by, price, price)
+        yield partial(require_agreed_price, work.by, price, price)
     elif isinstance(work.by, Deployment) and (hours := Schedule.objects.filter(service=work.by).first()):
-        price = total_of(work.by)
-        yield partial(demand_price, hours, price, price)
+        price = sum_hourly_price(work.by)
+        yield partial(require_agreed_price, hours, price, price)
 
 
 @for_pending_work
-def find_contract_needs(work: Planned) -> Iterator[Check]:
+def find_contract_needs(work: PlannedWork) -> Iterator[NeedCheck]:
     """The contracts that it names have to last as long as was agreed."""
     for contract in Contract.objects.filter(pk__in=[spec.did for spec in work.ensemble.contracts.values()]):
         yield partial(_check_contract, contract.pk, contract.ends_at)

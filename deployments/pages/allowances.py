@@ -11,12 +11,12 @@ from django.http import HttpRequest
 from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal, not_found
-from deployments.pages.editor import translated
-from deployments.placement.bids.services.rounds import own_nodes
-from deployments.rules.confinement import allowances_missing
-from deployments.rules.reasons import Line
-from deployments.spec.ensemble import parse
-from deployments.spec.ensemble.document import ensemble_document
+from deployments.pages.editor import translate_if_compose
+from deployments.placement.bids.services.rounds import list_local_nodes
+from deployments.rules.confinement import list_missing_allowances
+from deployments.rules.reasons import ReasonLine
+from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
 from node.actors import invocation
 from node.allowance.rules import describe_allowance
@@ -30,7 +30,7 @@ BUTTON = "allow"
 
 
 @dataclass(frozen=True, slots=True)
-class Lacking:
+class MissingAllowances:
     """The allowances that an owner lacks on one node, each with what it lets a workload do."""
 
     node: Node
@@ -38,41 +38,46 @@ class Lacking:
     allowances: dict[str, str]
 
 
-def lacking_in(request: HttpRequest, ensemble: Ensemble, owner: Identity) -> list[Lacking]:
+def list_grantable_allowances(
+    request: HttpRequest, ensemble: Ensemble, owner: Identity
+) -> list[MissingAllowances]:
     """Return what the owner lacks on each node of the site; nothing if the person cannot give it."""
     if owner.kind != Identity.Kind.USER or not invocation.can_invoke(get_caller_identity(request), GIVE):
         return []
-    document = ensemble_document(ensemble)
+    document = serialize_ensemble(ensemble)
     return [
-        Lacking(node, owner, {one: describe_allowance(one) for one in missing})
-        for node in own_nodes()
-        if (missing := allowances_missing(document, load_allowance_names(node, owner)))
+        MissingAllowances(node, owner, {allowance: describe_allowance(allowance) for allowance in missing})
+        for node in list_local_nodes()
+        if (missing := list_missing_allowances(document, load_allowance_names(node, owner)))
     ]
 
 
-def lacking_in_text(request: HttpRequest, source: str, owner: Identity) -> list[Lacking]:
+def list_grantable_from_source(request: HttpRequest, source: str, owner: Identity) -> list[MissingAllowances]:
     """Return the same for the text in an editor."""
-    ensemble = (translated(source) or parse(source)).ensemble
-    return lacking_in(request, ensemble, owner) if ensemble else []
+    ensemble = (translate_if_compose(source) or parse_ensemble(source)).ensemble
+    return list_grantable_allowances(request, ensemble, owner) if ensemble else []
 
 
-def names_allowance(reasons: Iterable[Line]) -> bool:
+def has_allowance_reason(reasons: Iterable[ReasonLine]) -> bool:
     """Say whether a missing allowance is among the reasons of a plan or a deployment."""
-    return any(one.get("check", "").startswith("confinement.") for one in reasons)
+    return any(reason.get("check", "").startswith("confinement.") for reason in reasons)
 
 
-def give_posted(request: HttpRequest, owner: Identity) -> None:
+def grant_posted_allowances(request: HttpRequest, owner: Identity) -> None:
     """Give the owner the allowances beside the button, if somebody has pressed it. Raise Refusal if that fails."""
     if (key := request.POST.get(BUTTON)) is None:
         return
-    node = next((one for one in own_nodes() if str(one.pk) == key), None)
+    node = next((candidate for candidate in list_local_nodes() if str(candidate.pk) == key), None)
     if node is None:
         raise not_found("node", key[:40])
-    shown = request.POST.getlist(f"{BUTTON}-{key}")
-    if not shown:
+    allowances = request.POST.getlist(f"{BUTTON}-{key}")
+    if not allowances:
         raise Refusal("invalid_allowance", "no allowance is given", status=422)
-    name, _, path = shown[0].partition(" ")
+    name, _, path = allowances[0].partition(" ")
     invoke_as_user(
-        request, GIVE, {"Allowance": name, "Path": path, "More": shown[1:], "For": [owner.did]}, node=node
+        request,
+        GIVE,
+        {"Allowance": name, "Path": path, "More": allowances[1:], "For": [owner.did]},
+        node=node,
     )
-    messages.success(request, f"{node.name} allows {owner}: {', '.join(shown)}.")
+    messages.success(request, f"{node.name} allows {owner}: {', '.join(allowances)}.")

@@ -13,33 +13,38 @@ from django.db.models.fields.json import KT
 from django.utils import timezone
 
 from deployments.access.open.probes import PROBES
-from deployments.access.open.routes import service_of
-from deployments.lifecycle.allocation.rules.health import ready
-from deployments.lifecycle.version.selectors import sleep_after_s
-from deployments.manifest import manifest_of
+from deployments.access.open.routes import resolve_service_name
+from deployments.entry.manifest import build_deployment_manifest
+from deployments.lifecycle.allocation.rules.health import is_ready_for_dependents
+from deployments.lifecycle.version.selectors import load_sleep_timeout_s
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent, Update
-from deployments.pages.change.progress import Moving, Progress, moving_of, progress_of
-from deployments.pages.rules.progress import Line, Step, steps, timeline
-from deployments.pages.sites import (
-    Bids,
-    Committed,
-    Graph,
-    JobOf,
-    PartLine,
-    bids_of,
-    committed_of,
-    graph_of,
-    job_of,
-    parts_of,
+from deployments.pages.change.progress import (
+    MoveProgress,
+    UpdateProgress,
+    find_move_progress,
+    find_update_progress,
 )
-from deployments.placement.price.services import total_of
-from deployments.placement.queue.services.queue import Position, standing
+from deployments.pages.rules.progress import LaunchStep, TimelineLine, build_launch_steps, build_timeline
+from deployments.pages.sites import (
+    BidRoundPage,
+    CommittedResources,
+    EnsembleDiagram,
+    JobOrigin,
+    PartLine,
+    build_ensemble_diagram,
+    find_job_origin,
+    list_committed_resources,
+    list_part_lines,
+    load_bid_round_page,
+)
+from deployments.placement.price.services import sum_hourly_price
+from deployments.placement.queue.services.queue import QueuePosition, compute_queue_positions
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.selectors import warnings_of
+from deployments.selectors import list_placement_warnings
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats.manifest import Manifest
-from deployments.storage.volume.unnamed import going_with
+from deployments.storage.volume.unnamed import list_cascading_volumes
 from node.capability.rules.money import HourlyTotal
 from node.machine.services.kept_containers import build_kept_size_expression
 from node.models import KeptContainer
@@ -70,22 +75,22 @@ class WebPage:
 class DeploymentPage:
     """The data on the pages of one deployment. A page reads only the parts that it shows.
 
-    `asked` is the query: `event` limits the timeline to one kind, and the rest selects the bids, as in `bids_of`.
+    `query` is the query: `event` limits the timeline to one kind, and the rest selects the bids, as in `load_bid_round_page`.
     """
 
-    def __init__(self, deployment: Deployment, asked: Mapping[str, str] | None = None) -> None:
+    def __init__(self, deployment: Deployment, query: Mapping[str, str] | None = None) -> None:
         self.deployment = deployment
-        self._asked = asked or {}
-        self.kind = self._asked.get("event", "")
+        self._query = query or {}
+        self.kind = self._query.get("event", "")
         self._names = SiteNames()
 
     @cached_property
     def allocations(self) -> list[Allocation]:
         """The first instances that serve."""
         return list(
-            _listed(self.deployment.allocations.annotate(kept_bytes=build_kept_size_expression()))[
-                :ALLOCATIONS_SHOWN
-            ]
+            _annotate_for_table(
+                self.deployment.allocations.annotate(kept_bytes=build_kept_size_expression())
+            )[:ALLOCATIONS_SHOWN]
         )
 
     @cached_property
@@ -95,20 +100,20 @@ class DeploymentPage:
         return shown if shown < ALLOCATIONS_SHOWN else self.deployment.allocations.count()
 
     @cached_property
-    def _aside(self) -> list[Allocation]:
-        rows = _listed(self.deployment.instances.filter(current=False))
+    def _noncurrent_instances(self) -> list[Allocation]:
+        rows = _annotate_for_table(self.deployment.instances.filter(current=False))
         rows = rows.alias(retired=Q(desired=states.Desired.RETIRE)).order_by("retired", "-round", "pk")
         return list(rows[:REPLACED_SHOWN])
 
     @property
     def replaced(self) -> list[Allocation]:
         """The newest instances that were replaced."""
-        return [row for row in self._aside if row.desired == states.Desired.RETIRE]
+        return [row for row in self._noncurrent_instances if row.desired == states.Desired.RETIRE]
 
     @property
     def successors(self) -> list[Allocation]:
         """The instances that wait to take over."""
-        return [row for row in self._aside if row.desired != states.Desired.RETIRE]
+        return [row for row in self._noncurrent_instances if row.desired != states.Desired.RETIRE]
 
     @cached_property
     def reachable(self) -> list[Allocation]:
@@ -128,12 +133,12 @@ class DeploymentPage:
         A service that depends on others is their front, and comes first.
         """
         asleep = self.deployment.asleep_at is not None
-        ports = PROBES.http_ports(self.allocations, asleep=asleep)
-        found: dict[tuple[str, int], WebPage] = {}
+        ports = PROBES.list_http_ports(self.allocations, asleep=asleep)
+        pages: dict[tuple[str, int], WebPage] = {}
         for a in sorted(self.allocations if asleep else self.reachable, key=lambda row: -row.level):
             for port in ports.get(a.pk, ()):
-                found.setdefault((service_of(a), port), WebPage(a, service_of(a), port))
-        return list(found.values())
+                pages.setdefault((resolve_service_name(a), port), WebPage(a, resolve_service_name(a), port))
+        return list(pages.values())
 
     @cached_property
     def events(self) -> list[DeploymentEvent]:
@@ -146,9 +151,11 @@ class DeploymentPage:
         return len(self.events) if len(self.events) < EVENTS_SHOWN else self.deployment.events.count()
 
     @cached_property
-    def timeline(self) -> list[Line]:
+    def timeline(self) -> list[TimelineLine]:
         """The lines of the events of the kind that was asked for."""
-        return timeline(self.deployment.created_at, [e for e in self.events if self.kind in ("", e.kind)])
+        return build_timeline(
+            self.deployment.created_at, [e for e in self.events if self.kind in ("", e.kind)]
+        )
 
     @property
     def kinds(self) -> list[str]:
@@ -163,22 +170,22 @@ class DeploymentPage:
     @cached_property
     def results(self) -> dict[str, str]:
         """The folder with the results of each allocation that has left some."""
-        return _results(self.events)
+        return _map_result_folders(self.events)
 
     @cached_property
     def warnings(self) -> list[Problem]:
         """The warnings about where its allocations are."""
-        return warnings_of(self.deployment)
+        return list_placement_warnings(self.deployment)
 
     @cached_property
-    def bids(self) -> Bids:
+    def bids(self) -> BidRoundPage:
         """The bids that were asked for."""
-        return bids_of(self.deployment, self._names, self._asked)
+        return load_bid_round_page(self.deployment, self._names, self._query)
 
     @cached_property
     def parts(self) -> list[PartLine]:
         """Its parts on other sites."""
-        return parts_of(self.deployment, self._names)
+        return list_part_lines(self.deployment, self._names)
 
     @cached_property
     def lost_sites(self) -> set[str]:
@@ -188,60 +195,60 @@ class DeploymentPage:
     @cached_property
     def site_names(self) -> dict[str, str]:
         """The names of the other sites on which it has instances."""
-        sites = {row.node.site for row in (*self.allocations, *self._aside)} - {""}
+        sites = {row.node.site for row in (*self.allocations, *self._noncurrent_instances)} - {""}
         return {site: self._names.name(site) for site in sites}
 
     @cached_property
-    def job(self) -> JobOf | None:
+    def job(self) -> JobOrigin | None:
         """The site that has sent it, if it is a job."""
-        return job_of(self.deployment, self._names)
+        return find_job_origin(self.deployment, self._names)
 
     @property
-    def committed(self) -> list[Committed]:
+    def committed(self) -> list[CommittedResources]:
         """The resources that this site has committed to a job."""
-        return committed_of(self.deployment, self.allocations)
+        return list_committed_resources(self.deployment, self.allocations)
 
     @cached_property
-    def graph(self) -> Graph | None:
+    def graph(self) -> EnsembleDiagram | None:
         """The graph of its ensemble."""
-        return graph_of(self.deployment, self.allocations, self.parts, self.bids, self._names)
+        return build_ensemble_diagram(self.deployment, self.allocations, self.parts, self.bids, self._names)
 
     @cached_property
     def manifest(self) -> Manifest:
         """Its manifest; empty until everything is placed."""
-        return manifest_of(self.deployment)
+        return build_deployment_manifest(self.deployment)
 
     @cached_property
     def _last_update(self) -> Update | None:
         return self.deployment.updates.last()
 
     @cached_property
-    def update(self) -> Progress | None:
+    def update(self) -> UpdateProgress | None:
         """The update that is under way or has failed."""
-        last, rows = self._last_update, [*self.allocations, *self._aside]
-        return progress_of(self.deployment, last, rows) if last and not last.origins else None
+        last, rows = self._last_update, [*self.allocations, *self._noncurrent_instances]
+        return find_update_progress(self.deployment, last, rows) if last and not last.origins else None
 
     @cached_property
-    def move(self) -> Moving | None:
+    def move(self) -> MoveProgress | None:
         """The move that is under way or has failed."""
         last = self._last_update
-        return moving_of(self.deployment, last) if last and last.origins else None
+        return find_move_progress(self.deployment, last) if last and last.origins else None
 
     @cached_property
     def has_steps(self) -> bool:
         """Whether the steps are those of a launch. Later, their times would mix in the rounds of other searches."""
-        return self.before_running or not (self._last_update or _sought_standby(self.deployment))
+        return self.before_running or not (self._last_update or _has_standby_round(self.deployment))
 
     @cached_property
-    def steps(self) -> list[Step]:
+    def steps(self) -> list[LaunchStep]:
         """The five steps of its launch."""
-        return steps(
+        return build_launch_steps(
             status=self.deployment.status,
             created=self.deployment.created_at,
             bids_at=self.bids.newest.created_at if self.bids.newest else None,
             ended=self.deployment.completed_at,
             events=self.events,
-            notes=_notes(self.bids.counts, self.parts, self.allocations, self.allocations_total),
+            notes=_build_step_notes(self.bids.counts, self.parts, self.allocations, self.allocations_total),
             now=timezone.now(),
         )
 
@@ -252,19 +259,21 @@ class DeploymentPage:
         return f"{running} of {total}" if self.deployment.status == states.PROVISIONING and total > 1 else ""
 
     @cached_property
-    def queue(self) -> Position | None:
+    def queue(self) -> QueuePosition | None:
         """Its place in the queue."""
-        return standing([self.deployment]).get(self.deployment.pk)
+        return compute_queue_positions([self.deployment]).get(self.deployment.pk)
 
     @cached_property
     def total(self) -> HourlyTotal:
         """Its price for an hour."""
-        return total_of(self.deployment)
+        return sum_hourly_price(self.deployment)
 
     @property
     def costs_money(self) -> bool:
         """Whether a part of it has a price above zero. The machines of this site cost its people nothing."""
-        return any(row.node.site for row in self.instances) and any(one.amount for one in self.total.amounts)
+        return any(row.node.site for row in self.instances) and any(
+            money.amount for money in self.total.amounts
+        )
 
     @cached_property
     def instances(self) -> list[Allocation]:
@@ -291,7 +300,7 @@ class DeploymentPage:
     @property
     def sleep_after(self) -> str:
         """The time without use after which it sleeps, in words; empty for never."""
-        after_s = sleep_after_s(self.deployment)
+        after_s = load_sleep_timeout_s(self.deployment)
         return format_time_span(after_s) if after_s else ""
 
     @property
@@ -314,7 +323,7 @@ class DeploymentPage:
     @property
     def deletion(self) -> str:
         """The sentences that say what a deletion removes and what stays."""
-        lost = ", ".join(going_with(Deployment.objects.filter(pk=self.deployment.pk)))
+        lost = ", ".join(list_cascading_volumes(Deployment.objects.filter(pk=self.deployment.pk)))
         return (
             "This deletes its logs, results, versions and activity for good. "
             "A short record stays: who ran what, where and when."
@@ -355,32 +364,32 @@ class DeploymentPage:
         )
 
 
-def deployment_page(deployment: Deployment) -> DeploymentPage:
+def build_deployment_page(deployment: Deployment) -> DeploymentPage:
     """Return the data for a page of `deployment` that takes no query."""
     return DeploymentPage(deployment)
 
 
-def _sought_standby(deployment: Deployment) -> bool:
+def _has_standby_round(deployment: Deployment) -> bool:
     return deployment.attempt > 1 and deployment.bid_requests.exclude(standby="").exists()
 
 
-def _listed(rows: QuerySet[Allocation]) -> QuerySet[Allocation]:
+def _annotate_for_table(rows: QuerySet[Allocation]) -> QuerySet[Allocation]:
     """Add to instances what the table shows of their documents."""
     more = rows.annotate(copy_of=KT("spec__copy_of"), version_number=F("version__number"))
     return more.select_related("node").defer("spec")
 
 
-def _results(events: Iterable[DeploymentEvent]) -> dict[str, str]:
+def _map_result_folders(events: Iterable[DeploymentEvent]) -> dict[str, str]:
     """Return the folder of the first result of each allocation, as the timeline names it."""
-    found = {}
+    folders = {}
     for event in events:
         places = [place for place in event.data.get("places") or () if place]
         if event.kind == EventKind.RESULTS and event.allocation_id and places:
-            found[event.allocation_id] = posixpath.dirname(places[0])
-    return found
+            folders[event.allocation_id] = posixpath.dirname(places[0])
+    return folders
 
 
-def _notes(
+def _build_step_notes(
     bids: Mapping[str, int], parts: Iterable[PartLine], allocations: list[Allocation], total: int
 ) -> dict[str, str]:
     """Return the notes beside the durations of the steps, by the name of the step."""
@@ -396,7 +405,9 @@ def _notes(
     if progress and any(allocation.status == "pending" for allocation in allocations):
         notes["Provisioning"] = progress
     elif waits := [
-        a for a in allocations if a.status == "running" and not ready(a.status, a.health, a.awaited_to_end)
+        a
+        for a in allocations
+        if a.status == "running" and not is_ready_for_dependents(a.status, a.health, a.awaited_to_end)
     ]:
         more = f" and {len(waits) - 1} more" if len(waits) > 1 else ""
         what = "has completed" if waits[0].awaited_to_end else "is healthy"

@@ -18,7 +18,7 @@ class Example:
     source: str
 
 
-def about(source: str) -> str:
+def extract_leading_comment(source: str) -> str:
     """Return the first paragraph of the comment at the top of a file, on one line."""
     lines = []
     for line in source.splitlines():
@@ -32,12 +32,12 @@ def about(source: str) -> str:
 
 
 @cache
-def examples() -> tuple[Example, ...]:
+def load_examples() -> tuple[Example, ...]:
     """Return the examples, sorted by name. Each process reads them only once."""
     if not FOLDER.is_dir():
         return ()
     return tuple(
-        Example(file.stem, about(text), text)
+        Example(file.stem, extract_leading_comment(text), text)
         for file in sorted(FOLDER.glob("*.yaml"))
         if (text := file.read_text(encoding="utf-8"))
     )

@@ -14,13 +14,18 @@ from capabilities.models import Identity
 from capabilities.paging import KeyPaginator
 from capabilities.services import can_see_all_deployments
 from deployments.access.open.rules import SLEEPING
-from deployments.access.open.selectors import Publication, publications
-from deployments.lifecycle.array.selectors import arrays_visible_to
+from deployments.access.open.selectors import Publication, group_publications
+from deployments.lifecycle.array_selectors import arrays_visible_to
 from deployments.models import ASLEEP, Allocation, Array, Deployment, Part
-from deployments.pages.arrays.lines import SHOWN, ArrayLine, array_lines, array_totals
-from deployments.placement.queue.services.queue import places as queue_places
+from deployments.pages.arrays.lines import (
+    ARRAY_DISPLAY_STATE,
+    ArrayLine,
+    count_arrays_by_state,
+    list_array_lines,
+)
+from deployments.placement.queue.services.queue import compute_queue_ranks
 from deployments.rules.outcomes import Outcome
-from deployments.selectors import listed_for, needed_by
+from deployments.selectors import list_deployments, sum_needed_resources
 from node.machine.rules.resources import Resources
 from node.pages.storage_lists import PAGE_ROWS, SEARCH_MAX
 from node.peers.selectors.names import SiteNames
@@ -31,7 +36,7 @@ COLUMNS_READ = (
     *("created_at", "queued_at", "awaits", "waits_for_machine", "asleep_at", "off_hours_at", "running_at"),
     *("team_id", "owner__name", "owner__did"),
 )
-ASKED = ("q", "status", "owner", "site")
+FILTER_PARAMETERS = ("q", "status", "owner", "site")
 # The filter by orchestrator: deployments that other sites orchestrate are jobs here.
 ORIGINS = {"here": "From this site", "jobs": "Jobs of other sites"}
 # The columns of the table, each with the order that it sorts by, if any.
@@ -62,7 +67,7 @@ SHOWN_STATES = (QUEUED, *Deployment.Status, SLEEPING, *ENDS)
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class DeploymentRow:
     """One deployment in the list, with the numbers and places of its allocations."""
 
     deployment: Deployment
@@ -123,10 +128,10 @@ class Row:
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class DeploymentListing:
     """One page of the list, with its filters and sort order."""
 
-    rows: Sequence[Row | ArrayLine]
+    rows: Sequence[DeploymentRow | ArrayLine]
     page: Page[Any]
     totals: dict[str, int]
     search: str
@@ -146,42 +151,42 @@ class Listing:
         return sum(self.totals.values())
 
 
-def origins(identity: Identity) -> Mapping[str, str]:
+def get_origin_choices(identity: Identity) -> Mapping[str, str]:
     """Return the choices of the filter by site. Only people who see all deployments see jobs of other sites."""
     return ORIGINS if can_see_all_deployments(identity) else {}
 
 
-def deployment_rows(deployments: list[Deployment]) -> list[Row]:
+def build_deployment_rows(deployments: list[Deployment]) -> list[DeploymentRow]:
     """Return the rows for `deployments`, with one query for all their allocations."""
     keys = [deployment.pk for deployment in deployments]
     counts: dict[str, dict[str, int]] = {}
-    queue = queue_places(deployments)
+    queue = compute_queue_ranks(deployments)
     places: dict[str, set[str]] = {}
     elsewhere: dict[str, set[str]] = {}
     groups: dict[str, set[str]] = {}
     names = SiteNames()
-    public = publications(keys)
+    public = group_publications(keys)
     grouped = (
         Allocation.objects.filter(deployment__in=keys, current=True)
         .order_by()
         .values("deployment_id", "ensemble_node", "node__name", "node__site", "status")
         .annotate(count=Count("pk"))
     )
-    gone = set(
+    lost_parts = set(
         Part.objects.filter(deployment__in=keys).exclude(lost_at=None).values_list("deployment_id", "site")
     )
     for line in grouped:
-        if line["status"] == "running" and (line["deployment_id"], line["node__site"]) in gone:
+        if line["status"] == "running" and (line["deployment_id"], line["node__site"]) in lost_parts:
             line["status"] = "lost"
-        of = counts.setdefault(line["deployment_id"], {})
-        of[line["status"]] = of.get(line["status"], 0) + line["count"]
+        status_counts = counts.setdefault(line["deployment_id"], {})
+        status_counts[line["status"]] = status_counts.get(line["status"], 0) + line["count"]
         groups.setdefault(line["deployment_id"], set()).add(line["ensemble_node"])
-        place = _place(line["node__name"], names.name(line["node__site"]))
+        place = _format_place(line["node__name"], names.name(line["node__site"]))
         places.setdefault(line["deployment_id"], set()).add(place)
         if line["node__site"]:
             elsewhere.setdefault(line["deployment_id"], set()).add(place)
     return [
-        Row(
+        DeploymentRow(
             deployment,
             allocations=sum(counts.get(deployment.pk, {}).values()),
             running=counts.get(deployment.pk, {}).get("running", 0),
@@ -191,7 +196,7 @@ def deployment_rows(deployments: list[Deployment]) -> list[Row]:
             job_of=names.name(deployment.site),
             queue=queue.get(deployment.pk),
             lost=counts.get(deployment.pk, {}).get("lost", 0),
-            needed=needed_by(deployment),
+            needed=sum_needed_resources(deployment),
             public=public.get(deployment.pk, ()),
             groups=frozenset(groups.get(deployment.pk, ())),
         )
@@ -199,30 +204,30 @@ def deployment_rows(deployments: list[Deployment]) -> list[Row]:
     ]
 
 
-def _place(node: str, site: str) -> str:
+def _format_place(node: str, site: str) -> str:
     """Return the node of an allocation, with its site if that is another one and has a different name."""
     return node if site in ("", node) else f"{node} of {site}"
 
 
-def light(rows: QuerySet[Deployment]) -> QuerySet[Deployment]:
-    """Read only the columns that a `Row` and its template need."""
+def select_list_columns(rows: QuerySet[Deployment]) -> QuerySet[Deployment]:
+    """Read only the columns that a `DeploymentRow` and its template need."""
     return rows.select_related("owner").only(*COLUMNS_READ)
 
 
-def _waiting() -> Q:
+def _build_waiting_filter() -> Q:
     return Q(Q(queued_at__isnull=False) | Q(awaits=True), status=Deployment.Status.PREPARING)
 
 
-def _sleeping() -> Q:
+def _build_sleeping_filter() -> Q:
     # The subquery reads the small index of these, where a plain condition would read every stopped row.
     return Q(pk__in=Deployment.objects.filter(ASLEEP).order_by().values("pk"), outcome=Outcome.STOPPED)
 
 
-def _ended() -> Q:
+def _build_ended_filter() -> Q:
     return Q(status=Deployment.Status.COMPLETED, outcome__in=ENDS)
 
 
-def totals_of(rows: QuerySet[Deployment], arrays: Mapping[str, int]) -> dict[str, int]:
+def count_deployments_by_state(rows: QuerySet[Deployment], arrays: Mapping[str, int]) -> dict[str, int]:
     """Return the number of deployments in each state that people see, in the order of a deployment's life.
 
     `arrays` has the same numbers for arrays, each of which counts as one deployment.
@@ -235,7 +240,9 @@ def totals_of(rows: QuerySet[Deployment], arrays: Mapping[str, int]) -> dict[str
     totals = Counter(arrays)
     for line in lines:
         if line["status"] == Deployment.Status.PREPARING and line["count"] > line[QUEUED]:
-            line[QUEUED] = rows.filter(_waiting()).count()  # no index says which wait for other work
+            line[QUEUED] = rows.filter(
+                _build_waiting_filter()
+            ).count()  # no index says which wait for other work
         apart = {word: line[word] for word in SHOWN_APART.get(line["status"], ())}
         status = FINDING[0] if line["status"] in FINDING else line["status"]
         totals.update({status: line["count"] - sum(apart.values()), **apart})
@@ -244,67 +251,77 @@ def totals_of(rows: QuerySet[Deployment], arrays: Mapping[str, int]) -> dict[str
         totals.subtract(waiting)
         totals[QUEUED] += len(waiting)
     if totals[Outcome.STOPPED]:
-        totals[SLEEPING] = rows.filter(_sleeping()).count()
+        totals[SLEEPING] = rows.filter(_build_sleeping_filter()).count()
         totals[Outcome.STOPPED] -= totals[SLEEPING]
     return {str(name): totals[name] for name in SHOWN_STATES if totals[name]}
 
 
-def listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
-    """Return the page that the parameters in `asked` describe: q, status, owner, site, sort, page."""
-    search, status, owner, site = (asked.get(key, "").strip()[:SEARCH_MAX] for key in ASKED)
-    sort = asked.get("sort", "") or DEFAULT_SORT
+def load_deployment_listing(identity: Identity, query: Mapping[str, str]) -> DeploymentListing:
+    """Return the page that the parameters in `query` describe: q, status, owner, site, sort, page."""
+    search, status, owner, site = (query.get(key, "").strip()[:SEARCH_MAX] for key in FILTER_PARAMETERS)
+    sort = query.get("sort", "") or DEFAULT_SORT
     field = SORTS.get(sort.lstrip("-")) or SORTS[DEFAULT_SORT.lstrip("-")]
-    wanted = Q(name__icontains=search) | Q(id__startswith=search.lower()) if search else Q()
+    conditions = Q(name__icontains=search) | Q(id__startswith=search.lower()) if search else Q()
     if owner:
-        wanted &= Q(owner__in=Identity.objects.filter(Q(name__icontains=owner) | Q(did=owner)))
-    rows, arrays = listed_for(identity).filter(wanted), arrays_visible_to(identity).filter(wanted)
+        conditions &= Q(owner__in=Identity.objects.filter(Q(name__icontains=owner) | Q(did=owner)))
+    rows, arrays = (
+        list_deployments(identity).filter(conditions),
+        arrays_visible_to(identity).filter(conditions),
+    )
     if site == "here":
         rows = rows.filter(site="")
     elif site in ORIGINS:
         rows, arrays = rows.exclude(site=""), arrays.none()
-    of_arrays = array_totals(arrays)
-    totals = totals_of(rows, of_arrays)
+    array_counts = count_arrays_by_state(arrays)
+    totals = count_deployments_by_state(rows, array_counts)
     if status == QUEUED:
-        rows = rows.filter(_waiting() | WAITS_FOR_MACHINE)
+        rows = rows.filter(_build_waiting_filter() | WAITS_FOR_MACHINE)
     elif status == SLEEPING:
-        rows = rows.filter(_sleeping())
+        rows = rows.filter(_build_sleeping_filter())
     elif status in ENDS:
-        rows = rows.filter(status=Deployment.Status.COMPLETED, outcome=status).exclude(_sleeping())
+        rows = rows.filter(status=Deployment.Status.COMPLETED, outcome=status).exclude(
+            _build_sleeping_filter()
+        )
     elif status in FINDING:
         status = str(FINDING[0])
-        rows = rows.filter(status__in=FINDING).exclude(_waiting())
+        rows = rows.filter(status__in=FINDING).exclude(_build_waiting_filter())
     elif status in SHOWN_STATES:
-        rows = rows.filter(status=status).exclude(_ended() | WAITS_FOR_MACHINE)
+        rows = rows.filter(status=status).exclude(_build_ended_filter() | WAITS_FOR_MACHINE)
     if status in SHOWN_STATES:
-        arrays = arrays.alias(shown=SHOWN).filter(shown=status)
-    mixed = status in of_arrays if status in SHOWN_STATES else bool(of_arrays)
+        arrays = arrays.alias(shown=ARRAY_DISPLAY_STATE).filter(shown=status)
+    mixed = status in array_counts if status in SHOWN_STATES else bool(array_counts)
     sign = "-" if sort.startswith("-") else ""
     pages: Paginator[Any] = (
-        Paginator(_keys_of_both(rows, arrays, field).order_by(f"{sign}key", "-id"), PAGE_ROWS)
+        Paginator(_select_merged_sort_keys(rows, arrays, field).order_by(f"{sign}key", "-id"), PAGE_ROWS)
         if mixed
-        else KeyPaginator(light(rows).order_by(f"{sign}{field}", "-id"), PAGE_ROWS)
+        else KeyPaginator(select_list_columns(rows).order_by(f"{sign}{field}", "-id"), PAGE_ROWS)
     )
     # The totals contain the number of rows already, so the paginator need not count them.
     pages.count = totals.get(status, 0) if status in SHOWN_STATES else sum(totals.values())
-    page = pages.get_page(asked.get("page", "1"))
-    shown = _lines_of([key for _, key in page]) if mixed else deployment_rows(list(page))
-    return Listing(shown, page, totals, search, status, owner, site, sort)
+    page = pages.get_page(query.get("page", "1"))
+    shown = _load_mixed_rows([key for _, key in page]) if mixed else build_deployment_rows(list(page))
+    return DeploymentListing(shown, page, totals, search, status, owner, site, sort)
 
 
-def _keys_of_both(rows: QuerySet[Deployment], arrays: QuerySet[Array], field: str) -> QuerySet[Any]:
+def _select_merged_sort_keys(
+    rows: QuerySet[Deployment], arrays: QuerySet[Array], field: str
+) -> QuerySet[Any]:
     """Return the value of `field` and the id of each. A database merges two indexes for that, and reads no row."""
     of_arrays = (
-        arrays.order_by().annotate(key=SHOWN if field == "status" else F(field)).values_list("key", "id")
+        arrays.order_by()
+        .annotate(key=ARRAY_DISPLAY_STATE if field == "status" else F(field))
+        .values_list("key", "id")
     )
     return rows.order_by().annotate(key=F(field)).values_list("key", "id").union(of_arrays, all=True)
 
 
-def _lines_of(keys: list[str]) -> list[Row | ArrayLine]:
+def _load_mixed_rows(keys: list[str]) -> list[DeploymentRow | ArrayLine]:
     """Return the lines of the deployments and arrays with these ids, in their order."""
-    found: dict[str, Row | ArrayLine] = {
-        row.deployment.pk: row for row in deployment_rows(list(light(Deployment.objects.filter(pk__in=keys))))
+    by_id: dict[str, DeploymentRow | ArrayLine] = {
+        row.deployment.pk: row
+        for row in build_deployment_rows(list(select_list_columns(Deployment.objects.filter(pk__in=keys))))
     }
-    found |= {
-        line.array.pk: line for line in array_lines(Array.objects.defer("ensemble").filter(pk__in=keys))
+    by_id |= {
+        line.array.pk: line for line in list_array_lines(Array.objects.defer("ensemble").filter(pk__in=keys))
     }
-    return [found[key] for key in keys if key in found]
+    return [by_id[key] for key in keys if key in by_id]

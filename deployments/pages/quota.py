@@ -12,17 +12,17 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
-from deployments.placement.price.services import limit_of
+from deployments.placement.price.services import find_price_limit
 from deployments.placement.price.views import LIMIT
-from deployments.placement.quota.rules import KINDS, Kind
-from deployments.placement.quota.services import limits_of, used_by
+from deployments.placement.quota.rules import KINDS, LimitKind
+from deployments.placement.quota.services import load_account_limits, sum_quota_usage
 from node.actors import invocation
 from node.pages.requests import flash_refusals, invoke_as_user
 from node.pages.rules.meters import Meter
 
 LIST = "/dms/node/quota/list"
 SET = "/dms/node/quota/set"
-MEMBERS = dict(
+REQUEST_FIELDS = dict(
     zip(
         (kind.field for kind in KINDS),
         ("Deployments", "Cores", "Memory", "Disk", "GPUs", "RunningTimeSeconds"),
@@ -43,18 +43,18 @@ class QuotaMeter(Meter):
         return self.sentence
 
 
-def quota_meters(identity: Identity) -> list[Meter]:
+def build_quota_meters(identity: Identity) -> list[Meter]:
     """Return one meter for each limit of a person, or an empty list without limits."""
-    limits = limits_of(identity)[0]
+    limits = load_account_limits(identity)[0]
     if not limits:
         return []
-    used = used_by([identity])[identity.pk]
-    found: list[Meter] = []
+    used = sum_quota_usage([identity])[identity.pk]
+    meters: list[Meter] = []
     for kind in KINDS[:-1]:
         limit, have = getattr(limits, kind.field), getattr(used, kind.field)
         if limit is not None:
-            text = kind.of(have, limit)
-            found.append(
+            text = kind.format_usage(have, limit)
+            meters.append(
                 QuotaMeter(
                     kind.noun[:1].upper() + kind.noun[1:],
                     limit,
@@ -66,13 +66,13 @@ def quota_meters(identity: Identity) -> list[Meter]:
                     sentence=text,
                 )
             )
-    return found
+    return meters
 
 
-def running_time(identity: Identity) -> str:
+def describe_running_time_limit(identity: Identity) -> str:
     """Return how long a deployment of a person may run, or an empty text without a limit."""
-    limit = limits_of(identity)[0].running_time_s
-    return "" if limit is None else KINDS[-1].show(limit)
+    limit = load_account_limits(identity)[0].running_time_s
+    return "" if limit is None else KINDS[-1].format_amount(limit)
 
 
 @login_required
@@ -81,39 +81,45 @@ def quota_page(request: HttpRequest) -> HttpResponse:
     """Show the person's own quota, and to administrators all quotas. A POST changes the limits."""
     identity = get_caller_identity(request)
     if request.method == "POST":
-        asked = {
-            member: text for field, member in MEMBERS.items() if (text := request.POST.get(field, "").strip())
+        payload = {
+            request_field: text
+            for field, request_field in REQUEST_FIELDS.items()
+            if (text := request.POST.get(field, "").strip())
         }
         with flash_refusals(request):
-            invoke_as_user(request, SET, asked | {"Identity": request.POST.get("identity", "")})
+            invoke_as_user(request, SET, payload | {"Identity": request.POST.get("identity", "")})
             messages.success(request, "The new limits apply from now on.")
         return redirect("quota")
     context = {
-        "meters": quota_meters(identity),
-        "running_time": running_time(identity),
+        "meters": build_quota_meters(identity),
+        "running_time": describe_running_time_limit(identity),
         "kinds": KINDS,
-        "rows": _rows(request) if invocation.can_invoke(identity, LIST) else [],
+        "rows": _build_quota_rows(request) if invocation.can_invoke(identity, LIST) else [],
         "may_set": invocation.can_invoke(identity, SET),
         "may_limit": invocation.can_invoke(identity, LIMIT),
-        "price_limit": limit_of(identity) or "",
+        "price_limit": find_price_limit(identity) or "",
     }
     return render(request, "deployments/quota.html", context)
 
 
-def _rows(request: HttpRequest) -> list[tuple[str, str, list[tuple[Kind, str]]]]:
-    answer = invoke_as_user(request, LIST, {})
-    rows = [("", "everybody", [(kind, _limit(kind, answer["Everybody"])) for kind in KINDS])]
-    for item in answer["Quotas"]:
+def _build_quota_rows(request: HttpRequest) -> list[tuple[str, str, list[tuple[LimitKind, str]]]]:
+    response = invoke_as_user(request, LIST, {})
+    rows = [("", "everybody", [(kind, _format_limit(kind, response["Everybody"])) for kind in KINDS])]
+    for item in response["Quotas"]:
         cells = []
         for kind in KINDS:
             used = item["Used"].get(kind.field)
             limits = item["Limits"]
-            text = _limit(kind, limits) if used is None else kind.of(used, limits.get(kind.field))
+            text = (
+                _format_limit(kind, limits)
+                if used is None
+                else kind.format_usage(used, limits.get(kind.field))
+            )
             cells.append((kind, text))
         rows.append((item["Identity"], item["Name"], cells))
     return rows
 
 
-def _limit(kind: Kind, limits: dict[str, int | None]) -> str:
+def _format_limit(kind: LimitKind, limits: dict[str, int | None]) -> str:
     value = limits.get(kind.field)
-    return "no limit" if value is None else "no limit" if value < 0 else kind.show(value)
+    return "no limit" if value is None else "no limit" if value < 0 else kind.format_amount(value)

@@ -9,21 +9,21 @@ from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.models import Identity
-from deployments.lifecycle.schedule.entries import entries_of
-from deployments.lifecycle.schedule.messages import ScheduleEntry
-from deployments.lifecycle.schedule.selectors import schedules_listed_for
+from deployments.operations.schedule.entries import serialize_schedules
+from deployments.operations.schedule.messages import ScheduleEntry
+from deployments.operations.schedule.selectors import list_schedules
 from node.pages.storage_lists import SEARCH_MAX
 
 LINES_MAX: Final = 10
 
 
-def schedule_lines(identity: Identity, asked: Mapping[str, str]) -> tuple[list[ScheduleEntry], bool]:
+def list_schedule_lines(identity: Identity, query: Mapping[str, str]) -> tuple[list[ScheduleEntry], bool]:
     """Return the newest schedules for the first page of the list, and whether there are more."""
-    if asked.get("status") or asked.get("site") == "jobs" or asked.get("page", "1") != "1":
+    if query.get("status") or query.get("site") == "jobs" or query.get("page", "1") != "1":
         return [], False
-    search, owner = (asked.get(key, "").strip()[:SEARCH_MAX] for key in ("q", "owner"))
-    rows = schedules_listed_for(identity).filter(service=None, name__icontains=search)
+    search, owner = (query.get(key, "").strip()[:SEARCH_MAX] for key in ("q", "owner"))
+    rows = list_schedules(identity).filter(service=None, name__icontains=search)
     if owner:
         rows = rows.filter(Q(owner__name__icontains=owner) | Q(owner__did=owner))
-    found = list(rows.order_by("-created_at")[: LINES_MAX + 1])
-    return entries_of(found[:LINES_MAX], timezone.now()), len(found) > LINES_MAX
+    schedules = list(rows.order_by("-created_at")[: LINES_MAX + 1])
+    return serialize_schedules(schedules[:LINES_MAX], timezone.now()), len(schedules) > LINES_MAX

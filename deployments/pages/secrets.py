@@ -13,9 +13,9 @@ from django.views.decorators.http import require_http_methods, require_POST
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.sharing.teams import own_teams
-from deployments.secret_users import kind_of, seen_by, users_of
-from deployments.storage.secret.selectors import demand_own_secret, secrets_visible_to
+from deployments.access.sharing.teams import list_permitted_teams
+from deployments.needs.secret_users import classify_consumer, filter_visible_consumers, list_secret_consumers
+from deployments.storage.secret.selectors import require_own_secret, secrets_visible_to
 from node.actors import invocation
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 from node.pages.storage_lists import paginate_stored_rows
@@ -33,10 +33,10 @@ COLUMNS = (("name", "Secret"), ("owner", "Owner"), ("changed", "Changed"))
 @require_http_methods(["GET", "HEAD", "POST"])
 def secret_list(request: HttpRequest) -> HttpResponse:
     """Show the secrets that the person may see; a POST stores one."""
-    return _set(request) if request.method == "POST" else _page(request)
+    return _store_secret(request) if request.method == "POST" else _render_page(request)
 
 
-def _page(request: HttpRequest, refusal: Refusal | None = None) -> HttpResponse:
+def _render_page(request: HttpRequest, refusal: Refusal | None = None) -> HttpResponse:
     require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
     listing = paginate_stored_rows(
@@ -47,16 +47,18 @@ def _page(request: HttpRequest, refusal: Refusal | None = None) -> HttpResponse:
         default_sort="name",
     )
     rows = list(listing.page.object_list)
-    users = users_of(rows)
-    seen = set(seen_by(identity, [one for of in users.values() for one in of]))
-    teams = own_teams(identity, SET)
+    users = list_secret_consumers(rows)
+    seen = set(
+        filter_visible_consumers(identity, [user for secret_users in users.values() for user in secret_users])
+    )
+    teams = list_permitted_teams(identity, SET)
     may_delete = invocation.can_invoke(identity, DELETE)
     context = {
         "listing": listing,
         "rows": [
             (
                 row,
-                [(kind_of(one), one) for one in users[row.pk] if one in seen],
+                [(classify_consumer(user), user) for user in users[row.pk] if user in seen],
                 may_delete and (row.owner_id == identity.pk or str(row.team) in teams),
             )
             for row in rows
@@ -71,7 +73,7 @@ def _page(request: HttpRequest, refusal: Refusal | None = None) -> HttpResponse:
     return render(request, "deployments/secrets.html", context, status=refusal.status if refusal else 200)
 
 
-def _set(request: HttpRequest) -> HttpResponse:
+def _store_secret(request: HttpRequest) -> HttpResponse:
     form = request.POST
     payload = {
         "Name": form.get("name", "").strip(),
@@ -81,17 +83,17 @@ def _set(request: HttpRequest) -> HttpResponse:
         "Restart": bool(form.get("restart")),
     }
     try:
-        answer = invoke_as_user(request, SET, payload)
+        response = invoke_as_user(request, SET, payload)
     except Refusal as refusal:
-        return _page(request, refusal)
-    messages.success(request, f"{answer['Name']} is {'stored' if answer['New'] else 'changed'}.")
-    deployments = [one["Name"] for one in answer["UsedBy"] if one["Kind"] == "deployment"]
-    if answer["Restarted"]:
-        messages.info(request, f"Restarting with the new value: {', '.join(answer['Restarted'])}.")
-    elif deployments and not answer["New"]:
+        return _render_page(request, refusal)
+    messages.success(request, f"{response['Name']} is {'stored' if response['New'] else 'changed'}.")
+    deployments = [user["Name"] for user in response["UsedBy"] if user["Kind"] == "deployment"]
+    if response["Restarted"]:
+        messages.info(request, f"Restarting with the new value: {', '.join(response['Restarted'])}.")
+    elif deployments and not response["New"]:
         names = ", ".join(deployments)
         messages.info(request, f"Deployments that use it get the new value when they restart: {names}.")
-    for text in answer["NotRestarted"]:
+    for text in response["NotRestarted"]:
         messages.warning(request, f"Not restarted: {text}.")
     return redirect("secrets")
 
@@ -102,7 +104,7 @@ def secret_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete a secret."""
     row = get_object_or_404(secrets_visible_to(get_caller_identity(request)), pk=pk)
     with flash_refusals(request):
-        demand_own_secret(get_caller_identity(request), row)
+        require_own_secret(get_caller_identity(request), row)
         force = bool(request.POST.get("force"))
         invoke_as_user(request, DELETE, {"Name": row.name, "Team": str(row.team or ""), "Force": force})
         messages.info(request, f"{row.full_name} is deleted.")

@@ -9,15 +9,15 @@ from typing import Any
 from django.core.paginator import Page, Paginator
 from django.db.models import Count, F
 
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job, Part
-from deployments.pages.rules.graph import Drawing, Member, Vertex, Way, draw
-from deployments.placement.graph.rules import word_of, worst
-from deployments.placement.graph.selectors import edge_ends, ensemble_graph
+from deployments.pages.rules.graph import Drawing, GraphEdge, Vertex, VertexAllocation, draw_ensemble_graph
+from deployments.placement.graph.rules import label_allocation_state, pick_worst_state
+from deployments.placement.graph.selectors import build_ensemble_graph, get_edge_vertices
 from deployments.placement.matching import TERMS
-from deployments.placement.services.choice import comparison, priced_of, weights_for
-from deployments.remote.selectors import nodes_of
-from deployments.storage.dataset.selectors import Travel
+from deployments.placement.services.choice import compare_bids, resolve_site_weights, to_priced_bids
+from deployments.remote.selectors import group_part_instances_by_node
+from deployments.storage.dataset.selectors import DatasetLocality
 from node.capability.rules.comparator import CriterionResult
 from node.graph.rules import Edge
 from node.machine.rules.resources import Resources, sum_resource_amounts
@@ -49,7 +49,7 @@ class BidLine:
 
 
 @dataclass(frozen=True, slots=True)
-class Silent:
+class UnresponsiveSite:
     """A site that did not answer the bid request, and why."""
 
     did: str
@@ -59,14 +59,14 @@ class Silent:
 
 
 @dataclass(frozen=True, slots=True)
-class Bids:
+class BidRoundPage:
     """One bidding round with its bids. `rounds` lists the numbers of all rounds, the newest first."""
 
     request: BidRequest | None
     newest: BidRequest | None
     rounds: tuple[int, ...] = ()
     lines: tuple[BidLine, ...] = ()
-    silent: tuple[Silent, ...] = ()
+    silent: tuple[UnresponsiveSite, ...] = ()
     weights: str = ""
     # These count all bids of the round, not only those on the page.
     counts: Mapping[str, int] = field(default_factory=dict)
@@ -104,7 +104,7 @@ class PartLine:
 
 
 @dataclass(frozen=True, slots=True)
-class JobOf:
+class JobOrigin:
     """The site that orchestrates a job, and the job's record at this site, its provider."""
 
     did: str
@@ -114,7 +114,7 @@ class JobOf:
 
 
 @dataclass(frozen=True, slots=True)
-class Committed:
+class CommittedResources:
     """The resources that this site has committed to one allocation of a job."""
 
     name: str
@@ -122,44 +122,46 @@ class Committed:
 
 
 @dataclass(frozen=True, slots=True)
-class Graph:
+class EnsembleDiagram:
     """The nodes and edges of an ensemble, drawn once for wide windows and once for narrow ones."""
 
     vertices: tuple[Vertex, ...]
-    ways: tuple[Way, ...]
+    ways: tuple[GraphEdge, ...]
     wide: Drawing
     narrow: Drawing
 
 
-def bids_of(deployment: Deployment, names: SiteNames, asked: Mapping[str, str] | None = None) -> Bids:
+def load_bid_round_page(
+    deployment: Deployment, names: SiteNames, query: Mapping[str, str] | None = None
+) -> BidRoundPage:
     """Return one page of bids. For a job, these are the bids that this site sent to the orchestrator.
 
-    `asked` may contain `round`, the number of the bidding round (default: the newest), `verdict`, to filter the bids,
+    `query` may contain `round`, the number of the bidding round (default: the newest), `verdict`, to filter the bids,
     and `bids`, the number of the page.
     """
-    asked = asked or {}
-    chosen, verdict = asked.get("round", ""), asked.get("verdict", "")
+    query = query or {}
+    chosen, verdict = query.get("round", ""), query.get("verdict", "")
     if deployment.site:
         rows = BidRequest.objects.filter(site=deployment.site, ensemble_id=deployment.pk)
     else:
         rows = BidRequest.objects.filter(deployment=deployment)
-    listed = list(rows.defer("request").order_by("-round", "-pk"))
-    if not listed:
-        return Bids(None, None)
-    request = next((row for row in listed if str(row.round) == chosen), listed[0])
+    requests = list(rows.defer("request").order_by("-round", "-pk"))
+    if not requests:
+        return BidRoundPage(None, None)
+    request = next((row for row in requests if str(row.round) == chosen), requests[0])
     bids = request.bids.select_related("node").defer("node__hardware", "node__executors")
     counts = dict(request.bids.order_by().values_list("verdict").annotate(count=Count("pk")))
     verdict = verdict if verdict in counts else ""
     shown = bids.filter(verdict=verdict) if verdict else bids
     page = Paginator(
         shown.order_by("ensemble_node", F("cost").asc(nulls_last=True), "pk"), BIDS_SHOWN
-    ).get_page(asked.get("bids"))
-    weights = weights_for(_body(deployment).get("weights") or {})
-    compared = _compared(deployment, page.object_list, weights)
-    return Bids(
+    ).get_page(query.get("bids"))
+    weights = resolve_site_weights(_get_ensemble_body(deployment).get("weights") or {})
+    compared = _compare_bids(deployment, page.object_list, weights)
+    return BidRoundPage(
         request=request,
-        newest=listed[0],
-        rounds=tuple(dict.fromkeys(row.round for row in listed)),
+        newest=requests[0],
+        rounds=tuple(dict.fromkeys(row.round for row in requests)),
         lines=tuple(
             BidLine(
                 bid,
@@ -171,8 +173,8 @@ def bids_of(deployment: Deployment, names: SiteNames, asked: Mapping[str, str] |
             for bid in page.object_list
         ),
         silent=tuple(
-            Silent(did, names.name(did), names.find_peer(did), str(why))
-            for did, why in request.unanswered.items()
+            UnresponsiveSite(did, names.name(did), names.find_peer(did), str(reason))
+            for did, reason in request.unanswered.items()
         ),
         weights=" · ".join(f"{name} {weights[name]:g}" for name in TERMS),
         counts={name: counts[name] for name in Bid.Verdict.values if name in counts},
@@ -182,11 +184,11 @@ def bids_of(deployment: Deployment, names: SiteNames, asked: Mapping[str, str] |
     )
 
 
-def _compared(
+def _compare_bids(
     deployment: Deployment, bids: Iterable[Bid], weights: Mapping[str, float]
 ) -> dict[int, tuple[CriterionResult, ...]]:
     """Compare what each ensemble node needs with its bids. What a part counted is known from the decision."""
-    body = _body(deployment)
+    body = _get_ensemble_body(deployment)
     offers = [bid for bid in bids if bid.cost is not None and bid.ensemble_node in body["nodes"]]
     if deployment.site or not offers:
         return {}
@@ -194,7 +196,9 @@ def _compared(
     for name in {bid.ensemble_node for bid in offers}:
         parts = [body["allocations"][item]["resources"] for item in body["nodes"][name]["allocations"]]
         needed[name] = sum_resource_amounts([Resources.parse(part) for part in parts])
-    results = comparison(priced_of(offers), needed, weights, Travel(ensemble_in(deployment.version_id)))
+    results = compare_bids(
+        to_priced_bids(offers), needed, weights, DatasetLocality(load_version_ensemble(deployment.version_id))
+    )
     return {
         bid.pk: tuple(
             line if line.counted is None else replace(line, counted=bid.terms.get(line.part, 0.0))
@@ -204,50 +208,52 @@ def _compared(
     }
 
 
-def parts_of(deployment: Deployment, names: SiteNames) -> list[PartLine]:
+def list_part_lines(deployment: Deployment, names: SiteNames) -> list[PartLine]:
     """Return the parts of the deployment on other sites, the newest first."""
     parts = [] if deployment.site else list(deployment.parts.order_by("-epoch", "site"))
-    nodes = nodes_of(parts)
+    nodes = group_part_instances_by_node(parts)
     return [
         PartLine(part, names.name(part.site), names.find_peer(part.site), ", ".join(nodes[part.pk]))
         for part in parts
     ]
 
 
-def job_of(deployment: Deployment, names: SiteNames) -> JobOf | None:
+def find_job_origin(deployment: Deployment, names: SiteNames) -> JobOrigin | None:
     """Return the orchestrator and record of a job, or None for a deployment that this site orchestrates."""
     if not deployment.site:
         return None
     job = Job.objects.filter(pk=deployment.pk).first()
-    return JobOf(deployment.site, names.name(deployment.site), names.find_peer(deployment.site), job)
+    return JobOrigin(deployment.site, names.name(deployment.site), names.find_peer(deployment.site), job)
 
 
-def committed_of(deployment: Deployment, allocations: Iterable[Allocation]) -> list[Committed]:
+def list_committed_resources(
+    deployment: Deployment, allocations: Iterable[Allocation]
+) -> list[CommittedResources]:
     """Return the resources that this site has committed to each allocation of a job."""
     if not deployment.site:
         return []
-    found = []
+    committed = []
     for row in allocations:
-        of = row.resources
+        resources = row.resources
         parts = [
-            f"{format_core_number(of.cpu_centicores)} cores",
-            f"{format_gib(of.ram_bytes)} GiB",
-            f"{format_gib(of.disk_bytes)} GiB disk",
+            f"{format_core_number(resources.cpu_centicores)} cores",
+            f"{format_gib(resources.ram_bytes)} GiB",
+            f"{format_gib(resources.disk_bytes)} GiB disk",
         ]
-        parts += [f"{len(of.gpus)} GPUs"] if of.gpus else []
-        found.append(Committed(str(row), ", ".join(parts)))
-    return found
+        parts += [f"{len(resources.gpus)} GPUs"] if resources.gpus else []
+        committed.append(CommittedResources(str(row), ", ".join(parts)))
+    return committed
 
 
-def graph_of(
+def build_ensemble_diagram(
     deployment: Deployment,
     allocations: Sequence[Allocation],
     parts: Iterable[PartLine],
-    bids: Bids,
+    bids: BidRoundPage,
     names: SiteNames,
-) -> Graph | None:
+) -> EnsembleDiagram | None:
     """Return the ensemble as a graph that shows where each node runs now, or None if it has no nodes."""
-    body = _body(deployment)
+    body = _get_ensemble_body(deployment)
     nodes: Mapping[str, Any] = body.get("nodes") or {}
     if not nodes:
         return None
@@ -256,40 +262,42 @@ def graph_of(
     for row in allocations:
         rows.setdefault(row.ensemble_node, []).append(row)
     placed = {bid.ensemble_node: bid.node for bid in bids.won}
-    placed |= {name: listed[0].node for name, listed in rows.items()}
+    placed |= {name: node_allocations[0].node for name, node_allocations in rows.items()}
     sites = {node.site: names.find_peer(node.site) for node in placed.values() if node.site}
     round_trips = {did: peer.rtt_ms if peer else None for did, peer in sites.items()}
-    graph = ensemble_graph(deployment, placed, rows, round_trips)
-    vertices = tuple(_vertex(name, rows.get(name, ()), placed.get(name), lost, names) for name in nodes)
-    ways = tuple(
-        _way(number, edge, graph.resolve_edge(*edge_ends(deployment, edge)))
+    graph = build_ensemble_graph(deployment, placed, rows, round_trips)
+    vertices = tuple(_build_vertex(name, rows.get(name, ()), placed.get(name), lost, names) for name in nodes)
+    edges = tuple(
+        _build_edge(number, edge, graph.resolve_edge(*get_edge_vertices(deployment, edge)))
         for number, edge in enumerate(body.get("edges") or (), start=1)
     )
-    return Graph(
+    return EnsembleDiagram(
         vertices,
-        ways,
-        draw(vertices, ways, columns=5, box_width=212),
-        draw(vertices, ways, columns=2, box_width=168),
+        edges,
+        draw_ensemble_graph(vertices, edges, columns=5, box_width=212),
+        draw_ensemble_graph(vertices, edges, columns=2, box_width=168),
     )
 
 
-def _body(deployment: Deployment) -> Mapping[str, Any]:
-    found: Mapping[str, Any] = (deployment.ensemble or {}).get("V1") or {}
-    return found
+def _get_ensemble_body(deployment: Deployment) -> Mapping[str, Any]:
+    body: Mapping[str, Any] = (deployment.ensemble or {}).get("V1") or {}
+    return body
 
 
-def _vertex(
+def _build_vertex(
     name: str, rows: Sequence[Allocation], node: Node | None, lost: set[str], names: SiteNames
 ) -> Vertex:
     gone = node is not None and node.site in lost
-    parts = tuple(Member(row.name, word_of(row, gone=gone)) for row in rows)
-    state = worst([part.state for part in parts])
+    parts = tuple(VertexAllocation(row.name, label_allocation_state(row, gone=gone)) for row in rows)
+    state = pick_worst_state([part.state for part in parts])
     if node is None:
         return Vertex(name, "", state, parts)
     site = names.name(node.site)
     return Vertex(name, f"{node} of {site}" if site and site != str(node) else str(node), state, parts)
 
 
-def _way(number: int, limits: Mapping[str, Any], found: Edge) -> Way:
+def _build_edge(number: int, limits: Mapping[str, Any], measured: Edge) -> GraphEdge:
     needed = limits.get("rtt", 0), limits.get("bw", 0)
-    return Way(number, limits["S"], limits["T"], *needed, found.rtt_ms, found.error, found.bw_kbps)
+    return GraphEdge(
+        number, limits["S"], limits["T"], *needed, measured.rtt_ms, measured.error, measured.bw_kbps
+    )

@@ -57,11 +57,11 @@ class LogPartRequest(OfAllocation):
 
     @field_validator("cursor")
     @classmethod
-    def _place(cls, text: str) -> str:
+    def _validate_cursor(cls, text: str) -> str:
         Cursor.parse(text)
         return text
 
-    def query(self) -> LogQuery:
+    def build_query(self) -> LogQuery:
         """Return the query for the log."""
         return LogQuery(
             stream=self.stream,

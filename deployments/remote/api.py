@@ -12,7 +12,7 @@ from rest_framework import serializers, viewsets
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import ProblemDocument
 from deployments.models import Allocation, Job, Part
-from deployments.remote.selectors import nodes_of
+from deployments.remote.selectors import group_part_instances_by_node
 from deployments.selectors import visible_to
 from deployments.spec.formats.answers import GivenPort
 from node.peers.selectors.names import SiteNames
@@ -29,30 +29,35 @@ class PartSerializer(serializers.ModelSerializer[Part]):
 
     def get_nodes(self, row: Part) -> dict[str, str]:
         """Return the node of each ensemble node."""
-        return {one.ensemble_node: str(one.node_id) for one in self._instances(row)}
+        return {instance.ensemble_node: str(instance.node_id) for instance in self._list_instances(row)}
 
     def get_ports(self, row: Part) -> dict[str, list[GivenPort]]:
         """Return the ports of each allocation."""
-        return {one.name: [port | {"host": one.host} for port in one.ports] for one in self._instances(row)}
+        return {
+            instance.name: [port | {"host": instance.host} for port in instance.ports]
+            for instance in self._list_instances(row)
+        }
 
     def get_host(self, row: Part) -> str:
         """Return the host of its first allocation."""
-        return next((one.host for one in self._instances(row)), "")
+        return next((instance.host for instance in self._list_instances(row)), "")
 
-    def _instances(self, row: Part) -> list[Allocation]:
-        return [one for listed in self._nodes[row.pk].values() for one in listed]
+    def _list_instances(self, row: Part) -> list[Allocation]:
+        return [instance for instances in self._instances_by_part[row.pk].values() for instance in instances]
 
     @cached_property
-    def _nodes(self) -> dict[int, dict[str, list[Allocation]]]:
-        shown = self.root.instance
-        return nodes_of([shown] if isinstance(shown, Part) else list(shown or ()))
+    def _instances_by_part(self) -> dict[int, dict[str, list[Allocation]]]:
+        serialized = self.root.instance
+        return group_part_instances_by_node(
+            [serialized] if isinstance(serialized, Part) else list(serialized or ())
+        )
 
     def get_site_name(self, row: Part) -> str:
         """Return this site's name for the other site."""
-        return self._names.name(row.site)
+        return self._site_names.name(row.site)
 
     @cached_property
-    def _names(self) -> SiteNames:
+    def _site_names(self) -> SiteNames:
         return SiteNames()
 
     shapes: ClassVar = {"problem": ProblemDocument}

@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.subnet.rules.wire import MEMBERS_MAX, Report
 from deployments.placement.bids.rules.documents import AnswerDocument
 from deployments.placement.bids.rules.request import PREDECESSORS_MAX
-from deployments.remote.rules.reports import ATTEMPTS_MAX, InstanceDocument, InstanceReport
+from deployments.remote.rules.reports import ATTEMPTS_MAX, InstanceDocument, RemoteInstanceReport
 from deployments.rules.states import Desired
 from deployments.spec.formats.entries import DIGEST
 from node.actors.rules.message import Message
@@ -41,24 +41,26 @@ MeteredSpan = tuple[
     _Second,
     _Second | None,
 ]
-Answer = TypeVar("Answer", bound=Message)
+ResponseT = TypeVar("ResponseT", bound=Message)
 
 
-def understood(kind: type[Answer], answer: object) -> Answer:
+def parse_site_response(kind: type[ResponseT], response: object) -> ResponseT:
     """Return the answer of a site, without the members that a later release has added. Raise Refusal `bad_answer`."""
-    known = {field.alias for field in kind.model_fields.values()}
+    aliases = {field.alias for field in kind.model_fields.values()}
     try:
         return kind.model_validate(
-            {name: answer[name] for name in known & answer.keys()} if isinstance(answer, dict) else answer
+            {name: response[name] for name in aliases & response.keys()}
+            if isinstance(response, dict)
+            else response
         )
-    except ValidationError as fault:
-        first = fault.errors()[0]
-        raise unusable(f"{'.'.join(map(str, first['loc']))}: {first['msg']}") from None
+    except ValidationError as error:
+        first = error.errors()[0]
+        raise build_bad_response_refusal(f"{'.'.join(map(str, first['loc']))}: {first['msg']}") from None
 
 
-def unusable(why: str) -> Refusal:
+def build_bad_response_refusal(reason: str) -> Refusal:
     """Return the refusal of a site's answer."""
-    return Refusal("bad_answer", f"its answer cannot be used: {why}"[:500], status=502)
+    return Refusal("bad_answer", f"its answer cannot be used: {reason}"[:500], status=502)
 
 
 class Outdated(Message):
@@ -129,7 +131,7 @@ class OfEpoch(Message):
     epoch: int = Field(alias="Epoch", ge=0, lt=2**31)
 
 
-class PartOf(OfEpoch):
+class PartHeader(OfEpoch):
     """The facts that a provider needs of the deployment of which it runs a part."""
 
     name: str = Field("", alias="Name", max_length=200, pattern=TEXT)
@@ -183,7 +185,7 @@ class WantedInstance(Message):
         return self.name, self.round
 
 
-class PartRequest(PartOf):
+class PartRequest(PartHeader):
     """Everything that an orchestrator wants of a site for one deployment. An instance that it leaves out is retired."""
 
     generation: int = Field(alias="Generation", ge=1, lt=2**62, description="Grows with every change.")
@@ -223,16 +225,18 @@ class PartRequest(PartOf):
 
     @field_validator("instances")
     @classmethod
-    def _once(cls, instances: list[WantedInstance]) -> list[WantedInstance]:
-        if len({one.key for one in instances}) < len(instances):
+    def _validate_unique(cls, instances: list[WantedInstance]) -> list[WantedInstance]:
+        if len({instance.key for instance in instances}) < len(instances):
             raise ValueError("two instances have the same Name and Round")
-        running = [one.name for one in instances if one.desired is Desired.RUN and one.current]
+        running = [
+            instance.name for instance in instances if instance.desired is Desired.RUN and instance.current
+        ]
         if len(set(running)) < len(running):
             raise ValueError("two instances with the same Name are to serve")
         return instances
 
 
-class CommitRequest(PartOf):
+class CommitRequest(PartHeader):
     """The part of an ensemble that a site has bid for, and the node for each ensemble node."""
 
     nonce: int = Field(alias="Nonce", ge=0, lt=2**63, description="Nonce of the bid request.")
@@ -341,9 +345,9 @@ class JobState(Message):
         description="The newest spans of the meter: NAME~ROUND, number, start, and end or null, in seconds since 1970.",
     )
 
-    def instances(self) -> list[InstanceReport]:
+    def parse_instance_reports(self) -> list[RemoteInstanceReport]:
         """Return the reports on its instances."""
-        return [InstanceReport.parse(one) for one in self.allocations]
+        return [RemoteInstanceReport.parse(document) for document in self.allocations]
 
 
 class Wanted(Message):

@@ -26,7 +26,7 @@ SHOWN = 200
 
 
 @dataclass(slots=True)
-class Job:
+class JobSummary:
     """The allocations of one deployment on one node.
 
     `site` is the name of the orchestrator if it is another site. `allowed`, `by` and `until` tell whether the owner
@@ -46,7 +46,7 @@ class Job:
         return min(row.created_at for row in self.allocations)
 
 
-def jobs(identity: Identity) -> list[Job]:
+def list_running_jobs(identity: Identity) -> list[JobSummary]:
     """Return what runs on the site's nodes, newest first, each with the right that allows it."""
     rows = (
         allocations_visible_to(identity)
@@ -56,62 +56,62 @@ def jobs(identity: Identity) -> list[Job]:
         .defer("spec")
         .order_by("-created_at", "id")[: SHOWN * 5]
     )
-    by_node: dict[tuple[str, str], Job] = {}
+    by_node: dict[tuple[str, str], JobSummary] = {}
     for row in rows:
-        by_node.setdefault((row.deployment_id, str(row.node_id)), Job(row)).allocations.append(row)
-    listed = list(by_node.values())[:SHOWN]
+        by_node.setdefault((row.deployment_id, str(row.node_id)), JobSummary(row)).allocations.append(row)
+    summaries = list(by_node.values())[:SHOWN]
     names = SiteNames()
-    for job in listed:
+    for job in summaries:
         job.site = names.name(job.first.deployment.site)
-    _rights(listed)
-    return listed
+    _annotate_rights(summaries)
+    return summaries
 
 
-def _rights(listed: Iterable[Job]) -> None:
+def _annotate_rights(summaries: Iterable[JobSummary]) -> None:
     """Fill in the right of each job's owner as it is now; look it up once for each owner."""
-    known: dict[tuple[int, bool], tuple[bool, str, datetime | None]] = {}
-    for job in listed:
+    rights: dict[tuple[int, bool], tuple[bool, str, datetime | None]] = {}
+    for job in summaries:
         owner, foreign = job.first.owner, bool(job.first.deployment.site)
-        if (owner.pk, foreign) not in known:
-            known[owner.pk, foreign] = _right(owner, foreign=foreign)
-        job.allowed, job.by, job.until = known[owner.pk, foreign]
+        if (owner.pk, foreign) not in rights:
+            rights[owner.pk, foreign] = _load_right(owner, foreign=foreign)
+        job.allowed, job.by, job.until = rights[owner.pk, foreign]
 
 
-def right_to_room(site: str) -> AccessCheckResult:
+def check_commit_right(site: str) -> AccessCheckResult:
     """Say whether another site may have work committed here, with the messages of this release or an earlier one."""
     sent = site_access.list_known_delegations(site)
-    answer = site_access.evaluate_site_access(site, PART, sent)
-    return answer if answer.allowed else site_access.evaluate_site_access(site, COMMIT, sent)
+    decision = site_access.evaluate_site_access(site, PART, sent)
+    return decision if decision.allowed else site_access.evaluate_site_access(site, COMMIT, sent)
 
 
-def _right(owner: Identity, *, foreign: bool) -> tuple[bool, str, datetime | None]:
+def _load_right(owner: Identity, *, foreign: bool) -> tuple[bool, str, datetime | None]:
     if is_root(owner):
         return True, "a root of this node", None
-    answer = (
-        right_to_room(owner.did)
+    decision = (
+        check_commit_right(owner.did)
         if foreign
         else site_access.evaluate_site_access(owner.did, NEW, site_access.list_known_delegations(owner.did))
     )
-    if not answer.allowed:
+    if not decision.allowed:
         return False, "no valid token", None
-    if row := select_token_by_key(answer.chain[0].key).first():
+    if row := select_token_by_key(decision.chain[0].key).first():
         return True, f"token {row.pk}", row.expires_at
-    root = answer.chain[-1].issuer
+    root = decision.chain[-1].issuer
     name = load_names_by_did([root]).get(root, get_did_suffix(root))
     return (
         True,
         f"a token from {name}, which came with the request",
-        ns_to_datetime(answer.chain[0].expires_ns),
+        ns_to_datetime(decision.chain[0].expires_ns),
     )
 
 
-def sites_with_lost_parts() -> QuerySet[Part, str]:
+def list_sites_with_lost_parts() -> QuerySet[Part, str]:
     """Return the DIDs of the sites that have gone silent with work of this one."""
     lost = Part.objects.exclude(lost_at=None).exclude(state=states.PartState.ENDED)
     return lost.order_by().values_list("site", flat=True).distinct()
 
 
-def nodes_of(parts: Sequence[Part]) -> dict[int, dict[str, list[Allocation]]]:
+def group_part_instances_by_node(parts: Sequence[Part]) -> dict[int, dict[str, list[Allocation]]]:
     """Return the instances that each part has now, by their ensemble nodes."""
     by_part: dict[int, dict[str, list[Allocation]]] = {part.pk: {} for part in parts}
     keys = {(part.deployment_id, part.site): part.pk for part in parts}

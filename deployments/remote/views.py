@@ -14,9 +14,9 @@ from capabilities.caller import get_caller_identity
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.services import can_see_all_deployments
-from deployments.placement.bids.selectors import received
-from deployments.remote.selectors import jobs
-from deployments.remote.services.received_requests import RECEIVED
+from deployments.placement.bids.selectors import page_received_bid_requests
+from deployments.remote.selectors import list_running_jobs
+from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP
 from deployments.selectors import visible_to
 from node.actors import invocation
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
@@ -34,7 +34,7 @@ def job_list(request: HttpRequest) -> HttpResponse:
     require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
     context = {
-        "jobs": jobs(identity),
+        "jobs": list_running_jobs(identity),
         "node": get_site_node(),
         "may_stop": invocation.can_invoke(identity, SHUTDOWN),
         "sees_requests": _sees_requests(identity),
@@ -53,11 +53,11 @@ def request_list(request: HttpRequest) -> HttpResponse:
     identity = get_caller_identity(request)
     if not _sees_requests(identity):
         raise PermissionDenied
-    rows, page = received(identity, request.GET.get("page", "1"), timezone.now())
+    rows, page = page_received_bid_requests(identity, request.GET.get("page", "1"), timezone.now())
     context = {
         "rows": rows,
         "page": page,
-        "group": RECEIVED,
+        "group": RECEIVED_REQUESTS_GROUP,
         "kept_s": NUMBERS.bid_requests_kept_s,
         "sees_peers": invocation.can_invoke(identity, SEES_PEERS),
     }

@@ -29,7 +29,7 @@ SEED: Final = "/seed"
 Pausing = Literal["pause"]
 PAUSE: Final = "pause"
 CHANGING: Final = frozenset({"unpack", "delete", "folder", "upload", *FOR_SSH})
-WORDS: Final = {
+ACTION_LABELS: Final = {
     "unpack": "upload to",
     "pack": "download",
     "folder": "new folder",
@@ -55,26 +55,26 @@ PICTURES: Final = (
 )
 
 
-def told(act: str, path: str) -> str:
+def describe_file_action(act: str, path: str) -> str:
     """Return the work as words for people."""
-    return f"{WORDS.get(act, act)} {path}"
+    return f"{ACTION_LABELS.get(act, act)} {path}"
 
 
-def path_checked(path: str) -> str:
+def validate_file_path(path: str) -> str:
     """Return an absolute path for `path`. Raise Refusal if it cannot be a path."""
     if "\0" in path or len(path.encode("utf-8", "surrogateescape")) > PATH_MAX:
         raise Refusal("invalid_request", f"{path[:80]!r} cannot be the path of a file", status=400)
     return path if path.startswith("/") else f"/{path}"
 
 
-def picture(begin: bytes) -> str:
+def detect_image_type(head: bytes) -> str:
     """Return the media type of a picture from its first bytes; empty for everything else."""
-    if begin[:4] == b"RIFF" and begin[8:12] == b"WEBP":
+    if head[:4] == b"RIFF" and head[8:12] == b"WEBP":
         return "image/webp"
-    return next((kind for first, kind in PICTURES if begin.startswith(first)), "")
+    return next((kind for first, kind in PICTURES if head.startswith(first)), "")
 
 
-def table(text: str, name: str) -> list[list[str]] | None:
+def parse_table_preview(text: str, name: str) -> list[list[str]] | None:
     """Return the first rows of a file with comma-separated values or the like, or None if its name is another."""
     if not name.lower().endswith((".csv", ".tsv")):
         return None
@@ -89,13 +89,13 @@ def table(text: str, name: str) -> list[list[str]] | None:
         return None
 
 
-def text(begin: bytes, *, whole: bool) -> str | None:
+def decode_text_preview(head: bytes, *, whole: bool) -> str | None:
     """Return the beginning of a file as text, or None if it is none. Without `whole`, the last character may be cut."""
-    if b"\0" in begin:
+    if b"\0" in head:
         return None
     for cut in (0,) if whole else (0, 1, 2, 3):
         try:
-            return begin[: len(begin) - cut].decode("utf-8-sig")
+            return head[: len(head) - cut].decode("utf-8-sig")
         except UnicodeDecodeError:
             continue
     return None

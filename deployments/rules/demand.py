@@ -78,15 +78,17 @@ class FreeCapacity:
     taken: frozenset[int] = frozenset()
     ports: int = 65_535
 
-    def lacks(self, demand: Demand) -> tuple[Reason, ...]:
+    def list_shortages(self, demand: Demand) -> tuple[Reason, ...]:
         """Return what is missing for `demand`; empty if it fits."""
         reasons = list_capacity_gaps(self.view, demand.items(), self.headroom)
         for port in sorted(self.taken & demand.static):
-            reasons += (_no_ports(f"port {port} is in use or reserved", f"port {port}", "in use"),)
+            reasons += (_build_port_reason(f"port {port} is in use or reserved", f"port {port}", "in use"),)
         ports = demand.dynamic + len(demand.static)
         if ports > self.ports:
             reasons += (
-                _no_ports(f"{ports} ports needed, {self.ports} free", f"{ports} ports", str(self.ports)),
+                _build_port_reason(
+                    f"{ports} ports needed, {self.ports} free", f"{ports} ports", str(self.ports)
+                ),
             )
         return reasons
 
@@ -102,43 +104,50 @@ class FreeCapacity:
             )
         )
 
-    def without(self, demand: Demand) -> FreeCapacity:
+    def subtract(self, demand: Demand) -> FreeCapacity:
         """Return what is left after `demand` is taken, or kept for a waiting deployment."""
         view, headroom = set_aside_capacity(self.view, self.headroom, demand.items())
         ports = max(0, self.ports - demand.dynamic - len(demand.static))
         return replace(self, view=view, headroom=headroom, taken=self.taken | demand.static, ports=ports)
 
-    def with_more(self, amount: Resources, ports: frozenset[int] = frozenset()) -> FreeCapacity:
+    def add_freed(self, amount: Resources, ports: frozenset[int] = frozenset()) -> FreeCapacity:
         """Return what is free once a workload has freed this amount and these ports."""
         free, headroom = self.view.free, self.headroom
         vram = dict(headroom.gpu_vram_bytes)
         for gpu in amount.gpus:
             if gpu.identity in vram:
                 vram[gpu.identity] += gpu.vram_bytes
-        more = replace(
+        new_free = replace(
             free,
             cpu_centicores=free.cpu_centicores + amount.cpu_centicores,
             ram_bytes=free.ram_bytes + amount.ram_bytes,
             disk_bytes=free.disk_bytes + amount.disk_bytes,
             gpus=add_gpus(free.gpus, amount.gpus),
         )
-        there = Headroom(
+        new_headroom = Headroom(
             None if headroom.ram_bytes is None else headroom.ram_bytes + amount.ram_bytes,
             None if headroom.disk_bytes is None else headroom.disk_bytes + amount.disk_bytes,
             vram,
             headroom.gpu_states,
         )
         taken = self.taken - ports
-        return FreeCapacity(replace(self.view, free=more), there, taken, self.ports + len(self.taken & ports))
+        return FreeCapacity(
+            replace(self.view, free=new_free), new_headroom, taken, self.ports + len(self.taken & ports)
+        )
 
-    def still_needed(self, demand: Demand, lent: Resources, ports: frozenset[int]) -> Demand:
+    def compute_remaining_demand(self, demand: Demand, lent: Resources, ports: frozenset[int]) -> Demand:
         """Return what a successor needs here beyond the amount and the ports that its predecessors lend it."""
         needed = sum_resource_amounts([replace(part, gpus=()) for part in demand.parts])
         wanted = [Resources(gpus=part.gpus) for part in demand.parts if part.gpus]
         with suppress(ShortageError):  # then it waits for all its GPUs
-            room = self.with_more(lent)
+            capacity = self.add_freed(lent)
             needed = sum_resource_amounts(
-                [needed, *assign_resources(room.view, Demand(tuple(wanted)).items(), room.headroom).values()]
+                [
+                    needed,
+                    *assign_resources(
+                        capacity.view, Demand(tuple(wanted)).items(), capacity.headroom
+                    ).values(),
+                ]
             )
             wanted = []
         return replace(
@@ -148,74 +157,82 @@ class FreeCapacity:
             dynamic=max(0, demand.dynamic - len(ports - demand.static)),
         )
 
-    def at_most(self, other: FreeCapacity) -> FreeCapacity:
+    def intersect(self, other: FreeCapacity) -> FreeCapacity:
         """Return what is free both here and in `other`."""
-        mine, there = self.view.free, other.view.free
-        vram = {gpu.identity: gpu.vram_bytes for gpu in there.gpus}
+        own_free, other_free = self.view.free, other.view.free
+        vram = {gpu.identity: gpu.vram_bytes for gpu in other_free.gpus}
         gpus = tuple(
             replace(gpu, vram_bytes=min(gpu.vram_bytes, vram[gpu.identity]))
-            for gpu in mine.gpus
+            for gpu in own_free.gpus
             if gpu.identity in vram
         )
         free = replace(
-            mine,
-            cpu_centicores=min(mine.cpu_centicores, there.cpu_centicores),
-            ram_bytes=min(mine.ram_bytes, there.ram_bytes),
-            disk_bytes=min(mine.disk_bytes, there.disk_bytes),
+            own_free,
+            cpu_centicores=min(own_free.cpu_centicores, other_free.cpu_centicores),
+            ram_bytes=min(own_free.ram_bytes, other_free.ram_bytes),
+            disk_bytes=min(own_free.disk_bytes, other_free.disk_bytes),
             gpus=gpus,
         )
-        ones, others = self.headroom, other.headroom
+        own_headroom, other_headroom = self.headroom, other.headroom
         headroom = Headroom(
-            _least(ones.ram_bytes, others.ram_bytes),
-            _least(ones.disk_bytes, others.disk_bytes),
+            _min_optional(own_headroom.ram_bytes, other_headroom.ram_bytes),
+            _min_optional(own_headroom.disk_bytes, other_headroom.disk_bytes),
             {
-                key: min(size, others.gpu_vram_bytes.get(key, size))
-                for key, size in ones.gpu_vram_bytes.items()
+                key: min(size, other_headroom.gpu_vram_bytes.get(key, size))
+                for key, size in own_headroom.gpu_vram_bytes.items()
             },
-            ones.gpu_states,
+            own_headroom.gpu_states,
         )
         ports = min(self.ports, other.ports)
         return FreeCapacity(replace(self.view, free=free), headroom, self.taken | other.taken, ports)
 
-    def beyond(self, other: FreeCapacity) -> Resources:
+    def compute_surplus(self, other: FreeCapacity) -> Resources:
         """Return what is free here and not in `other`, which has less."""
-        mine, left = self.view.free, other.view.free
-        vram = {gpu.identity: gpu.vram_bytes for gpu in left.gpus}
+        own_free, other_free = self.view.free, other.view.free
+        vram = {gpu.identity: gpu.vram_bytes for gpu in other_free.gpus}
         gpus = tuple(
             replace(gpu, vram_bytes=gpu.vram_bytes - vram.get(gpu.identity, 0))
-            for gpu in mine.gpus
+            for gpu in own_free.gpus
             if gpu.identity not in vram or vram[gpu.identity] < gpu.vram_bytes
         )
-        ones, others = self.headroom, other.headroom
+        own_headroom, other_headroom = self.headroom, other.headroom
         return Resources(
-            max(0, mine.cpu_centicores - left.cpu_centicores),
-            max(0, mine.ram_bytes - left.ram_bytes, (ones.ram_bytes or 0) - (others.ram_bytes or 0)),
-            max(0, mine.disk_bytes - left.disk_bytes, (ones.disk_bytes or 0) - (others.disk_bytes or 0)),
+            max(0, own_free.cpu_centicores - other_free.cpu_centicores),
+            max(
+                0,
+                own_free.ram_bytes - other_free.ram_bytes,
+                (own_headroom.ram_bytes or 0) - (other_headroom.ram_bytes or 0),
+            ),
+            max(
+                0,
+                own_free.disk_bytes - other_free.disk_bytes,
+                (own_headroom.disk_bytes or 0) - (other_headroom.disk_bytes or 0),
+            ),
             gpus,
         )
 
 
-def _least(one: int | None, other: int | None) -> int | None:
-    return one if other is None else other if one is None else min(one, other)
+def _min_optional(first: int | None, second: int | None) -> int | None:
+    return first if second is None else second if first is None else min(first, second)
 
 
-def _no_ports(message: str, needed: str, available: str) -> Reason:
+def _build_port_reason(message: str, needed: str, available: str) -> Reason:
     return Reason(
         "ports", message, "ports", needed, available, "choose another port, or wait until it is free"
     )
 
 
-def together(one: Demand, other: Demand) -> Demand:
+def combine_demands(first: Demand, second: Demand) -> Demand:
     """Return what both need together, without a time."""
-    parts = [*one.parts, *other.parts]
+    parts = [*first.parts, *second.parts]
     plain = sum_resource_amounts([part for part in parts if not part.gpus])
     return Demand(
         (plain, *(part for part in parts if part.gpus)),
-        one.static | other.static,
-        one.dynamic + other.dynamic,
+        first.static | second.static,
+        first.dynamic + second.dynamic,
     )
 
 
-def impossible(view: LedgerView, demand: Demand) -> bool:
+def exceeds_total_capacity(view: LedgerView, demand: Demand) -> bool:
     """Return whether the demand would not fit even on the empty node."""
     return bool(list_capacity_gaps(build_empty_ledger_view(view), demand.items()))

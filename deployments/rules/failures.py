@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import Final
 
 from capabilities.rules.product import DMS
-from deployments.rules.reasons import Line, complete
+from deployments.rules.reasons import ReasonLine, fill_reason_fields
 from deployments.spec.ensemble.model import ResourceSpec
 from node.machine.rules.quantities import format_byte_size
 
@@ -55,12 +55,15 @@ class Cause(StrEnum):
 CRASHES: Final = frozenset(
     {Cause.EXIT_CODE, Cause.EXITED, Cause.OOM_KILLED, Cause.DISK_LIMIT, Cause.PIDS_LIMIT, Cause.UNHEALTHY}
 )
-LOG = f"its log may say why: {DMS} logs {{deployment}} {{subject}}"
+LOG_HINT = f"its log may say why: {DMS} logs {{deployment}} {{subject}}"
 
 # For each cause: what would have been needed, and what to do.
 CAUSES: Mapping[str, tuple[str, str]] = {
-    Cause.EXIT_CODE: ("exit code 0", LOG),
-    Cause.EXITED: ("a service that runs until it is stopped", f"make it a task if it is meant to end; {LOG}"),
+    Cause.EXIT_CODE: ("exit code 0", LOG_HINT),
+    Cause.EXITED: (
+        "a service that runs until it is stopped",
+        f"make it a task if it is meant to end; {LOG_HINT}",
+    ),
     Cause.OOM_KILLED: (
         "more memory than its limit",
         "raise allocations.{name}.resources.ram.size, or make the program use less",
@@ -145,45 +148,45 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         "something removed it from the machine; deploy it again",
     ),
 }
-MORE = ("an allocation that runs without failure", LOG)
+DEFAULT_EXPLANATION = ("an allocation that runs without failure", LOG_HINT)
 # The machine caused these ends, not the workload: its engine restarted, or the node was cut off from its site.
-OF_THE_MACHINE: Final[frozenset[str]] = frozenset({Cause.ENGINE_RESTARTED, Cause.CUT_OFF})
-ENDED_THERE: Final = (Cause.STOPPED_THERE, Cause.LEASE_OVER)
+MACHINE_CAUSES: Final[frozenset[str]] = frozenset({Cause.ENGINE_RESTARTED, Cause.CUT_OFF})
+ENDED_BY_PROVIDER: Final = (Cause.STOPPED_THERE, Cause.LEASE_OVER)
 # After these ends, an instance needs another place.
-PLACE_LOST: Final = frozenset({*ENDED_THERE, Cause.EVICTED, Cause.NODE_LOST, Cause.GPU_FAILED})
-WORDS: Mapping[str, str] = {
+PLACE_LOST: Final = frozenset({*ENDED_BY_PROVIDER, Cause.EVICTED, Cause.NODE_LOST, Cause.GPU_FAILED})
+CAUSE_LABELS: Mapping[str, str] = {
     Cause.OOM_KILLED: "killed for memory",
     Cause.IDLE_GPUS: "idle GPUs",
     Cause.GPU_FAILED: "faulty GPU",
 }
 
 
-def disk_hint(name: str) -> str:
+def format_disk_hint(name: str) -> str:
     """Return what to do for the allocation `name` when its disk limit is near or reached."""
     return CAUSES[Cause.DISK_LIMIT][1].format(name=name).removesuffix(", and deploy it again")
 
 
-def explain(cause: str, detail: str = "") -> str:
+def describe_cause(cause: str, detail: str = "") -> str:
     """Return a cause in words with its detail, such as `exit code 2` or `disk limit: more than 64 MiB`."""
-    words = WORDS.get(cause, cause.replace("_", " "))
-    return detail if detail.startswith(words) else f"{words}: {detail}" if detail else words
+    label = CAUSE_LABELS.get(cause, cause.replace("_", " "))
+    return detail if detail.startswith(label) else f"{label}: {detail}" if detail else label
 
 
-def failed(allocation: object, cause: str, detail: str = "") -> str:
+def describe_allocation_failure(allocation: object, cause: str, detail: str = "") -> str:
     """Return the sentence that an allocation has failed, or that its machine has ended it."""
     if cause == Cause.EVICTED:
-        return f"{allocation} was {explain(cause, detail)}"
-    if cause in OF_THE_MACHINE:
-        return f"{allocation} ended: {explain(cause, detail)}"
-    why = explain(cause, detail)
+        return f"{allocation} was {describe_cause(cause, detail)}"
+    if cause in MACHINE_CAUSES:
+        return f"{allocation} ended: {describe_cause(cause, detail)}"
+    reason = describe_cause(cause, detail)
     return (
-        f"{allocation} failed{' with ' if cause == 'exit_code' else ': '}{why}"
-        if why
+        f"{allocation} failed{' with ' if cause == 'exit_code' else ': '}{reason}"
+        if reason
         else f"{allocation} failed"
     )
 
 
-def failure_line(
+def build_failure_reason(
     *,
     subject: str,
     peer: str,
@@ -193,33 +196,33 @@ def failure_line(
     exit_code: int | None = None,
     resources: ResourceSpec | None = None,
     instance: str = "",
-) -> Line:
+) -> ReasonLine:
     """Return the failure of an allocation as a reason in which every member has a value.
 
     `instance` names it in the hint if `subject` may mean another instance by then.
     """
-    needed, hint = CAUSES.get(cause, MORE)
+    needed, hint = CAUSES.get(cause, DEFAULT_EXPLANATION)
     names = {"deployment": deployment[:8], "subject": instance or subject, "name": subject.rpartition(".")[2]}
-    return complete(
+    return fill_reason_fields(
         {
             "subject": subject,
             "peer": peer,
             "check": cause or "failed",
             "message": detail or cause or "failed",
             "needed": needed,
-            "available": _available(cause, exit_code, resources or ResourceSpec()),
+            "available": _describe_available(cause, exit_code, resources or ResourceSpec()),
             "hint": hint.format_map(names),
         }
     )
 
 
-def _available(cause: str, exit_code: int | None, resources: ResourceSpec) -> str:
+def _describe_available(cause: str, exit_code: int | None, resources: ResourceSpec) -> str:
     limits: dict[str, int] = {Cause.OOM_KILLED: resources.ram_bytes, Cause.DISK_LIMIT: resources.disk_bytes}
     if (size := limits.get(cause)) is not None:
         return f"a limit of {format_byte_size(size)}" if size else "its limit"
-    return f"exit code {exit_code}" if exit_code is not None else explain(cause) or "failed"
+    return f"exit code {exit_code}" if exit_code is not None else describe_cause(cause) or "failed"
 
 
-def after_failures(early_ends: int) -> str:
+def format_failure_streak(early_ends: int) -> str:
     """Return the end of the sentence about a start. It counts failures in a row, and neither updates nor restarts."""
     return f", after {early_ends} failure{'s' if early_ends > 1 else ''} in a row" if early_ends else ""

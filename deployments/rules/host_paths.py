@@ -28,7 +28,7 @@ MOUNT_SHARE_ON_HOST = (
 )
 
 
-def host_path(text: str, folder: str = "") -> Literal["", "inside", "outside"]:
+def classify_host_path(text: str, folder: str = "") -> Literal["", "inside", "outside"]:
     """Return whether `text` is a path of the host: empty for no, or inside or outside of `folder`.
 
     Relative names are resolved inside the owner's folder, so only `..`, `~`, variables, schemes and absolute
@@ -43,18 +43,18 @@ def host_path(text: str, folder: str = "") -> Literal["", "inside", "outside"]:
         return "outside" if ".." in re.split(r"[\\/]", bare) else ""
     if folder and bare == text and ".." not in bare.split("/"):
         base = posixpath.normpath(folder)
-        path = next(_readings(bare))
+        path = next(_iter_normalized_paths(bare))
         if path == base or path.startswith(base + "/"):
             return "inside"
     return "outside"
 
 
-def means_engine(text: str) -> bool:
+def is_engine_socket(text: str) -> bool:
     """Return whether `text` is the usual path of the engine's socket, and so no path of this one machine."""
     return re.fullmatch(r"/+(var/+)?run/+docker\.sock", text) is not None
 
 
-def reaches_engine(text: str) -> bool:
+def exposes_engine_socket(text: str) -> bool:
     """Return whether mounting `text` would expose the container engine's socket, also through a parent folder."""
     text = _SCHEME.sub("", text.strip())
     if text.casefold().rstrip("/\\").endswith(_SOCKET_NAMES):
@@ -62,7 +62,7 @@ def reaches_engine(text: str) -> bool:
     if not text.startswith("/"):
         # The folder of the user's session holds the socket of a rootless engine.
         return "XDG_RUNTIME_DIR" in text
-    return any(_leads_to_socket(path) for path in _readings(text))
+    return any(_leads_to_socket(path) for path in _iter_normalized_paths(text))
 
 
 def _leads_to_socket(path: str) -> bool:
@@ -74,7 +74,7 @@ def _leads_to_socket(path: str) -> bool:
     return path == "/" or any(socket == path or socket.startswith(path + "/") for socket in _SOCKETS)
 
 
-def _readings(text: str) -> Iterator[str]:
+def _iter_normalized_paths(text: str) -> Iterator[str]:
     """Yield the normalised paths that `text` can mean; /var/run is a link to /run.
 
     There are two of them, because `a/..` is not the current folder if `a` is a link.

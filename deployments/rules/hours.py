@@ -9,6 +9,6 @@ HOUR: Final = timedelta(hours=1)
 MIB: Final = 1 << 20
 
 
-def hour_of(moment: datetime) -> datetime:
+def truncate_to_hour(moment: datetime) -> datetime:
     """Return the beginning of the hour."""
     return moment.replace(minute=0, second=0, microsecond=0)

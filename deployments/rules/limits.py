@@ -15,10 +15,12 @@ from node.machine.rules.resources import Resources
 Workload = TypeVar("Workload")
 
 
-def ceiling(details: Mapping[str, Mapping[str, Any]], reserved: Resources, offered: Resources) -> Resources:
+def compute_resource_limits(
+    details: Mapping[str, Mapping[str, Any]], reserved: Resources, offered: Resources
+) -> Resources:
     """Return what an allocation may use. `details` has the optional members of its cpu, ram and disk."""
 
-    def most(part: str, own: int, whole: int) -> int:
+    def resolve_limit(part: str, own: int, whole: int) -> int:
         limit = details.get(part, {}).get(LIMIT)
         if limit is None:
             return own
@@ -27,36 +29,36 @@ def ceiling(details: Mapping[str, Mapping[str, Any]], reserved: Resources, offer
         return max(own, min(parse_centicores(limit) if part == "cpu" else int(limit), whole))
 
     return Resources(
-        most("cpu", reserved.cpu_centicores, offered.cpu_centicores),
-        most("ram", reserved.ram_bytes, offered.ram_bytes),
-        most("disk", reserved.disk_bytes, offered.disk_bytes),
+        resolve_limit("cpu", reserved.cpu_centicores, offered.cpu_centicores),
+        resolve_limit("ram", reserved.ram_bytes, offered.ram_bytes),
+        resolve_limit("disk", reserved.disk_bytes, offered.disk_bytes),
     )
 
 
-def over(used: Mapping[Workload, int], reserved: Mapping[Workload, int]) -> dict[Workload, int]:
+def compute_overuse(used: Mapping[Workload, int], reserved: Mapping[Workload, int]) -> dict[Workload, int]:
     """Return the workloads that use more than they reserve, each with the part beyond."""
     return {name: amount - reserved[name] for name, amount in used.items() if amount > reserved[name]}
 
 
-def furthest_over(
+def choose_overusers_to_stop(
     used: Mapping[Workload, int], reserved: Mapping[Workload, int], offered: int
 ) -> list[Workload]:
     """Return which workloads must end, because all together use more than `offered`; the furthest over first.
 
     One that uses at most what it reserves never ends for others.
     """
-    beyond = over(used, reserved)
-    excess, found = sum(used.values()) - offered, []
-    for name in sorted(beyond, key=lambda name: -beyond[name]):
+    overuse = compute_overuse(used, reserved)
+    excess, victims = sum(used.values()) - offered, []
+    for name in sorted(overuse, key=lambda name: -overuse[name]):
         if excess <= 0:
             break
-        found.append(name)
+        victims.append(name)
         excess -= used[name]
-    return found
+    return victims
 
 
-def why_it_ends(all_together: str, used: int, reserved: int) -> str:
-    """Return the sentence for one that `furthest_over` names. `all_together`: the predicate of all workloads."""
+def describe_overuse_stop(all_together: str, used: int, reserved: int) -> str:
+    """Return the sentence for one that `choose_overusers_to_stop` names. `all_together`: the predicate of all workloads."""
     return (
         f"all workloads together {all_together} that the node offers, and this one was furthest over its "
         f"{format_byte_size(reserved)}: {format_byte_size(used)}"

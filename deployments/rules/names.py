@@ -12,15 +12,15 @@ NAME_MAX = 60
 _CONTROL = re.compile("[\\x00-\\x1f\\x7f-\\x9f\\u2028-\\u202e\\u2066-\\u2069]")
 
 
-def name_of(config: Ensemble, asked: str = "") -> str:
+def derive_deployment_name(ensemble: Ensemble, requested: str = "") -> str:
     """Return the name that a deployment of the ensemble gets."""
-    return (asked or config.metadata.get("name") or ", ".join(config.allocations))[:NAME_MAX]
+    return (requested or ensemble.metadata.get("name") or ", ".join(ensemble.allocations))[:NAME_MAX]
 
 
-def name_checked(name: str) -> str:
+def validate_deployment_name(name: str) -> str:
     """Return the name for something new. Raise Refusal if it has a control character."""
-    if found := _CONTROL.search(name):
-        text = f"the name {name!a} has the control character U+{ord(found[0]):04X}"
+    if match := _CONTROL.search(name):
+        text = f"the name {name!a} has the control character U+{ord(match[0]):04X}"
         raise Refusal(
             "invalid_name", text, status=422, hint="remove it; a file from Windows ends each line with U+000D"
         )

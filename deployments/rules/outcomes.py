@@ -18,7 +18,7 @@ class Outcome(StrEnum):
     UNCONFIRMED = "unconfirmed"  # somebody stopped it, but a site or node that runs some of it is unreachable
 
 
-def outcome_of(status: str, *, stopped: bool, ran: bool, unconfirmed: bool) -> Outcome | Literal[""]:
+def derive_outcome(status: str, *, stopped: bool, ran: bool, unconfirmed: bool) -> Outcome | Literal[""]:
     """Return the outcome of a deployment with this status, empty if it has not ended.
 
     `stopped`: somebody requested its end; `ran`: all its allocations had started.

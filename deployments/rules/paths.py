@@ -9,11 +9,11 @@ PART: Final = "/dms/deployment/part"
 COMMIT, ALLOCATE, REVERT = "/dms/deployment/commit", "/dms/deployment/allocate", "/dms/deployment/revert"
 
 
-def ensemble_path(ensemble_id: str) -> str:
+def build_ensemble_path(ensemble_id: str) -> str:
     """Return the capability that includes everything about one ensemble."""
     return f"/dms/ensemble/{ensemble_id}"
 
 
-def path_at(deployment_id: str, what: str) -> str:
-    """Return the path of a provider's behavior for allocations of an ensemble; `what` is logs, stats, exec, ..."""
-    return f"{ensemble_path(deployment_id)}/allocation/{what}"
+def build_allocation_path(deployment_id: str, action: str) -> str:
+    """Return the path of a provider's behavior for allocations of an ensemble; `action` is logs, stats, exec, ..."""
+    return f"{build_ensemble_path(deployment_id)}/allocation/{action}"

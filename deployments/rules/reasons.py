@@ -8,18 +8,18 @@ from typing import TypedDict, cast
 from capabilities.rules.refusal import Reason
 
 # Marks a reason that an empty node would not give, or that depends on the time of day: waiting can help.
-PASSING = "yes"
+TRANSIENT = "yes"
 # The check of a line that is no obstacle on its node: it says why no other node takes over.
 VOLUME_HERE = "volume.here"
 # The check of a machine whose owner has paused lending.
 LENDING = "lending"
 # So begins the reason of a deployment in the queue.
-QUEUED = "queued: "
+QUEUED_PREFIX = "queued: "
 # So begins the hint for a demand that no machine could meet, even if it were empty.
 NONE_SO_LARGE = "no machine is this large"
 
 
-class Line(TypedDict):
+class ReasonLine(TypedDict):
     """A failed check as rows and answers hold it. A member that does not apply is empty."""
 
     subject: str  # the ensemble node or allocation that it is about
@@ -33,31 +33,31 @@ class Line(TypedDict):
     passing: str
 
 
-MEMBERS = tuple(Line.__annotations__)
+REASON_FIELDS = tuple(ReasonLine.__annotations__)
 
 
-def line(reason: Reason, *, subject: str = "", peer: str = "") -> Line:
+def build_reason_line(reason: Reason, *, subject: str = "", peer: str = "") -> ReasonLine:
     """Return a failed check as a line with all members, also the empty ones."""
-    return complete({"subject": subject or reason.path, "peer": peer} | reason.document())
+    return fill_reason_fields({"subject": subject or reason.path, "peer": peer} | reason.document())
 
 
-def may_pass(missing: Iterable[str], reasons: Iterable[Line]) -> bool:
+def can_waiting_help(missing: Iterable[str], reasons: Iterable[ReasonLine]) -> bool:
     """Return whether each missing ensemble node has a node that refuses it only for reasons that may pass."""
     refusing: dict[tuple[str, str], bool] = {}
     for reason in reasons:
         who = (reason.get("subject", ""), reason.get("peer", ""))
-        refusing[who] = refusing.get(who, True) and reason.get("passing") == PASSING
+        refusing[who] = refusing.get(who, True) and reason.get("passing") == TRANSIENT
     waits = {subject for (subject, _), passes in refusing.items() if passes}
     names = set(missing)
     return bool(names) and names <= waits
 
 
-def complete(known: Mapping[str, object]) -> Line:
+def fill_reason_fields(values: Mapping[str, object]) -> ReasonLine:
     """Return the line with all members; missing ones are empty."""
-    return cast("Line", {member: str(known.get(member, "")) for member in MEMBERS})
+    return cast("ReasonLine", {field: str(values.get(field, "")) for field in REASON_FIELDS})
 
 
-def sentence(reason: Line) -> str:
+def describe_reason(reason: ReasonLine) -> str:
     """Return the failed check with its numbers as a sentence."""
     text = reason.get("message") or reason.get("check", "")
     needed, available = reason.get("needed", ""), reason.get("available", "")
@@ -68,7 +68,7 @@ def sentence(reason: Line) -> str:
     return text
 
 
-def not_placed(missing: Sequence[str], reasons: Sequence[Line]) -> str:
+def describe_placement_failure(missing: Sequence[str], reasons: Sequence[ReasonLine]) -> str:
     """Return one sentence why ensemble nodes were not placed, with the first of the reasons."""
     nodes = ", ".join(missing)
     if not reasons:
@@ -76,10 +76,10 @@ def not_placed(missing: Sequence[str], reasons: Sequence[Line]) -> str:
     more = len(reasons) - 1
     rest = f" (and {more} more reason{'s' if more > 1 else ''})" if more else ""
     never = f"; {NONE_SO_LARGE}" if reasons[0].get("hint", "").startswith(NONE_SO_LARGE) else ""
-    return f"not placed: {nodes}: {sentence(reasons[0])}{never}{rest}"
+    return f"not placed: {nodes}: {describe_reason(reasons[0])}{never}{rest}"
 
 
-def shortage(reasons: Iterable[Line]) -> str:
+def describe_shortage(reasons: Iterable[ReasonLine]) -> str:
     """Return what a queued deployment needs and how much of it is free."""
     parts = []
     for reason in reasons:
@@ -90,19 +90,20 @@ def shortage(reasons: Iterable[Line]) -> str:
             parts.append(f"{needed} wanted, {available} free")
             parts.append(reason.get("message", "").partition("; ")[2])  # who or what has the rest
         else:
-            parts.append(sentence(reason))
+            parts.append(describe_reason(reason))
     return "; ".join(filter(None, dict.fromkeys(parts)))
 
 
-def queued_for(reasons: Iterable[Line]) -> str:
+def format_queue_reason(reasons: Iterable[ReasonLine]) -> str:
     """Return the reason of a deployment in the queue."""
-    return f"{QUEUED}{shortage(reasons)}"
+    return f"{QUEUED_PREFIX}{describe_shortage(reasons)}"
 
 
-def too_late(status: str, waited: Sequence[Line]) -> str:
+def describe_missed_deadline(status: str, waited: Sequence[ReasonLine]) -> str:
     """Return a sentence that the deadline has passed, and what the deployment was waiting for."""
     names = [
-        f"{item['subject']} ({item['available']})" if item["peer"] else item["subject"] for item in waited
+        f"{reason['subject']} ({reason['available']})" if reason["peer"] else reason["subject"]
+        for reason in waited
     ]
     more = f" and {len(names) - 3} more" if len(names) > 3 else ""
     rest = f": waited for {', '.join(names[:3])}{more}" if names else ""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import math
 
-from deployments.spec.ensemble.graph import levels
+from deployments.spec.ensemble.graph import compute_start_levels
 from deployments.spec.ensemble.model import COMPLETED, AllocationType, Ensemble
 
 
-def allocation_limits(ensemble: Ensemble) -> dict[str, float]:
+def compute_runtime_limits(ensemble: Ensemble) -> dict[str, float]:
     """Return the seconds after which each allocation has ended for good; those that may run for longer are left out.
 
     Where a failure can restart allocations, the `max_runtime` of one does not say when it ends.
@@ -23,23 +23,23 @@ def allocation_limits(ensemble: Ensemble) -> dict[str, float]:
     }
 
 
-def lasts_s(ensemble: Ensemble) -> float | None:
+def compute_max_duration_s(ensemble: Ensemble) -> float | None:
     """Return the seconds after which all allocations have ended; None if nobody knows."""
-    limits, depth = allocation_limits(ensemble), levels(ensemble)
-    begins: dict[str, float] = {}
+    limits, depth = compute_runtime_limits(ensemble), compute_start_levels(ensemble)
+    starts: dict[str, float] = {}
     ends: dict[str, float] = {}
     for name in sorted(ensemble.allocations, key=depth.__getitem__):
         spec = ensemble.allocations[name]
-        begins[name] = max(
+        starts[name] = max(
             (
-                (ends if ensemble.allocations[other].ready_when == COMPLETED else begins)[other]
+                (ends if ensemble.allocations[other].ready_when == COMPLETED else starts)[other]
                 for other in spec.depends_on
             ),
             default=0.0,
         )
-        ends[name] = begins[name] + limits.get(name, math.inf)
+        ends[name] = starts[name] + limits.get(name, math.inf)
     # The ensemble's own limit counts from Running, and so after the tasks for whose end others wait.
-    running = max(begins.values(), default=0.0)
-    whole = running + ensemble.max_runtime_s if ensemble.max_runtime_s else math.inf
-    latest = min(whole, max(ends.values(), default=math.inf))
+    running = max(starts.values(), default=0.0)
+    ensemble_end = running + ensemble.max_runtime_s if ensemble.max_runtime_s else math.inf
+    latest = min(ensemble_end, max(ends.values(), default=math.inf))
     return None if math.isinf(latest) else latest

@@ -17,7 +17,7 @@ class Level(StrEnum):
     @property
     def words(self) -> str:
         """The name of the level in menus."""
-        return WORDS[self]
+        return LEVEL_LABELS[self]
 
     def covers(self, path: str) -> bool:
         """Say whether the level includes the behavior `path`, whose declaration names the lowest one that does."""
@@ -25,7 +25,7 @@ class Level(StrEnum):
         return declared is not None and declared.share in levels[: levels.index(self) + 1]
 
 
-WORDS = {
+LEVEL_LABELS = {
     Level.SEE: "see it: state, log and figures",
     Level.USE: "use it: also open its pages, a terminal and its files",
     Level.MANAGE: "manage it: also change, restart, stop, start, publish and delete it",

@@ -111,17 +111,17 @@ class TransferState(StrEnum):
 
 TRANSFER_OPEN = frozenset({TransferState.COPYING, TransferState.CAUGHT_UP, TransferState.FINISHING})
 # The states in which an update goes back, each with the one in which it then ends.
-GOING_BACK: Mapping[UpdateState, UpdateState] = MappingProxyType(
+ROLLBACK_STATES: Mapping[UpdateState, UpdateState] = MappingProxyType(
     {UpdateState.UNDOING: UpdateState.UNDONE, UpdateState.CANCELLING: UpdateState.CANCELLED}
 )
-UPDATE_ENDED = frozenset({UpdateState.DONE, UpdateState.SUPERSEDED, *GOING_BACK.values()})
+UPDATE_ENDED = frozenset({UpdateState.DONE, UpdateState.SUPERSEDED, *ROLLBACK_STATES.values()})
 
 PREPARING, COMMITTING, PROVISIONING, RUNNING, UPDATING, SHUTTING_DOWN, COMPLETED, FAILED = Status
 
 TERMINAL = frozenset({COMPLETED, FAILED})
-_AGAIN = frozenset({PREPARING, COMMITTING, PROVISIONING, RUNNING, UPDATING})
+_AFTER_RESTART = frozenset({PREPARING, COMMITTING, PROVISIONING, RUNNING, UPDATING})
 # The changes of status that programs may see. The engine's property test holds it to them.
-ARROWS: Mapping[str, frozenset[str]] = MappingProxyType(
+TRANSITIONS: Mapping[str, frozenset[str]] = MappingProxyType(
     {
         PREPARING: frozenset({COMMITTING, SHUTTING_DOWN, FAILED}),
         COMMITTING: frozenset({PROVISIONING, PREPARING, UPDATING, SHUTTING_DOWN, FAILED}),
@@ -129,20 +129,20 @@ ARROWS: Mapping[str, frozenset[str]] = MappingProxyType(
         RUNNING: frozenset({PROVISIONING, UPDATING, SHUTTING_DOWN, COMPLETED, FAILED}),
         UPDATING: frozenset({RUNNING, SHUTTING_DOWN, FAILED}),
         SHUTTING_DOWN: frozenset({COMPLETED, FAILED}),
-        COMPLETED: _AGAIN,
-        FAILED: _AGAIN,
+        COMPLETED: _AFTER_RESTART,
+        FAILED: _AFTER_RESTART,
     }
 )
-UNFINISHED = frozenset(ARROWS) - TERMINAL
+UNFINISHED = frozenset(TRANSITIONS) - TERMINAL
 # In these states an allocation may still lack a place.
 PLACING = frozenset({PREPARING, COMMITTING, UPDATING})
 # The states of a deployment that has run, and goes on.
 LAUNCHED = frozenset({PROVISIONING, RUNNING, UPDATING})
 # The states in which a deployment may have a reason.
-WITH_REASON = frozenset(ARROWS) - {COMPLETED}
+WITH_REASON = frozenset(TRANSITIONS) - {COMPLETED}
 
 _A = AllocationStatus
-ALLOCATION_ARROWS: Mapping[str, frozenset[str]] = MappingProxyType(
+ALLOCATION_TRANSITIONS: Mapping[str, frozenset[str]] = MappingProxyType(
     {
         _A.PENDING: frozenset({_A.RUNNING, _A.FAILED, _A.TERMINATED, _A.COMPLETED}),
         _A.RUNNING: frozenset({_A.PENDING, _A.COMPLETED, _A.FAILED, _A.STOPPED, _A.TERMINATED}),
@@ -158,14 +158,14 @@ WANTED = frozenset({Desired.HOLD, Desired.STANDBY, Desired.RUN})
 UNWANTED = frozenset(Desired) - WANTED
 
 
-def written_off(desired: str) -> AllocationStatus:
+def derive_write_off_status(desired: str) -> AllocationStatus:
     """Return the status of an instance whose end its node cannot report: it has failed if it was wanted."""
     return AllocationStatus.FAILED if desired in WANTED else AllocationStatus.TERMINATED
 
 
-def choices_of(kind: type[StrEnum]) -> list[tuple[str, str]]:
+def build_enum_choices(kind: type[StrEnum]) -> list[tuple[str, str]]:
     """Return the values of an enum with their labels, for the column that stores it."""
-    return [(one.value, one.name.replace("_", " ").title()) for one in kind]
+    return [(member.value, member.name.replace("_", " ").title()) for member in kind]
 
 
 class ArrayState(StrEnum):
@@ -188,7 +188,7 @@ class TaskState(StrEnum):
     CANCELLED = "cancelled"
 
 
-TASK_UNDER_WAY = (TaskState.QUEUED, TaskState.RUNNING)
+TASK_IN_PROGRESS = (TaskState.QUEUED, TaskState.RUNNING)
 
 
 def is_paused(desired: str, status: str, *, evicted: bool) -> bool:

@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import asdict, astuple, dataclass, replace
 from typing import Any, Final
 
-from deployments.spec.ensemble.graph import far_dependencies
+from deployments.spec.ensemble.graph import map_cross_node_dependencies
 from deployments.spec.ensemble.model import (
     START_FIRST,
     STOP_FIRST,
@@ -19,18 +19,18 @@ from deployments.spec.ensemble.model import (
     NodeSpec,
     UpdateSpec,
 )
-from deployments.spec.ensemble.parts import part_of
+from deployments.spec.ensemble.parts import extract_ensemble_part
 from deployments.spec.ensemble.workload.options import HOST
 
 ONE_WRITER: Final = "only one instance may write to its volume"
 # The members of an allocation that a new version changes without replacing its instance.
-IN_PLACE: Final = frozenset(
+IN_PLACE_FIELDS: Final = frozenset(
     {"depends_on", "wait_for", "ready_when", "copy_of", "update", "rollback", "backup", "autoscale"}
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Wanted:
+class DesiredAllocation:
     """One allocation of a version."""
 
     spec: AllocationSpec
@@ -47,15 +47,15 @@ class Wanted:
     # Its ensemble node keeps containers, and the file does not allow to lose them.
     bound_to_machine: bool = False
 
-    def policy(self, *, back: bool = False) -> UpdateSpec:
+    def resolve_update_policy(self, *, back: bool = False) -> UpdateSpec:
         """Return how its instances are replaced by an update, or by one that goes `back`."""
-        forth = self.spec.update or UpdateSpec()
-        found = (self.spec.rollback or UpdateSpec(order=forth.order)) if back else forth
-        return replace(found, parallelism=0, max_failure_ratio=0.0) if self.spec.group else found
+        forward = self.spec.update or UpdateSpec()
+        policy = (self.spec.rollback or UpdateSpec(order=forward.order)) if back else forward
+        return replace(policy, parallelism=0, max_failure_ratio=0.0) if self.spec.group else policy
 
     def gap(self, *, back: bool = False) -> str:
         """Return why it cannot start beside the instance that it replaces, or "". Its node may know more reasons."""
-        spec, order = self.spec, self.policy(back=back).order
+        spec, order = self.spec, self.resolve_update_policy(back=back).order
         workload = spec.workload
         binding = {
             "its group starts together": spec.group,
@@ -63,13 +63,15 @@ class Wanted:
             "its order is stop-first": order == STOP_FIRST,
             "it shares a network with another service": self.shared,
             "only one instance can have its MAC address": bool(workload.mac_address),
-            "only one instance can have its fixed address": any(one.address for one in workload.attachments),
+            "only one instance can have its fixed address": any(
+                attachment.address for attachment in workload.attachments
+            ),
             "it uses the machine's network": workload.network_mode == HOST,
-            "only one instance can hold its public port": self.public and not spec.balanced,
+            "only one instance can hold its public port": self.public and not spec.is_load_balanced,
         }
         # The owner may know that two instances get along with these.
         likely = {
-            ONE_WRITER: any(not one.read_only for one in spec.volumes),
+            ONE_WRITER: any(not volume.read_only for volume in spec.volumes),
             "only one instance may use its GPU": bool(spec.resources.gpus),
             "only one instance may use its device": bool(workload.devices),
             "only one instance may have its hostname": bool(workload.hostname),
@@ -96,21 +98,21 @@ class Wanted:
         return self.redeploy or not (self.bound_to_machine or self.spec.workload.keep_container)
 
 
-def outline(ensemble: Ensemble) -> dict[str, Wanted]:
+def build_desired_allocations(ensemble: Ensemble) -> dict[str, DesiredAllocation]:
     """Return the allocations of an ensemble by name."""
     sharing = {
         name
         for spec in ensemble.allocations.values()
-        if spec.network_of
-        for name in (spec.name, spec.network_of)
+        if spec.network_owner
+        for name in (spec.name, spec.network_owner)
     }
-    far = far_dependencies(ensemble)
+    far = map_cross_node_dependencies(ensemble)
     bound = {node.name for node in ensemble.nodes.values() if _is_bound_to_machine(ensemble, node)}
     return {
-        name: Wanted(
+        name: DesiredAllocation(
             spec=ensemble.allocations[name],
             node=node.name,
-            hash=_hash(ensemble, node, name),
+            hash=_hash_allocation(ensemble, node, name),
             redeploy=node.redeploys,
             pinned=bool(node.peer) and not node.redundancy,
             restores=node.restores,
@@ -134,43 +136,45 @@ def _is_bound_to_machine(ensemble: Ensemble, node: NodeSpec) -> bool:
     return any(spec.workload.keep_container for spec in specs)
 
 
-def content_of(spec: AllocationSpec) -> dict[str, Any]:
+def normalize_immutable_fields(spec: AllocationSpec) -> dict[str, Any]:
     """Return the members that an instance cannot change, in one form for all ways to write them.
 
     Times of files, other names of volumes and the login for the registry do not change what runs.
     """
-    given = spec.workload
+    original = spec.workload
     workload = replace(
-        given,
+        original,
         registry_login=None,
         # The order of these lists means nothing.
-        cap_add=tuple(sorted(given.cap_add)),
-        cap_drop=tuple(sorted(given.cap_drop)),
-        network_aliases=tuple(sorted(given.network_aliases)),
-        tmpfs=tuple(sorted(given.tmpfs)),
-        expose=tuple(sorted(given.expose, key=str)),
-        unnamed_volumes=tuple(sorted(given.unnamed_volumes)),
-        environment=_by_name(given.environment),
-        secret_environment=_by_name(given.secret_environment),
-        files=tuple(replace(file, modified="") for file in sorted(given.files, key=lambda file: file.path)),
+        cap_add=tuple(sorted(original.cap_add)),
+        cap_drop=tuple(sorted(original.cap_drop)),
+        network_aliases=tuple(sorted(original.network_aliases)),
+        tmpfs=tuple(sorted(original.tmpfs)),
+        expose=tuple(sorted(original.expose, key=str)),
+        unnamed_volumes=tuple(sorted(original.unnamed_volumes)),
+        environment=_sort_variables(original.environment),
+        secret_environment=_sort_variables(original.secret_environment),
+        files=tuple(
+            replace(file, modified="") for file in sorted(original.files, key=lambda file: file.path)
+        ),
     )
     volumes = sorted(spec.volumes, key=lambda volume: volume.mount_destination)
-    plain = replace(
+    normalized = replace(
         spec,
         workload=workload,
         revision="",
         volumes=tuple(replace(volume, formerly=(), stands_for="", shared=False) for volume in volumes),
     )
-    document = plain.document()
-    return {key: value for key, value in document.items() if key not in IN_PLACE}
+    document = normalized.document()
+    return {key: value for key, value in document.items() if key not in IN_PLACE_FIELDS}
 
 
-def _by_name(variables: tuple[str, ...]) -> tuple[str, ...]:
+def _sort_variables(variables: tuple[str, ...]) -> tuple[str, ...]:
     """The later of two variables with one name counts, and the sort keeps their order."""
     return tuple(sorted(variables, key=lambda entry: entry.partition("=")[0]))
 
 
-def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
+def _hash_allocation(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
     """Return a hash of all that an instance cannot change while it runs.
 
     It is never stored. A release that hashes more therefore replaces nothing.
@@ -183,44 +187,48 @@ def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
         node.redeploys,  # only a new instance gets a lease
         node.location and asdict(node.location),
         # A container cannot hand its port to a load balancer. Unless the number is fixed, that gets another one.
-        spec.balanced and any(port.public for port in node.ports_by_allocation.get(name, ())),
-        content_of(spec),
+        spec.is_load_balanced and any(port.public for port in node.ports_by_allocation.get(name, ())),
+        normalize_immutable_fields(spec),
         spec.revision,
         ensemble.egress,  # its machine may have no firewall
         # A container cannot follow the one whose network it shares.
-        _hash(ensemble, node, spec.network_of) if spec.network_of else "",
+        _hash_allocation(ensemble, node, spec.network_owner) if spec.network_owner else "",
         sorted(astuple(port) for port in node.ports_by_allocation.get(name, ())),
         [ensemble.scripts[script].hex() for script in spec.provision],
     )
     return hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()
 
 
-def canaries(before: Mapping[str, Wanted], after: Mapping[str, Wanted], count: int) -> set[str]:
+def choose_canaries(
+    before: Mapping[str, DesiredAllocation], after: Mapping[str, DesiredAllocation], count: int
+) -> set[str]:
     """Return what an update replaces before it pauses, with the single services on which that depends.
 
     That is `count` copies of each changed service with copies; without such a service, `count` allocations.
     """
-    changed = [name for name, one in after.items() if name not in before or before[name].hash != one.hash]
-    copies: dict[str, list[str]] = {}
+    changed = [
+        name for name, desired in after.items() if name not in before or before[name].hash != desired.hash
+    ]
+    replicas: dict[str, list[str]] = {}
     for name in changed:
-        copies.setdefault(after[name].spec.copy_of, []).append(name)
-    singles = copies.pop("", [])
+        replicas.setdefault(after[name].spec.copy_of, []).append(name)
+    singles = replicas.pop("", [])
     # A group cannot run in two versions.
-    first = (names if after[names[0]].spec.group else names[:count] for names in copies.values())
+    first = (names if after[names[0]].spec.group else names[:count] for names in replicas.values())
     chosen = [name for names in first for name in names] or singles[:count]
-    found: set[str] = set()
+    canaries: set[str] = set()
     while chosen:
-        if (name := chosen.pop()) not in found:
-            found.add(name)
+        if (name := chosen.pop()) not in canaries:
+            canaries.add(name)
             chosen += (other for other in after[name].spec.depends_on if not after[other].spec.copy_of)
-    return found
+    return canaries
 
 
-def only(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
+def extract_allocations(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     """Return the ensemble with nothing but these allocations and their nodes."""
     wanted = set(names)
     nodes = [node.name for node in ensemble.nodes.values() if not wanted.isdisjoint(node.allocations)]
-    part = part_of(narrowed(ensemble, wanted, {}), set(nodes))
+    part = extract_ensemble_part(narrow_ensemble_nodes(ensemble, wanted, {}), set(nodes))
     alone = {
         name: spec.with_dependencies({other: () for other in spec.depends_on if other not in wanted})
         for name, spec in part.allocations.items()
@@ -228,7 +236,7 @@ def only(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     return replace(part, allocations=alone)
 
 
-def narrowed(ensemble: Ensemble, names: Collection[str], peers: Mapping[str, str]) -> Ensemble:
+def narrow_ensemble_nodes(ensemble: Ensemble, names: Collection[str], peers: Mapping[str, str]) -> Ensemble:
     """Return the ensemble in which the nodes of these allocations have no others, for a bid or a commit.
 
     `peers` pins ensemble nodes to peer ids.

@@ -4,21 +4,25 @@ from __future__ import annotations
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.rules.confinement import allowances_missing, allowances_needed, ensemble_violations
-from deployments.services.stop import ADVANCE as ADVANCE
-from deployments.spec.ensemble.document import ensemble_document
+from deployments.rules.confinement import (
+    list_ensemble_violations,
+    list_missing_allowances,
+    list_needed_allowances,
+)
+from deployments.services.stop import ADVANCE_TASK as ADVANCE_TASK
+from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
 from node.allowance.services import build_allowance_hint, load_allowance_names
 from node.models import Node
 
 
-def refuse_forbidden(ensemble: Ensemble, node: Node, owner: Identity) -> None:
+def require_allowed_options(ensemble: Ensemble, node: Node, owner: Identity) -> None:
     """Raise Refusal if the ensemble has options that the node does not allow to this owner."""
-    if not allowances_needed(document := ensemble_document(ensemble)):
+    if not list_needed_allowances(document := serialize_ensemble(ensemble)):
         return
-    given = load_allowance_names(node, owner)
-    if reasons := ensemble_violations(document, given, build_allowance_hint(node, owner)):
-        missing = allowances_missing(document, given)
+    allowances = load_allowance_names(node, owner)
+    if reasons := list_ensemble_violations(document, allowances, build_allowance_hint(node, owner)):
+        missing = list_missing_allowances(document, allowances)
         several = f"{owner} needs {len(missing)} allowances on {node.name} for this"
         raise Refusal(
             "confinement",

@@ -18,7 +18,7 @@ from node.models import NodeEvent
 from node.pages.rules.formats import format_time_span
 
 
-def restarts(node: Any, since: Any, limit_s: float, now: datetime) -> QuerySet[NodeEvent]:
+def list_worker_restarts(node: Any, since: Any, limit_s: float, now: datetime) -> QuerySet[NodeEvent]:
     """Return the starts of the node's worker after `since` and at least `limit_s` seconds ago; none if `limit_s` is 0.
 
     `node` and `since` are values, or references to an outer query's fields.
@@ -29,7 +29,7 @@ def restarts(node: Any, since: Any, limit_s: float, now: datetime) -> QuerySet[N
     return NodeEvent.objects.filter(node=node, kind=WORKER_STARTED, at__gt=since, at__lte=until)
 
 
-def not_restored(deployment: Deployment, now: datetime) -> str:
+def describe_stall_after_restart(deployment: Deployment, now: datetime) -> str:
     """Return why the deployment has to be placed again: it has not advanced since a restart. Otherwise return "".
 
     A deployment that all sites have accepted continues.
@@ -41,7 +41,7 @@ def not_restored(deployment: Deployment, now: datetime) -> str:
     limit_s = 0.0 if deployment.launched else limits.get(deployment.status, 0.0)
     if deployment.site or not limit_s or deployment.updated_at > now - timedelta(seconds=limit_s):
         return ""
-    if not restarts(deployment.orchestrator_id, deployment.updated_at, limit_s, now).exists():
+    if not list_worker_restarts(deployment.orchestrator_id, deployment.updated_at, limit_s, now).exists():
         return ""
     parts = deployment.parts.filter(epoch=deployment.attempt)
     if (

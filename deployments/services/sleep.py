@@ -15,7 +15,7 @@ from deployments.rules.states import ALLOCATION_TERMINAL
 from node.machine.rules.resources import Resources, sum_resource_amounts
 
 
-def sleep_begin(deployment: Deployment, now: datetime) -> None:
+def mark_asleep(deployment: Deployment, now: datetime) -> None:
     """Mark a locked deployment as asleep, and note the room that it leaves."""
     deployment.asleep_at = now
     Deployment.objects.filter(pk=deployment.pk).update(asleep_at=now)
@@ -36,7 +36,7 @@ def sleep_begin(deployment: Deployment, now: datetime) -> None:
 
 
 @transaction.atomic(savepoint=False)
-def sleep_end(deployments: Collection[Deployment]) -> int:
+def mark_awake(deployments: Collection[Deployment]) -> int:
     """Take the mark from deployments that run again, or that somebody ends; return how many had it."""
     keys = [deployment.pk for deployment in deployments]
     if slept := Deployment.objects.filter(ASLEEP, pk__in=keys).update(asleep_at=None):
@@ -52,11 +52,11 @@ def set_off_hours(deployment: Deployment, since: datetime | None) -> None:
     Deployment.objects.filter(pk=deployment.pk).update(off_hours_at=since)
 
 
-def end_pause(deployments: Collection[Deployment]) -> int:
+def clear_pause_marks(deployments: Collection[Deployment]) -> int:
     """Keep these deployments from starting again by themselves. Return how many would have."""
     keys = [deployment.pk for deployment in deployments]
     if paused := Deployment.objects.filter(PAUSED, pk__in=keys).update(off_hours_at=None):
-        sleep_end(deployments)
+        mark_awake(deployments)
     for deployment in deployments:
         deployment.asleep_at = deployment.off_hours_at = None
     return paused

@@ -8,23 +8,25 @@ from django.db import transaction
 from django.db.models import QuerySet
 from django.utils import timezone
 
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import STOPPING, Allocation, Deployment
-from deployments.remote.services.parts import parts_tell
+from deployments.remote.services.parts import push_desired_to_parts
 from deployments.rules.demand import LASTS
 from deployments.rules.events import EventKind
 from deployments.rules.states import Desired
-from deployments.selectors import launched
-from deployments.services.sleep import end_pause
-from deployments.services.timeline import announce, record
+from deployments.selectors import build_launched_filter
+from deployments.services.sleep import clear_pause_marks
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from node.models import Node
 from node.wake import enqueue_on_commit
 
-ADVANCE = "workers.tasks.orchestrate.advance"
+ADVANCE_TASK = "workers.tasks.orchestrate.advance"
 
 
 @transaction.atomic(savepoint=False)
-def stop_ask(deployment: Deployment, text: str, *, actor: str = "", failed: bool = False) -> int:
+def request_deployment_stop(
+    deployment: Deployment, text: str, *, actor: str = "", failed: bool = False
+) -> int:
     """Wish the end of a deployment, note that on the timeline, and wake the engine. With `failed`, it ends as Failed.
 
     It does not start by itself afterwards. Return 1 for the first request, 0 for others.
@@ -32,68 +34,70 @@ def stop_ask(deployment: Deployment, text: str, *, actor: str = "", failed: bool
     # Without the lock, a wake or a sleep could come between the two updates, and undo the stop.
     list(Deployment.objects.select_for_update(no_key=True).filter(pk=deployment.pk).values_list("pk"))
     running = Deployment.objects.filter(pk=deployment.pk, desired=Desired.RUN)
-    asked = fail_ask(deployment, text) if failed else running.update(desired=Desired.STOP)
-    if end_pause([deployment]):
-        asked = 1
+    requested = (
+        request_deployment_failure(deployment, text) if failed else running.update(desired=Desired.STOP)
+    )
+    if clear_pause_marks([deployment]):
+        requested = 1
         # A provider prunes no job that it takes for paused.
         sites = list(deployment.parts.filter(whole=False).values_list("site", flat=True))
-        parts_tell(deployment, sites, Desired.STOP, timezone.now())
-    if asked:
-        record(deployment, EventKind.SHUTDOWN, text, actor=actor)
-        announce(deployment)
-    enqueue_on_commit(ADVANCE, deployment.pk, queue="orchestrator")
-    return asked
+        push_desired_to_parts(deployment, sites, Desired.STOP, timezone.now())
+    if requested:
+        record_timeline_event(deployment, EventKind.SHUTDOWN, text, actor=actor)
+        broadcast_deployment_change(deployment)
+    enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
+    return requested
 
 
-def fail_ask(deployment: Deployment, why: str) -> int:
+def request_deployment_failure(deployment: Deployment, reason: str) -> int:
     """Wish that a deployment ends as Failed, unless its end is wanted already. The caller wakes the engine."""
     running = Deployment.objects.filter(pk=deployment.pk, desired=Desired.RUN)
-    return running.update(desired=Desired.STOP, failure=why, reason=why)
+    return running.update(desired=Desired.STOP, failure=reason, reason=reason)
 
 
-def overdue_stop(node: Node, now: datetime) -> int:
+def stop_overdue_deployments(node: Node, now: datetime) -> int:
     """Stop the deployments that have run for longer than their `max_runtime`; return their number.
 
     A deployment with only tasks then counts as failed, because its tasks did not complete.
     """
-    asked = 0
-    for row in _running(node).filter(version__ensemble__V1__max_runtime__gt=0):
-        limit_s = ensemble_in(row.version_id).max_runtime_s
+    requested = 0
+    for row in _select_running_deployments(node).filter(version__ensemble__V1__max_runtime__gt=0):
+        limit_s = load_version_ensemble(row.version_id).max_runtime_s
         if row.running_at is None or not limit_s or now < row.running_at + timedelta(seconds=limit_s):
             continue
         text = f"it has run for {limit_s:g} s, its max_runtime"
-        asked += stop_ask(row, text, failed=row.only_tasks)
-    return asked + _outlasting_stop(node, now)
+        requested += request_deployment_stop(row, text, failed=row.only_tasks)
+    return requested + _stop_overdue_jobs(node, now)
 
 
-def _outlasting_stop(node: Node, now: datetime) -> int:
+def _stop_overdue_jobs(node: Node, now: datetime) -> int:
     """Stop the jobs that run for longer than their site announced, and so passed the queue; return their number.
 
     Their orchestrator ends them at their `max_runtime`. That counts from when all parts run, at the latest from the
     deadline.
     """
-    asked = 0
-    for row in _running(node).filter(demand__lasts_s__gt=0).exclude(site=""):
+    requested = 0
+    for row in _select_running_deployments(node).filter(demand__lasts_s__gt=0).exclude(site=""):
         limit_s = row.demand[LASTS]
         if now < max(row.running_at or now, row.deadline_at) + timedelta(seconds=limit_s):
             continue
         text = f"it has run for longer than the {limit_s:g} s that its site announced"
-        asked += stop_ask(row, text, failed=True)
-    return asked
+        requested += request_deployment_stop(row, text, failed=True)
+    return requested
 
 
-def overdue_allocations(node: Node, now: datetime) -> list[tuple[str, str, str]]:
+def list_overdue_attempts(node: Node, now: datetime) -> list[tuple[str, str, str]]:
     """Return the attempts on the node that have reached their `max_runtime`: executor, execution id and reason."""
-    found = []
+    overdue = []
     limited = Allocation.objects.filter(
         ~STOPPING, node=node, status=Allocation.Status.RUNNING, spec__max_runtime__gt=0
     ).values_list("executor", "execution_id", "spec__max_runtime", "started_at")
     for executor, execution_id, limit_ns, started_at in limited:
         limit_s = int(limit_ns) / 1e9
         if started_at is not None and now >= started_at + timedelta(seconds=limit_s):
-            found.append((executor, execution_id, f"it has run for {limit_s:g} s, its max_runtime"))
-    return found
+            overdue.append((executor, execution_id, f"it has run for {limit_s:g} s, its max_runtime"))
+    return overdue
 
 
-def _running(node: Node) -> QuerySet[Deployment]:
-    return Deployment.objects.filter(launched(), orchestrator=node, desired=Desired.RUN)
+def _select_running_deployments(node: Node) -> QuerySet[Deployment]:
+    return Deployment.objects.filter(build_launched_filter(), orchestrator=node, desired=Desired.RUN)

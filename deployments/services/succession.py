@@ -13,22 +13,26 @@ from capabilities.rules.product import DMS
 from deployments.models import EXPECTED_TO_RUN, Deployment, Hook
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.selectors import lacks_on, last_in_charge, visible_to
-from deployments.services.stop import stop_ask
-from deployments.services.timeline import announce, notices_of, record
+from deployments.selectors import describe_access_denial, find_last_active_deployment, visible_to
+from deployments.services.stop import request_deployment_stop
+from deployments.services.timeline import (
+    broadcast_deployment_change,
+    list_timeline_notices,
+    record_timeline_event,
+)
 
 # The members of a notice's data that name the other side.
 PREDECESSOR: Final = "replaced"
 SUCCESSOR: Final = "successor"
 
 
-def namesakes(owner: Identity, name: str) -> QuerySet[Deployment]:
+def list_same_name_deployments(owner: Identity, name: str) -> QuerySet[Deployment]:
     """Return what a replacement replaces, newest first. One that is being stopped counts: it still holds room."""
     rows = Deployment.objects.filter(EXPECTED_TO_RUN, owner=owner, name=name, site="")
     return rows.order_by("-created_at")
 
 
-def predecessors_take(owner: Identity, name: str, only: Collection[str] | None = None) -> list[Deployment]:
+def lock_predecessors(owner: Identity, name: str, only: Collection[str] | None = None) -> list[Deployment]:
     """Lock and return the predecessors of a new deployment. `only`: those with these ids, and their successors.
 
     One that only waits for its turn is cancelled, so that it does not take over in between.
@@ -36,49 +40,53 @@ def predecessors_take(owner: Identity, name: str, only: Collection[str] | None =
     if only is not None and not only:
         return []
     # A successor that came while this waited for the locks is seen by the second query only.
-    list(namesakes(owner, name).select_for_update(no_key=True).values_list("pk"))
-    rows = list(namesakes(owner, name).select_for_update(no_key=True))
+    list(list_same_name_deployments(owner, name).select_for_update(no_key=True).values_list("pk"))
+    rows = list(list_same_name_deployments(owner, name).select_for_update(no_key=True))
     if only is not None:
         rows = [row for row in rows if not {row.pk, *row.predecessors}.isdisjoint(only)]
-    going = {row.pk for row in rows if row.paused or not row.stopping}
+    active_ids = {row.pk for row in rows if row.paused or not row.stopping}
     for row in rows:
-        if row.awaits or (row.queued_at and not row.asleep_at) or not going.isdisjoint(row.predecessors):
-            stop_ask(row, f"replaced by a new deployment of {owner}", actor=owner.did)
+        if row.awaits or (row.queued_at and not row.asleep_at) or not active_ids.isdisjoint(row.predecessors):
+            request_deployment_stop(row, f"replaced by a new deployment of {owner}", actor=owner.did)
     return rows
 
 
-def succession_record(new: Deployment, predecessors: Sequence[Deployment]) -> None:
+def record_succession(new: Deployment, predecessors: Sequence[Deployment]) -> None:
     """Say on the timelines of both sides that one replaces the others."""
     for old in predecessors:
-        record(new, EventKind.NOTICE, f"replaces {old.name} ({old.pk[:8]})", replaced=old.pk)
-        record(old, EventKind.NOTICE, f"{new.pk[:8]} is to replace it", successor=new.pk)
-        announce(old)
+        record_timeline_event(new, EventKind.NOTICE, f"replaces {old.name} ({old.pk[:8]})", replaced=old.pk)
+        record_timeline_event(old, EventKind.NOTICE, f"{new.pk[:8]} is to replace it", successor=new.pk)
+        broadcast_deployment_change(old)
 
 
-def succession_given_up(new: Deployment, predecessors: Collection[str]) -> None:
+def record_abandoned_succession(new: Deployment, predecessors: Collection[str]) -> None:
     """Tell the predecessors that their successor has ended. Its reason is not for everybody who sees them."""
     for old in Deployment.objects.filter(pk__in=predecessors):
-        record(old, EventKind.NOTICE, f"{new.pk[:8]} has ended without replacing it", successor=new.pk)
-        announce(old)
+        record_timeline_event(
+            old, EventKind.NOTICE, f"{new.pk[:8]} has ended without replacing it", successor=new.pk
+        )
+        broadcast_deployment_change(old)
 
 
-def hook_pass_on(new: Deployment, predecessors: Collection[str]) -> None:
+def transfer_hook(new: Deployment, predecessors: Collection[str]) -> None:
     """Give a deployment that takes over the newest hook of its predecessors, unless it has one."""
     hook = Hook.objects.filter(deployment__in=predecessors).first()
     if hook is not None and not Hook.objects.filter(deployment=new).exists():
         Hook.objects.filter(pk=hook.pk).update(deployment=new)
-        record(new, EventKind.NOTICE, "the hook of the former version now applies this one")
+        record_timeline_event(new, EventKind.NOTICE, "the hook of the former version now applies this one")
 
 
-def successors_of(old: Deployment, identity: Identity, path: str) -> list[Deployment]:
+def list_successors(old: Deployment, identity: Identity, path: str) -> list[Deployment]:
     """Return the deployments that are about to replace one, as far as the identity may invoke `path` on them."""
-    rows = namesakes(old.owner, old.name) & visible_to(identity)
-    return [row for row in rows if old.pk in row.predecessors and not lacks_on(identity, row, path)]
+    rows = list_same_name_deployments(old.owner, old.name) & visible_to(identity)
+    return [
+        row for row in rows if old.pk in row.predecessors and not describe_access_denial(identity, row, path)
+    ]
 
 
 def had_successor(deployment: Deployment) -> bool:
     """Say whether a deployment was ever to be replaced."""
-    return notices_of(deployment.pk).filter(data__has_key=SUCCESSOR).exists()
+    return list_timeline_notices(deployment.pk).filter(data__has_key=SUCCESSOR).exists()
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,22 +97,22 @@ class Succession:
     words: str
 
 
-def succession_of(deployment: Deployment, identity: Identity) -> Succession | None:
+def find_succession_status(deployment: Deployment, identity: Identity) -> Succession | None:
     """Return how the last replacement of a deployment, or by it, stands; None if nothing is to be said or done."""
-    notices = list(notices_of(deployment.pk).filter(data__has_any_keys=[PREDECESSOR, SUCCESSOR]))
+    notices = list(list_timeline_notices(deployment.pk).filter(data__has_any_keys=[PREDECESSOR, SUCCESSOR]))
     if not notices:
         return None
     rows = visible_to(identity).order_by("-created_at")
     if SUCCESSOR in notices[-1]:
         other = rows.filter(pk=notices[-1][SUCCESSOR]).first()
-        words = other and _of_former(deployment, other)
+        description = other and _describe_for_predecessor(deployment, other)
     else:
-        other = last_in_charge(rows.filter(pk__in=[data.get(PREDECESSOR) for data in notices]))
-        words = other and _of_new(other, deployment)
-    return Succession(other.pk, words) if other and words else None
+        other = find_last_active_deployment(rows.filter(pk__in=[data.get(PREDECESSOR) for data in notices]))
+        description = other and _describe_for_successor(other, deployment)
+    return Succession(other.pk, description) if other and description else None
 
 
-def _of_former(old: Deployment, new: Deployment) -> str:
+def _describe_for_predecessor(old: Deployment, new: Deployment) -> str:
     version = f"the new version {new.pk[:8]}"
     if old.pk not in new.predecessors:
         return f"{version} has replaced it" if old.completed_at else ""
@@ -113,7 +121,7 @@ def _of_former(old: Deployment, new: Deployment) -> str:
     return f"{version} replaces it once that is prepared"
 
 
-def _of_new(old: Deployment, new: Deployment) -> str:
+def _describe_for_successor(old: Deployment, new: Deployment) -> str:
     version = f"the former version {old.pk[:8]}"
     if old.completed_at is None or old.paused:
         if old.pk not in new.predecessors or new.stopping:

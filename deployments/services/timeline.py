@@ -18,11 +18,11 @@ from node.pages.live import publish_live_update
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 # The task that reports a job to its orchestrator.
-REPORT = "workers.tasks.sites.report"
-_gathered: ContextVar[list[DeploymentEvent] | None] = ContextVar("timeline", default=None)
+REPORT_TASK = "workers.tasks.sites.report"
+_event_batch: ContextVar[list[DeploymentEvent] | None] = ContextVar("timeline", default=None)
 
 
-def record(
+def record_timeline_event(
     deployment: Deployment,
     kind: EventKind,
     text: str,
@@ -34,8 +34,8 @@ def record(
 ) -> None:
     """Add a line to the deployment's timeline. With `news`, its owner may get a notice."""
     # The orchestrator tells of a job, and an array of its tasks.
-    untold = news is not None and not deployment.site and not deployment.is_array_task
-    line = DeploymentEvent(
+    needs_notice = news is not None and not deployment.site and not deployment.is_array_task
+    event = DeploymentEvent(
         deployment=deployment,
         allocation=allocation,
         kind=kind,
@@ -43,30 +43,30 @@ def record(
         actor=actor,
         data=data,
         news=news,
-        untold=untold or None,
+        untold=needs_notice or None,
     )
-    if (gathered := _gathered.get()) is None:
-        line.save()
+    if (batch := _event_batch.get()) is None:
+        event.save()
     else:
-        gathered.append(line)
+        batch.append(event)
 
 
 @contextmanager
-def lines_together() -> Iterator[None]:
+def batch_timeline_events() -> Iterator[None]:
     """Write the lines of a block in one statement at its end. The block is part of a transaction, and reads none."""
-    if _gathered.get() is not None:
+    if _event_batch.get() is not None:
         yield
         return
-    lines: list[DeploymentEvent] = []
-    token = _gathered.set(lines)
+    events: list[DeploymentEvent] = []
+    token = _event_batch.set(events)
     try:
         yield
     finally:
-        _gathered.reset(token)
-    DeploymentEvent.objects.bulk_create(lines)
+        _event_batch.reset(token)
+    DeploymentEvent.objects.bulk_create(events)
 
 
-def retract_start(instance: Allocation) -> None:
+def retract_start_events(instance: Allocation) -> None:
     """Correct the lines about the last start of an instance whose command turns out not to have run.
 
     A container's init starts even if the command does not exist, and only its exit tells. The lines are reworded and
@@ -84,34 +84,36 @@ def retract_start(instance: Allocation) -> None:
             lines.filter(pk=line.pk).update(text=f"starting {summary[1]}")
 
 
-def page_of(deployment_id: str) -> str:
+def build_deployment_path(deployment_id: str) -> str:
     """Return the path of a deployment's page, for a notice. Workers do not load the routes."""
     return f"/deployments/{deployment_id}/"
 
 
-def node_notice(instance: Allocation, text: str) -> None:
+def record_node_notice(instance: Allocation, text: str) -> None:
     """Add a line of an instance's node to the timeline, once. An orchestrator on another site gets it by the report."""
     rows = Allocation.objects.filter(pk=instance.pk)
-    known = rows.values_list("notices", flat=True).get()
-    if text not in known.splitlines():
-        lines = f"{known}{text}\n"
+    recorded = rows.values_list("notices", flat=True).get()
+    if text not in recorded.splitlines():
+        lines = f"{recorded}{text}\n"
         rows.update(notices=lines if len(lines) <= TEXT_MAX else lines[-TEXT_MAX:].partition("\n")[2])
-        record(instance.deployment, EventKind.NOTICE, f"{instance}: {text}", allocation=instance)
+        record_timeline_event(
+            instance.deployment, EventKind.NOTICE, f"{instance}: {text}", allocation=instance
+        )
 
 
-def notices_of(deployment_id: str) -> QuerySet[DeploymentEvent, Any]:
+def list_timeline_notices(deployment_id: str) -> QuerySet[DeploymentEvent, Any]:
     """Return the data of the notices on a deployment's timeline, the oldest first."""
     rows = DeploymentEvent.objects.filter(deployment=deployment_id, kind=EventKind.NOTICE)
     return rows.order_by("pk").values_list("data", flat=True)
 
 
-def begun_at(deployment: Deployment) -> datetime:
+def load_last_start_time(deployment: Deployment) -> datetime:
     """Return when the deployment was submitted, or when somebody last started it again after its end."""
     rows = deployment.events.filter(kind=EventKind.START).order_by("-at", "-id").values_list("at", flat=True)
     return rows.first() or deployment.created_at
 
 
-def announce(deployment: Deployment, nodes: Iterable[Any] = ()) -> None:
+def broadcast_deployment_change(deployment: Deployment, nodes: Iterable[Any] = ()) -> None:
     """Update open pages about the deployment, and report to the orchestrator if it is a job."""
     groups = [f"deployment.{deployment.pk}", f"identity.{deployment.owner_id}"]
     if deployment.team_id is not None:
@@ -121,4 +123,4 @@ def announce(deployment: Deployment, nodes: Iterable[Any] = ()) -> None:
     groups += [f"node.{pk}" for pk in {deployment.orchestrator_id, *nodes}]
     publish_live_update(*groups)
     if deployment.site and deployment.status != states.COMMITTING:  # the answer to the commit reports that
-        enqueue_on_commit(REPORT, deployment.pk, queue=NETWORK_QUEUE)
+        enqueue_on_commit(REPORT_TASK, deployment.pk, queue=NETWORK_QUEUE)

@@ -15,47 +15,49 @@ from deployments.rules import outcomes
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
 from deployments.rules.outcomes import Outcome
-from deployments.services.timeline import announce, record
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from node.models import Node
 from node.peers.selectors.names import get_site_name
 
 CONFIRMED = "everything is stopped: all sites and nodes have confirmed it"
 
 
-def unconfirmed_of(deployment: Deployment) -> QuerySet[Allocation]:
+def list_unconfirmed_instances(deployment: Deployment) -> QuerySet[Allocation]:
     """Return the allocations that may still run although the deployment has ended."""
     return deployment.instances.filter(reason=Cause.UNCONFIRMED)
 
 
-def unreached(deployment: Deployment) -> list[str]:
+def list_unreached_hosts(deployment: Deployment) -> list[str]:
     """Return the names of the sites and of this site's nodes that could not be told yet to stop their part."""
-    rows = unconfirmed_of(deployment).order_by().values_list("node__site", "node__name").distinct()
+    rows = (
+        list_unconfirmed_instances(deployment).order_by().values_list("node__site", "node__name").distinct()
+    )
     return sorted({get_site_name(site) if site else name for site, name in rows})
 
 
-def ends_known(rows: QuerySet[Allocation], event: str = CONFIRMED) -> None:
+def confirm_instance_ends(rows: QuerySet[Allocation], event: str = CONFIRMED) -> None:
     """Mark these allocations as stopped if their end was unconfirmed, and update the outcomes of their deployments."""
-    open_ones = rows.filter(reason=Cause.UNCONFIRMED)
-    keys = set(open_ones.order_by().values_list("deployment_id", flat=True))
-    open_ones.update(reason=Cause.STOPPED, detail="stopped", ended_at=timezone.now())
+    unconfirmed = rows.filter(reason=Cause.UNCONFIRMED)
+    keys = set(unconfirmed.order_by().values_list("deployment_id", flat=True))
+    unconfirmed.update(reason=Cause.STOPPED, detail="stopped", ended_at=timezone.now())
     for key in keys:
-        settle(key, event)
+        finalize_outcome(key, event)
 
 
-def confirm_ends_on(node: Node, event: str = CONFIRMED) -> None:
+def confirm_ends_on_node(node: Node, event: str = CONFIRMED) -> None:
     """Confirm the ends on a node that is given up, or back: its worker first removes what should not run."""
     with transaction.atomic():
-        ends_known(Allocation.objects.filter(node=node), event)
+        confirm_instance_ends(Allocation.objects.filter(node=node), event)
 
 
-def settle(deployment_id: str, event: str = CONFIRMED) -> None:
+def finalize_outcome(deployment_id: str, event: str = CONFIRMED) -> None:
     """Set the final outcome of a deployment once all its ends are known, and write `event` into its timeline."""
     row = Deployment.objects.get(pk=deployment_id)
-    if row.outcome != Outcome.UNCONFIRMED or unconfirmed_of(row).exists():
+    if row.outcome != Outcome.UNCONFIRMED or list_unconfirmed_instances(row).exists():
         return
-    row.outcome = outcomes.outcome_of(
+    row.outcome = outcomes.derive_outcome(
         row.status, stopped=True, ran=row.running_at is not None, unconfirmed=False
     )
     Deployment.objects.filter(pk=row.pk).update(outcome=row.outcome)
-    record(row, EventKind.SHUTDOWN, event)
-    announce(row)
+    record_timeline_event(row, EventKind.SHUTDOWN, event)
+    broadcast_deployment_change(row)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Set
 
-from deployments.spec.translate import members
+from deployments.spec.translate import compose_fields
 from devtools.references.tables import declared, page, table
 
 INTRODUCTION = """\
@@ -22,9 +22,9 @@ def compose_page() -> str:
     return page(
         INTRODUCTION,
         "## Members of a service",
-        _table(members.SERVICE, notes["service"]),
+        _table(compose_fields.SERVICE, notes["service"]),
         "## Members of the file",
-        _table(members.ROOT, notes["root"]),
+        _table(compose_fields.ROOT, notes["root"]),
     )
 
 

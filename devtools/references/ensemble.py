@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from deployments.spec.ensemble.schema import ensemble_schema
-from deployments.spec.ensemble.workload.reading import SHAPES
+from deployments.spec.ensemble.workload.execution_reader import SHAPES
 from devtools.references.tables import page, table
 
 INTRODUCTION = """\

@@ -21,9 +21,9 @@ from capabilities.people.rules import ADMIN, DEPLOYER
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from deployments.models import Quota
-from deployments.placement.quota.services import NOTHING, limits_in
-from deployments.selectors import in_queue
-from deployments.services.stop import ADVANCE
+from deployments.placement.quota.services import NO_LIMITS, read_quota_limits
+from deployments.selectors import build_queued_filter
+from deployments.services.stop import ADVANCE_TASK
 from dmsweb.accounts.live import account_changed
 from dmsweb.accounts.models import LoginLink, PersonInvitation, User
 from dmsweb.accounts.roles import keep_one_administrator, may_give, role_assign, role_restore, role_suspend
@@ -109,8 +109,8 @@ def users() -> list[dict[str, Any]]:
         names = teams.setdefault(member.identity_id, [])
         if not any(name.startswith(f"{member.organisation}/") for name in names):
             names.append(str(member.organisation))
-    quotas = {row.identity_id: limits_in(row) for row in Quota.objects.all()}
-    everybody = quotas.get(None, NOTHING)
+    quotas = {row.identity_id: read_quota_limits(row) for row in Quota.objects.all()}
+    everybody = quotas.get(None, NO_LIMITS)
     return [
         {
             "name": row.username,
@@ -121,7 +121,7 @@ def users() -> list[dict[str, Any]]:
             "did": row.identity.did if hasattr(row, "identity") else "",
             "teams": teams.get(_identity(row), []),
             "last_login": row.last_login and row.last_login.isoformat(),
-            "limits": quotas.get(_identity(row), NOTHING).over(everybody).words(),
+            "limits": quotas.get(_identity(row), NO_LIMITS).with_defaults(everybody).words(),
         }
         for row in rows
     ]
@@ -196,9 +196,9 @@ def _close(user: User) -> None:
     PersonInvitation.objects.filter(created_by=user.identity, used_at=None).delete()
     open_ = Invitation.objects.filter(created_by=user.identity, used_at=None, ended_at=None)
     open_.update(ended_at=timezone.now())
-    for key in user.identity.deployments.filter(in_queue()).values_list("pk", flat=True):
+    for key in user.identity.deployments.filter(build_queued_filter()).values_list("pk", flat=True):
         enqueue_on_commit(
-            ADVANCE, key, queue="orchestrator"
+            ADVANCE_TASK, key, queue="orchestrator"
         )  # it ends, and no longer holds up those behind it
 
 

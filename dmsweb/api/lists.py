@@ -23,7 +23,7 @@ from capabilities.paging import load_page_rows
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.times import parse_time_or_span
 from deployments.models import Allocation
-from deployments.selectors import instances_of
+from deployments.selectors import build_instances_filter
 from node.actors.rules.parsing import INTEGER_MAX
 
 
@@ -71,7 +71,7 @@ class AllocationFilter(CharFilter):  # type: ignore[misc]
         """Return the rows of the allocation with this id, or of one instance."""
         if not value:
             return qs
-        keys = Allocation.objects.filter(instances_of(value)).values_list("pk", flat=True)
+        keys = Allocation.objects.filter(build_instances_filter(value)).values_list("pk", flat=True)
         return qs.filter(**{f"{self.field_name}__in": [value, *keys]})
 
 

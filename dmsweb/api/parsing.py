@@ -9,7 +9,7 @@ from rest_framework.exceptions import ParseError
 from rest_framework.parsers import BaseParser, JSONParser
 
 from capabilities.rules.gojson import require_bounded_depth
-from deployments.spec.formats.bundle import unframed
+from deployments.spec.formats.bundle import decode_chunk_frames
 
 
 class BoundedJSON(JSONParser):
@@ -42,4 +42,4 @@ class FileParts(BaseParser):
         parser_context: Mapping[str, Any] | None = None,
     ) -> Any:
         """Return the parts as the member `Parts` of a request."""
-        return {"Parts": unframed(stream.read())}
+        return {"Parts": decode_chunk_frames(stream.read())}

@@ -13,7 +13,7 @@ from django.core.handlers.asgi import ASGIRequest
 from django.http import HttpRequest, HttpResponseBase
 
 from capabilities.connections import close_database_connection
-from deployments.access.sharing.checks import Check, CheckedStream
+from deployments.access.sharing.checks import AccessCheck, CheckedStream
 from dmsweb.api.limits import Application, Receive, Scope, Send
 from dmsweb.sockets.access import Entrance, entrance_of
 from dmsweb.sockets.watch import Lapsed, look_at, watched
@@ -29,7 +29,7 @@ class Right:
     """The caller of a stream, and the check that they must keep passing."""
 
     who: Entrance
-    check: Check
+    check: AccessCheck
 
 
 class StreamRightMiddleware:

@@ -29,11 +29,11 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
 from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.refusal import Refusal
-from deployments.access.sharing.checks import capability_refused
-from deployments.outside import FileStore
-from deployments.spec.formats.bundle import ASKED_MAX
+from deployments.access.sharing.checks import find_capability_refusal
+from deployments.access.worker_interfaces import FileStore
+from deployments.spec.formats.bundle import CHUNKS_PER_REQUEST_MAX
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.storage.files.services import store_of
+from deployments.storage.files.services import get_upload_store
 from dmsweb.api import problems
 from dmsweb.api.auth import BearerToken
 from dmsweb.api.limits import Application, BodyRefused, Receive, Scope, Send, in_time
@@ -80,7 +80,7 @@ class Uploads:
             who, store = await loop.run_in_executor(self._threads, _allowed, scope)
             names: list[str] = []
             with await UPLOADS.ahold_slot((who.identity.pk,)):
-                async with watched(look_at(who, partial(capability_refused, path=ADD)), [who.user]):
+                async with watched(look_at(who, partial(find_capability_refusal, path=ADD)), [who.user]):
                     async for batch in _batches(chunks(heard)):
                         names += await loop.run_in_executor(self._threads, _added, store, batch)
         except Exception as error:  # noqa: BLE001 - `of` logs unexpected errors
@@ -131,7 +131,7 @@ async def _batches(found: AsyncIterator[bytes]) -> AsyncIterator[list[bytes]]:
     async for chunk in found:
         batch.append(chunk)
         size += len(chunk)
-        if size >= BATCH_BYTES or len(batch) >= ASKED_MAX:
+        if size >= BATCH_BYTES or len(batch) >= CHUNKS_PER_REQUEST_MAX:
             yield batch
             batch, size = [], 0
     yield batch
@@ -169,7 +169,7 @@ def _allowed(scope: Scope) -> tuple[Entrance, FileStore]:
             source=detect_request_source(request),
             remote_addr=get_caller_address(request),
         )
-        return entrance_of(request), store_of(identity)
+        return entrance_of(request), get_upload_store(identity)
     finally:
         close_database_connection()
 

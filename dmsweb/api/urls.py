@@ -10,7 +10,7 @@ from deployments.access.exec.api import ExecSessionViewSet
 from deployments.api import DeploymentViewSet, EventViewSet
 from deployments.entry.api.allocations import AllocationViewSet, TombstoneViewSet
 from deployments.entry.api.volumes import VolumeViewSet
-from deployments.lifecycle.change.api import VersionViewSet
+from deployments.operations.change.api import VersionViewSet
 from deployments.placement.bids.api import BidRequestViewSet, BidViewSet
 from deployments.remote.api import JobViewSet, PartViewSet
 from deployments.storage.image.api import ImageViewSet

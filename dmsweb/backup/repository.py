@@ -13,7 +13,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.storage.backup.selectors import volumes_passed_over, volumes_to_save
+from deployments.storage.backup.selectors import describe_skipped_volumes, list_volumes_to_back_up
 from deployments.storage.backup.services import report_unsavable_volumes
 from dmsweb.backup import archive
 from dmsweb.backup.contents import UNREADABLE
@@ -59,7 +59,7 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
             listed = restic.snapshots()
     # The volumes that stand in for a missing dump are saved after it, so an interrupted run may lack them.
     done = set(made.filter(incomplete="").values_list("volume", flat=True))
-    volumes = [one for one in volumes_to_save() if one.pk not in done]
+    volumes = [one for one in list_volumes_to_back_up() if one.pk not in done]
     say(f"saving {format_count(len(volumes), 'volume')}")
     failed = 0
     for number, outcome in enumerate(volumes_save(volumes, reason=reason), 1):
@@ -86,7 +86,7 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
             faults.append(f"old backups were not deleted: {refusal.detail_with_hint}")
     if faults and not failed:
         summary.append(f"it had {format_count(len(faults), 'fault')}")
-    return "; ".join(summary + volumes_passed_over()[:5]), faults
+    return "; ".join(summary + describe_skipped_volumes()[:5]), faults
 
 
 def _site_save(restic: Restic) -> list[str]:

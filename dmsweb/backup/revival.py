@@ -10,10 +10,10 @@ from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.allocation.rules.assignments import Ending
-from deployments.lifecycle.allocation.services.reports import allocation_ended
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
+from deployments.lifecycle.allocation.services.reports import record_allocation_end
 from deployments.models import Allocation
-from deployments.remote.services.conversation import part_claims_drop
+from deployments.remote.services.part_responses import release_abandoned_part_claims
 from deployments.rules.failures import Cause
 from dmsweb.home import Home
 from node.backup.models import BackupRepository, Snapshot
@@ -60,12 +60,12 @@ def workloads_end() -> None:
     Only rows change here, because this may be a rehearsal on the machine of the original.
     """
     node = host_node()
-    part_claims_drop()
+    release_abandoned_part_claims()
     running = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING)
     with suppress_wakeups():
         for key in list(running.values_list("pk", flat=True)):
             for allocation in running.filter(pk=key):
-                allocation_ended(allocation, Ending(Cause.ENGINE_RESTARTED, LOST))
+                record_allocation_end(allocation, ExecutionEnd(Cause.ENGINE_RESTARTED, LOST))
 
 
 def volume_snapshots(listed: Sequence[ListedSnapshot], chosen: ListedSnapshot) -> dict[int | None, Snapshot]:

@@ -11,12 +11,12 @@ from django.db import connection
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.text import notice
+from deployments.access.logs.text import build_log_notice
 from deployments.models import Allocation, DatasetVersion, DeploymentEvent, VmImage
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.spec.formats.results import Left
-from deployments.storage.files.services import files_in_use, files_kept
+from deployments.spec.formats.results import AttemptResults
+from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
 from dmsweb.backup.contents import LeftOut
 from node.backup.selectors import list_unfinished_backup_runs
 from node.backup.services import read_site_did_column
@@ -54,7 +54,7 @@ def upload_files(home: Path) -> dict[str, Path]:
 
     Those of guests are left out: their own sites send them again.
     """
-    needed, guests = files_in_use() | files_kept(), guest_folders()
+    needed, guests = list_file_digests_in_use() | list_rollback_file_digests(), guest_folders()
     paths: list[Path] = []
     for root in (one for one in stores(home) if extract_owner_folder(one.parent.name) not in guests):
         bundles = needed.intersection(path.name for path in root.glob("bundles/*"))
@@ -125,7 +125,7 @@ def _mark_datasets(homes: Sequence[Path]) -> list[LeftOut]:
     ):
         owner = version.dataset.owner
         places = [DatasetStore.originals(owner.did, home) for home in homes]
-        if not any(_is_stored(store, version.digest) or store.has(version.digest) for store in places):
+        if not any(_is_stored(store, version.digest) or store.has_bundle(version.digest) for store in places):
             version.state, version.note = DatasetVersion.State.FAILED, NO_DATASET
             version.save(update_fields=["state", "note"])
             lost.append(LeftOut(what=f"the dataset {version} of {owner}; publish it again", paths=[]))
@@ -142,7 +142,7 @@ def _mark_results() -> None:
             and not (attempts.stored(row, RESULTS) or results_of(row))
         ):
             said = f"they were {NOT_HELD}"
-            changed = {"text": f"{event.text}; {said}", "data": asdict(Left(left_out=(said,)))}
+            changed = {"text": f"{event.text}; {said}", "data": asdict(AttemptResults(left_out=(said,)))}
             DeploymentEvent.objects.filter(pk=event.pk).update(**changed)
 
 
@@ -161,4 +161,4 @@ def _mark_logs() -> None:
     for allocation in lacking:
         folder = attempt_folder(allocation, allocation.attempt)
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        (folder / MISSING).write_bytes(notice(f"log not kept: it was {NOT_HELD}")[2])
+        (folder / MISSING).write_bytes(build_log_notice(f"log not kept: it was {NOT_HELD}")[2])

@@ -36,7 +36,7 @@ def main() -> None:
     import django
 
     django.setup()
-    from deployments.needs.leaving import preview_leaving, preview_site_end
+    from deployments.needs.removal_warnings import preview_leaving, preview_site_end
     from dmsweb.setup.worker_node import find_own_node
     from node.hosts.models import Host
 

@@ -12,7 +12,7 @@ from django.utils import timezone
 from capabilities.admin import TokenAdmin
 from capabilities.caller import get_caller_identity
 from capabilities.models import Identity, Token
-from deployments.pages.listing import deployment_rows, light
+from deployments.pages.listing import build_deployment_rows, select_list_columns
 from deployments.rules import states
 from deployments.selectors import visible_to
 from dmsweb.pages.caps import GRANT, capabilities, capabilities_do
@@ -34,7 +34,7 @@ def overview(request: HttpRequest) -> dict[str, Any]:
     unfinished = visible_to(identity).filter(status__in=states.UNFINISHED).order_by("-created_at")
     return {
         "nodes": _node_rows(identity),
-        "rows": deployment_rows(list(light(unfinished)[:SHOWN])),
+        "rows": build_deployment_rows(list(select_list_columns(unfinished)[:SHOWN])),
         "total": unfinished.count(),
     }
 

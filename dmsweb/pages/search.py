@@ -16,9 +16,9 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
-from deployments.lifecycle.array.selectors import arrays_visible_to
-from deployments.lifecycle.schedule.selectors import schedules_listed_for
-from deployments.selectors import listed_for
+from deployments.lifecycle.array_selectors import arrays_visible_to
+from deployments.operations.schedule.selectors import list_schedules
+from deployments.selectors import list_deployments
 from deployments.storage.secret.selectors import secrets_visible_to
 from deployments.storage.volume.selectors import volumes_visible_to
 from dmsweb.accounts.models import User
@@ -84,7 +84,7 @@ def _things(identity: Identity, words: str) -> Iterator[Found]:
         return "" if owner.pk == identity.pk else str(owner)
 
     if can_invoke(identity, DEPLOYMENTS):
-        rows = listed_for(identity).select_related("owner").order_by("-created_at")
+        rows = list_deployments(identity).select_related("owner").order_by("-created_at")
         hits = [
             Hit(one.name, reverse("deployment", args=[one.pk]), whose(one.owner), one.shown)
             for one in _best(rows, words)
@@ -102,7 +102,7 @@ def _things(identity: Identity, words: str) -> Iterator[Found]:
                 whose(one.owner),
                 "paused" if one.paused else "scheduled",
             )
-            for one in _best(schedules_listed_for(identity).filter(service=None), words)
+            for one in _best(list_schedules(identity).filter(service=None), words)
         ]
         yield Found("Schedules", "calendar-time", hits, reverse("schedules"))
     if can_invoke(identity, "/dms/node/volume/list"):

@@ -12,16 +12,21 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import get_caller_identity
 from capabilities.people.join_requests import list_managed_join_requests
-from deployments.lifecycle.array.selectors import arrays_visible_to
+from deployments.lifecycle.array_selectors import arrays_visible_to
 from deployments.models import EXPECTED_TO_RUN, PAUSED, Array, Deployment
-from deployments.pages.arrays.lines import ArrayLine, array_lines, array_totals
-from deployments.pages.listing import Row, deployment_rows, light, totals_of
-from deployments.pages.quota import quota_meters
+from deployments.pages.arrays.lines import ArrayLine, count_arrays_by_state, list_array_lines
+from deployments.pages.listing import (
+    DeploymentRow,
+    build_deployment_rows,
+    count_deployments_by_state,
+    select_list_columns,
+)
+from deployments.pages.quota import build_quota_meters
 from deployments.placement.pool.messages import PoolRequest
-from deployments.placement.pool.views import pool_shown
+from deployments.placement.pool.views import load_visible_pool
 from deployments.remote.lending.views import build_lending_banner
 from deployments.rules import states
-from deployments.selectors import latest_events, listed_for
+from deployments.selectors import list_deployments, list_latest_events
 from deployments.views import INFO, LIST, NEW
 from dmsweb.pages.context import bar, machine_of
 from node.actors import invocation
@@ -40,20 +45,22 @@ def overview(request: HttpRequest) -> HttpResponse:
     identity = get_caller_identity(request)
     node = machine_of(request)
     may_list = invocation.can_invoke(identity, LIST)
-    mine = listed_for(identity) if may_list else Deployment.objects.none()
+    mine = list_deployments(identity) if may_list else Deployment.objects.none()
     arrays = arrays_visible_to(identity) if may_list else Array.objects.none()
-    newest = array_lines(arrays.order_by(Case(When(ended_at=None, then=0), default=1), "-created_at"), SHOWN)
+    newest = list_array_lines(
+        arrays.order_by(Case(When(ended_at=None, then=0), default=1), "-created_at"), SHOWN
+    )
     # The subquery reads two small indexes, where the plain condition would read all rows of the list.
     going_on = mine.filter(pk__in=Deployment.objects.filter(EXPECTED_TO_RUN).order_by().values("pk"))
-    unfinished = list(light(going_on).order_by("-created_at")[:SHOWN])
+    unfinished = list(select_list_columns(going_on).order_by("-created_at")[:SHOWN])
     if len(unfinished) < SHOWN:
-        ended = light(mine.filter(~PAUSED, status__in=states.TERMINAL)).order_by("-created_at")
+        ended = select_list_columns(mine.filter(~PAUSED, status__in=states.TERMINAL)).order_by("-created_at")
         unfinished += list(ended[: SHOWN - len(unfinished)])
-    lines = latest_events(identity, SHOWN) if invocation.can_invoke(identity, INFO) else []
+    lines = list_latest_events(identity, SHOWN) if invocation.can_invoke(identity, INFO) else []
     # The same queries read the deployments of the table and those that only an event names.
     others = {line.deployment for line in lines} - set(unfinished)
-    rows = deployment_rows([*unfinished, *others])
-    table: list[Row | ArrayLine] = [*rows[: len(unfinished)], *newest]
+    rows = build_deployment_rows([*unfinished, *others])
+    table: list[DeploymentRow | ArrayLine] = [*rows[: len(unfinished)], *newest]
     recent: list[object] = [*lines]
     if node is not None:
         recent += list(node_events_visible_to(identity).filter(node=node).order_by("-at", "-id")[:SHOWN])
@@ -64,13 +71,13 @@ def overview(request: HttpRequest) -> HttpResponse:
         "node": node,
         "node_state": compute_node_state(node),
         "meters": meters,
-        "totals": totals_of(
+        "totals": count_deployments_by_state(
             going_on,
-            array_totals(arrays.filter(ended_at=None)) if newest else {},
+            count_arrays_by_state(arrays.filter(ended_at=None)) if newest else {},
         ),
         "rows": sorted(table, key=_rank, reverse=True)[:SHOWN],
         "groups": {row.deployment.pk: row.groups for row in rows},
-        "quota": quota_meters(identity),
+        "quota": build_quota_meters(identity),
         "events": recent[:SHOWN],
         "join_requests": list_managed_join_requests(identity)[:SHOWN],
         "lending": build_lending_banner(identity, node) if node else None,
@@ -85,11 +92,15 @@ def overview(request: HttpRequest) -> HttpResponse:
 @login_required
 def home_free(request: HttpRequest) -> HttpResponse:
     """Return the sums of the pool. Home fetches them apart, because other sites may be slow to answer."""
-    context = {"totals": pool_shown(request, PoolRequest()).totals, "node": machine_of(request), "live": True}
+    context = {
+        "totals": load_visible_pool(request, PoolRequest()).totals,
+        "node": machine_of(request),
+        "live": True,
+    }
     return render(request, "node/pool_totals.html", context)
 
 
-def _rank(line: Row | ArrayLine) -> tuple[bool, datetime]:
+def _rank(line: DeploymentRow | ArrayLine) -> tuple[bool, datetime]:
     """Put what has not ended first, and among that the newest."""
     if isinstance(line, ArrayLine):
         return not line.array.ended, line.array.created_at

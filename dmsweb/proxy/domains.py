@@ -11,7 +11,7 @@ from django.db import DatabaseError, close_old_connections
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.single_flight import SingleFlight
-from deployments.access.open.publishing import domains
+from deployments.access.open.publishing import list_custom_domains
 from dmsweb.request_threads import in_request_thread
 from node.site.rules import PublicNames
 from node.site.selectors import load_public_names
@@ -48,6 +48,6 @@ class Remembered(Generic[Known]):
 
 
 # The names of web addresses by domain.
-DOMAINS: Remembered[dict[str, str]] = Remembered(domains, {}, NUMBERS.visit_recheck_s)
+DOMAINS: Remembered[dict[str, str]] = Remembered(list_custom_domains, {}, NUMBERS.visit_recheck_s)
 # `dmsweb.site.front` renews this for each request that needs it.
 PUBLIC_NAMES = Remembered(load_public_names, PublicNames(), NUMBERS.site_address_kept_s)

@@ -22,10 +22,10 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import SLEEPING, WAKING
 from deployments.access.open.services import CONNECTIONS
-from deployments.access.open.traffic import Caller
-from deployments.access.open.visits import visit_enter
+from deployments.access.open.traffic import TrafficKey
+from deployments.access.open.visits import redeem_visit_ticket
+from deployments.access.worker_interfaces import OpenFailedError
 from deployments.lifecycle.nodes.selectors import MACHINE_OFFLINE
-from deployments.outside import Unopened
 from dmsweb.api.limits import Application
 from dmsweb.proxy.domains import DOMAINS, PUBLIC_NAMES
 from dmsweb.proxy.gate import GATE, Key, NotEntered, cookie_name
@@ -148,7 +148,7 @@ class Request:
                 503
                 if refusal.code in UNAVAILABLE
                 else 502
-                if isinstance(refusal, Unopened)
+                if isinstance(refusal, OpenFailedError)
                 else refusal.status
             )
             # The reason may tell of the owner's budget.
@@ -186,7 +186,7 @@ class Request:
             api_token=key.bearer if target.has_api_token else "",
         )
         work = carry if self.socket else exchange
-        caller = Caller(target.deployment, target.service, target.token_key)
+        caller = TrafficKey(target.deployment, target.service, target.token_key)
         metered = Metered(caller, self.scope, self.receive, self.send)
         way = Way(
             service_port(target.deployment, target.service, target.port),
@@ -235,7 +235,7 @@ class Request:
         if made := asked.get("link", [""])[0]:
             await self._check_link(made)
         else:
-            made = await database_sync_to_async(visit_enter)(self.name, asked.get("ticket", [""])[0])
+            made = await database_sync_to_async(redeem_visit_ticket)(self.name, asked.get("ticket", [""])[0])
         to = location(f"{self.scheme}://{self.host}", asked.get("path", ["/"])[0])
         # For browsers, two names below localhost or in two domains are two sites, between which they send no `Lax`
         # cookie. They do send `call`, which counts only for pages of the same deployment. Browsers write

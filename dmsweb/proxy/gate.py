@@ -24,12 +24,12 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.single_flight import SingleFlight
 from capabilities.rules.supplies import Holder
-from deployments.access.open.publishing import open_to_all
-from deployments.access.open.routes import service_of
-from deployments.access.open.selectors import access_at, addresses
-from deployments.access.open.services import Ticket, open_refused
-from deployments.access.open.token.services import token_of
-from deployments.access.open.visits import allocation_at, visit_of
+from deployments.access.open.publishing import allows_anonymous_visit
+from deployments.access.open.routes import resolve_service_name
+from deployments.access.open.selectors import query_web_addresses, resolve_address_access
+from deployments.access.open.services import PortTicket, find_port_refusal
+from deployments.access.open.token.services import find_service_token
+from deployments.access.open.visits import find_address_allocation, find_visit
 from deployments.models import Access
 from dmsweb.accounts.token.services import api_token_with
 from dmsweb.sockets.access import Entrance
@@ -175,15 +175,15 @@ def _checked(key: Key) -> Kept:
     people: list[Identity] = []
     allocation = None
     try:
-        token = token_of(key.token, timezone.now()) if key.token else None
+        token = find_service_token(key.token, timezone.now()) if key.token else None
         if not key.name and token is None:
             raise NotEntered
-        address = addresses().filter(name=key.name or (token and token.address.name)).first()
+        address = query_web_addresses().filter(name=key.name or (token and token.address.name)).first()
         if address is None:
             raise Refusal("not_found", "There is no service of this name.", status=404)
         identity, visitor = address.owner, 0
         people += [identity, address.published_by or identity]
-        allocation = allocation_at(address)
+        allocation = find_address_allocation(address)
         # The next version has no allocation while it waits for its place.
         meant = allocation.deployment_id if allocation else address.deployment_id
         if token and token.address_id == address.pk and (not allocation or token.deployment_id == meant):
@@ -191,8 +191,8 @@ def _checked(key: Key) -> Kept:
             people.append(identity)
         elif not key.name:
             raise NotEntered
-        elif not open_to_all(address, meant, key.cookie, timezone.now()):
-            visit = visit_of(key.name, key.cookie) if key.cookie else None
+        elif not allows_anonymous_visit(address, meant, key.cookie, timezone.now()):
+            visit = find_visit(key.name, key.cookie) if key.cookie else None
             if visit is None:
                 raise NotEntered
             identity, visitor = visit.identity, visit.identity_id
@@ -204,14 +204,14 @@ def _checked(key: Key) -> Kept:
                 f"There is no service {address.service} in a deployment {address.deployment_name} any more."
             )
             raise Refusal("not_found", text, status=404)
-        ticket = Ticket(identity.pk, allocation.pk, address.port, site=False)
-        if refusal := open_refused(identity, ticket):
+        ticket = PortTicket(identity.pk, allocation.pk, address.port, site=False)
+        if refusal := find_port_refusal(identity, ticket):
             raise refusal
         result: Target | Exception = Target(
             allocation.deployment_id,
-            service_of(allocation),
+            resolve_service_name(allocation),
             address.port,
-            public=access_at(address, meant) == Access.EVERYBODY,
+            public=resolve_address_access(address, meant) == Access.EVERYBODY,
             owner=address.owner_id,
             visitor=visitor,
             visitor_name=identity.name if visitor else "a visitor",

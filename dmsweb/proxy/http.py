@@ -10,8 +10,8 @@ from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.open.routes import Copy
-from deployments.outside import Unopened
+from deployments.access.open.routes import RouteReplica
+from deployments.access.worker_interfaces import OpenFailedError
 from dmsweb.proxy.connection import ServiceConnection
 from dmsweb.proxy.rules.headers import SAFE, Headers, to_browser
 from dmsweb.sockets.watch import Lapsed
@@ -52,10 +52,10 @@ class Pool:
     """Idle connections to the ports of services, for their next requests."""
 
     def __init__(self) -> None:
-        self._idle: dict[ServicePort, dict[Copy, list[tuple[float, ServiceConnection]]]] = {}
+        self._idle: dict[ServicePort, dict[RouteReplica, list[tuple[float, ServiceConnection]]]] = {}
         self._timers: dict[ServicePort, asyncio.TimerHandle] = {}
 
-    def take(self, port: ServicePort, copy: Copy, idle_s: float) -> ServiceConnection | None:
+    def take(self, port: ServicePort, copy: RouteReplica, idle_s: float) -> ServiceConnection | None:
         """Return the connection that was used last, if it is still open and has rested for less than `idle_s`."""
         idle = self._idle.get(port, {}).get(copy, [])
         while idle and time.monotonic() - idle[-1][0] < idle_s:
@@ -63,7 +63,7 @@ class Pool:
                 return connection
         return None
 
-    def give(self, port: ServicePort, copy: Copy, connection: ServiceConnection) -> None:
+    def give(self, port: ServicePort, copy: RouteReplica, connection: ServiceConnection) -> None:
         """Keep a connection after a request."""
         idle = self._idle.setdefault(port, {}).setdefault(copy, [])
         idle.append((time.monotonic(), connection))
@@ -99,7 +99,7 @@ def target_of(scope: Scope) -> bytes:
 async def exchange(
     way: Way, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch
 ) -> None:
-    """Pass on the request with these headers, and the answer. Raises Unopened before the answer has begun.
+    """Pass on the request with these headers, and the answer. Raises OpenFailedError before the answer has begun.
 
     When the right ends, the answer stays incomplete, so the server closes its connection.
     """
@@ -127,7 +127,7 @@ async def _exchange(way: Way, scope: Scope, headers: Headers, receive: Receive, 
     repeatable, reuse = scope["method"] in SAFE and not has_body, True
     path, port, client = target_of(scope), way.port, Client(receive)
 
-    async def connected(copy: Copy) -> tuple[Copy, ServiceConnection, bool]:
+    async def connected(copy: RouteReplica) -> tuple[RouteReplica, ServiceConnection, bool]:
         # A new way to another machine needs TLS and a WebSocket. Servers keep one open that they have just used.
         idle_s = NUMBERS.visit_connection_kept_s if repeatable else NUMBERS.visit_connection_warm_s * copy.far
         if reuse and (kept := POOL.take(port, copy, idle_s)):
@@ -149,7 +149,7 @@ async def _exchange(way: Way, scope: Scope, headers: Headers, receive: Receive, 
                 reuse, waits = False, sending is None or not sending.done()
                 if repeatable and waits and (reused or await way.again()):
                     continue
-                raise Unopened("bad_answer", f"port {port.number} gave no answer: {fault}") from None
+                raise OpenFailedError("bad_answer", f"port {port.number} gave no answer: {fault}") from None
             await send(
                 {"type": "http.response.start", "status": status, "headers": to_browser(status, found)}
             )

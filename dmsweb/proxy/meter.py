@@ -18,12 +18,12 @@ from django.utils import timezone
 
 from deployments.access.open.traffic import (
     INTERVAL_S,
-    Caller,
-    Sums,
-    load_add,
+    RequestStats,
+    TrafficKey,
     mark_instances_busy,
-    traffic_add,
-    uses_note,
+    record_deployment_uses,
+    record_service_load,
+    record_traffic,
 )
 from workers.streams.connection.copies import list_busy_instances
 from workers.streams.connection.threads import in_thread
@@ -55,14 +55,16 @@ class Meter:
         self._used: set[str] = set()
         self._in_use = Counter[str]()
         self._flights = defaultdict[tuple[str, str], Flights](Flights)
-        self._sums = defaultdict[Caller, Sums](Sums)
+        self._sums = defaultdict[TrafficKey, RequestStats](RequestStats)
         self._storing: asyncio.Task[None] | None = None
 
     def use(self, deployment_id: str) -> None:
         """Note a use. The first one of an interval is told at once, because the deployment may be about to sleep."""
         if deployment_id not in self._used:
             self._used.add(deployment_id)
-            asyncio.get_running_loop().run_in_executor(None, uses_note, [deployment_id], timezone.now())
+            asyncio.get_running_loop().run_in_executor(
+                None, record_deployment_uses, [deployment_id], timezone.now()
+            )
             self._keep_storing()
 
     @contextmanager
@@ -77,9 +79,9 @@ class Meter:
             self._flights[deployment_id, service].change(-1)
             self._in_use[deployment_id] -= is_use
 
-    def answered(self, caller: Caller, status: int, seconds: float) -> None:
+    def answered(self, caller: TrafficKey, status: int, seconds: float) -> None:
         """Count the answer to a request."""
-        self._sums[caller].add(Sums(1, 400 <= status < 500, status >= 500, seconds, seconds))
+        self._sums[caller].add(RequestStats(1, 400 <= status < 500, status >= 500, seconds, seconds))
         self._keep_storing()
 
     def _keep_storing(self) -> None:
@@ -114,14 +116,17 @@ class Meter:
 
 
 def _write(
-    used: set[str], busy: set[str], loads: Mapping[tuple[str, str], float], sums: Mapping[Caller, Sums]
+    used: set[str],
+    busy: set[str],
+    loads: Mapping[tuple[str, str], float],
+    sums: Mapping[TrafficKey, RequestStats],
 ) -> None:
     now = timezone.now()
-    uses_note(used, now)
+    record_deployment_uses(used, now)
     mark_instances_busy(busy)
     for (deployment_id, service), in_flight in loads.items():
-        load_add(deployment_id, service, in_flight, now)
-    traffic_add(sums, now)
+        record_service_load(deployment_id, service, in_flight, now)
+    record_traffic(sums, now)
 
 
 METER = Meter()

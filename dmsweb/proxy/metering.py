@@ -9,7 +9,7 @@ from http import HTTPStatus
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import SLEEPING, WAKING
-from deployments.access.open.traffic import Caller
+from deployments.access.open.traffic import TrafficKey
 from dmsweb.proxy.http import LEAVING, Message, Receive, Scope, Send, target_of
 from dmsweb.proxy.meter import METER
 from dmsweb.proxy.rules.use import Polls, Sender, is_from_page, sender_of
@@ -20,7 +20,7 @@ _requests = Polls(50_000)
 class Metered:
     """The two directions of a request, which note its use and its answer."""
 
-    def __init__(self, caller: Caller, scope: Scope, receive: Receive, send: Send) -> None:
+    def __init__(self, caller: TrafficKey, scope: Scope, receive: Receive, send: Send) -> None:
         self._caller, self._scope, self._receive, self._send = caller, scope, receive, send
         method, headers = scope.get("method", "GET"), scope["headers"]
         self._from_page = not caller.token_key and is_from_page(headers)

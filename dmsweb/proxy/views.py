@@ -17,13 +17,13 @@ from capabilities.caller import get_caller_identity
 from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
 from capabilities.services import can_see_all_deployments
-from deployments.access.open.routes import allocation_meant, service_of
+from deployments.access.open.routes import resolve_route_target, resolve_service_name
 from deployments.access.open.rules import PUBLISH, VISITORS_COST
-from deployments.access.open.selectors import access_at
+from deployments.access.open.selectors import resolve_address_access
 from deployments.access.open.services import OPEN
-from deployments.access.open.visits import address_of, allocation_at, visit_ask
+from deployments.access.open.visits import ensure_web_address, find_address_allocation, issue_visit_ticket
 from deployments.models import Access, Allocation, WebAddress
-from deployments.selectors import deployment_get, lacks_on, visible_to
+from deployments.selectors import deployment_get, describe_access_denial, visible_to
 from dmsweb.proxy.front import ENTER
 from dmsweb.proxy.rules.hosts import LOCAL, service_host, service_named, split
 from node.actors.invocation import can_invoke
@@ -45,7 +45,7 @@ def open_port(request: HttpRequest, pk: str, allocation: str, port: int) -> Http
 def open_name(request: HttpRequest, name: str) -> HttpResponse:
     """Let somebody in who came to the address of a service, and lead them back to the path that they wanted."""
     address = get_object_or_404(WebAddress.objects.select_related("owner"), name=name)
-    found = allocation_at(address)
+    found = find_address_allocation(address)
     if found is None or not visible_to(get_caller_identity(request)).filter(pk=found.deployment_id).exists():
         raise Http404("there is no such service, or it belongs to somebody else")
     at = request.GET.get("host", "")
@@ -60,7 +60,7 @@ def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> H
     identity = get_caller_identity(request)
     found = _allocation(request, pk, allocation)
     deployment = found.deployment
-    if not can_invoke(identity, PUBLISH) or lacks_on(identity, deployment, PUBLISH):
+    if not can_invoke(identity, PUBLISH) or describe_access_denial(identity, deployment, PUBLISH):
         raise PermissionDenied("your role does not allow you to publish services")
     path, refused = "/", None
     if request.method == "POST":
@@ -74,18 +74,18 @@ def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> H
             path = invoke_as_user(request, PUBLISH, asked)["Path"]
         except Refusal as refusal:
             refused = refusal
-    address = address_of(found, port)
+    address = ensure_web_address(found, port)
     _, at_port = split(request.get_host())
     host = service_host(request.get_host(), address.name, get_apps_domain())
     shown = f"{address.domain}{at_port}" if address.domain else host
     context = {
         "allocation": found,
-        "service": service_of(found),
+        "service": resolve_service_name(found),
         "port": port,
         "cost": VISITORS_COST if deployment.on_demand else "",
         "choices": Access.choices,
         "address": address,
-        "access": access_at(address, deployment.pk),
+        "access": resolve_address_access(address, deployment.pk),
         "shown": f"{request.scheme}://{shown}{path}" if shown else "",
         "is_new": path != "/",
         "is_local": bool(host and split(host)[0].endswith(f".{LOCAL}")),
@@ -113,7 +113,7 @@ def tls_allowed(request: HttpRequest) -> HttpResponse:
 def _allocation(request: HttpRequest, pk: str, name: str) -> Allocation:
     """Return an allocation, or a copy of a service, of a deployment that the person may see."""
     try:
-        return allocation_meant(deployment_get(get_caller_identity(request), pk), name)[0]
+        return resolve_route_target(deployment_get(get_caller_identity(request), pk), name)[0]
     except Refusal as refusal:
         raise Http404(refusal.detail) from refusal
 
@@ -132,16 +132,20 @@ def _enter(
     invoke_as_user(
         request,
         OPEN,
-        {"EnsembleID": allocation.deployment_id, "AllocationName": service_of(allocation), "Port": port},
+        {
+            "EnsembleID": allocation.deployment_id,
+            "AllocationName": resolve_service_name(allocation),
+            "Port": port,
+        },
     )
-    address = address or address_of(allocation, port)
+    address = address or ensure_web_address(allocation, port)
     host = host or service_host(request.get_host(), address.name, get_apps_domain())
     if host is None and address.domain:
         host = f"{address.domain}{split(request.get_host())[1]}"
     if host is None:
         context = {"allocation": allocation, "port": port, "host": request.get_host()}
         return render(request, "proxy/no_address.html", context)
-    ticket = visit_ask(
+    ticket = issue_visit_ticket(
         address=address,
         identity=get_caller_identity(request),
         user=int(request.user.pk or 0),

@@ -14,8 +14,8 @@ from websockets.typing import Origin, Subprotocol
 from websockets.uri import parse_uri
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.open.routes import Copy
-from deployments.outside import Unopened
+from deployments.access.open.routes import RouteReplica
+from deployments.access.worker_interfaces import OpenFailedError
 from dmsweb.proxy.http import Client, Receive, Scope, Send, Watch, target_of
 from dmsweb.proxy.rules.answers import NotHttp, head_end, head_of
 from dmsweb.proxy.rules.headers import SUBPROTOCOLS, Headers, items_of, to_browser
@@ -47,7 +47,7 @@ class ServiceSocket(ClientConnection):
 
 
 async def carry(way: Way, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch) -> None:
-    """Open a WebSocket to the service and pass messages on until either side closes. Raises Unopened before that."""
+    """Open a WebSocket to the service and pass messages on until either side closes. Raises OpenFailedError before that."""
     client = Client(receive)
     service = await _opened(way, scope, headers, client, send)
     if service is None:
@@ -80,7 +80,7 @@ async def _opened(
     )
     offered = [Subprotocol(name.decode("latin-1")) for name in items_of(headers, SUBPROTOCOLS)]
 
-    async def connected(copy: Copy) -> ClientConnection:
+    async def connected(copy: RouteReplica) -> ClientConnection:
         protocol = ClientProtocol(
             uri,
             origin=Origin(given[b"origin"].decode("latin-1")) if b"origin" in given else None,
@@ -113,7 +113,9 @@ async def _opened(
         except (InvalidHandshake, OSError, EOFError, TimeoutError) as fault:
             service.transport.abort()
             if isinstance(fault, TimeoutError) or not await way.again():
-                raise Unopened("bad_answer", f"port {way.port.number} opened no WebSocket: {fault}") from None
+                raise OpenFailedError(
+                    "bad_answer", f"port {way.port.number} opened no WebSocket: {fault}"
+                ) from None
     assert service.response is not None
     cookies = [
         (b"set-cookie", value.encode("latin-1")) for value in service.response.headers.get_all("Set-Cookie")

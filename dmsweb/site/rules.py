@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.rules import domain_named
+from deployments.access.open.rules import parse_custom_domain
 from dmsweb.accounts.openid.rules.groups import group_rules
 from node.notice.rules.addresses import validate_scheme_list
 from node.peers.rules.addresses import validate_site_url
@@ -52,7 +52,7 @@ def site_address_check(text: str) -> str:
 def domain_check(text: str) -> str:
     """Return the domain of services. People often copy it from the wildcard record of their DNS."""
     try:
-        return domain_named(text.removeprefix("*."))
+        return parse_custom_domain(text.removeprefix("*."))
     except Refusal as refusal:
         raise _wrong(refusal.detail, "write it as in apps.example.org") from None
 

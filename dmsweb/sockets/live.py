@@ -17,8 +17,8 @@ from capabilities.people.services import list_team_ids
 from capabilities.rules.refusal import Refusal
 from capabilities.services import can_see_all_deployments
 from deployments.billing.cost.services.contracts import LIVE as COSTS
-from deployments.lifecycle.array.selectors import arrays_visible_to
-from deployments.remote.services.received_requests import RECEIVED
+from deployments.lifecycle.array_selectors import arrays_visible_to
+from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP
 from deployments.selectors import visible_to
 from dmsweb.sockets.access import entrance
 from dmsweb.sockets.watch import Watched
@@ -51,7 +51,9 @@ def allowed_groups(identity: Identity, groups: list[str]) -> list[str]:
     if wanted.get("node"):
         allowed |= {f"node.{key}" for key in nodes_visible_to(identity).values_list("pk", flat=True)}
     if can_see_all_deployments(identity):
-        allowed |= {group for group in groups if group == RECEIVED or group.startswith("identity.")}
+        allowed |= {
+            group for group in groups if group == RECEIVED_REQUESTS_GROUP or group.startswith("identity.")
+        }
     return [group for group in groups if group in allowed]
 
 

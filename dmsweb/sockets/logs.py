@@ -17,10 +17,10 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.query import LogQuery, from_params
-from deployments.lifecycle.allocation.logs import FOLLOWERS, log_check
-from deployments.outside import OUTSIDE
-from deployments.selectors import key_of
+from deployments.access.logs.query import LogQuery, parse_log_query
+from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.lifecycle.allocation.logs import FOLLOWERS, build_log_access_check
+from deployments.selectors import find_instance_key
 from dmsweb.sockets.access import entrance
 from dmsweb.sockets.watch import Watched, look_at
 
@@ -39,7 +39,7 @@ def wanted(params: dict[str, str]) -> LogQuery:
 
     Raises Refusal.
     """
-    query = from_params(params, timezone.now())
+    query = parse_log_query(params, timezone.now())
     tail = query.tail if query.tail is not None or query.since else TAIL_LINES
     return replace(query, follow=True, tail=tail)
 
@@ -56,14 +56,14 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
         self.sender: asyncio.Task[None] | None = None
         who = await database_sync_to_async(entrance)(self.scope)
         asked = parse_qs(self.scope["query_string"].decode())
-        self.allocation = await database_sync_to_async(key_of)(
+        self.allocation = await database_sync_to_async(find_instance_key)(
             self.scope["url_route"]["kwargs"]["allocation"]
         )
         try:
             self.query = wanted({name: values[0] for name, values in asked.items()})
         except Refusal:
             who = None
-        if who is None or await (look := look_at(who, log_check(self.allocation, self.query)))():
+        if who is None or await (look := look_at(who, build_log_access_check(self.allocation, self.query)))():
             await self.close()
             return
         await self.accept()
@@ -107,9 +107,9 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
         """Read the log to its end, in a thread; return the error, or an empty text."""
         problem = ""
         try:
-            if OUTSIDE.logs is None:
+            if WORKER_INTERFACES.logs is None:
                 return "this process cannot read logs"
-            chunks = OUTSIDE.logs.read(self.allocation, self.query, stopped=self.stopped.is_set)
+            chunks = WORKER_INTERFACES.logs.read(self.allocation, self.query, stopped=self.stopped.is_set)
             close_database_connection()
             for chunk in chunks:
                 if self.stopped.is_set() or not self._put(loop, queue, chunk):

@@ -18,8 +18,8 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
-from deployments.access.open.services import CONNECTIONS, Ticket, open_refused, ticket_read
-from deployments.lifecycle.allocation.selectors import holder_of
+from deployments.access.open.services import CONNECTIONS, PortTicket, find_port_refusal, parse_port_ticket
+from deployments.lifecycle.allocation.selectors import load_supply_holder
 from deployments.models import Allocation
 from dmsweb.proxy.meter import METER
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
@@ -54,7 +54,7 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         with ExitStack() as held:
             try:
                 self.ticket = self.given_ticket()
-                if refusal := await look_at(who, partial(open_refused, ticket=self.ticket))():
+                if refusal := await look_at(who, partial(find_port_refusal, ticket=self.ticket))():
                     raise refusal
                 held.enter_context(await CONNECTIONS.ahold_slot(await self.holder()))
                 streams = await self._connected(who.identity.name)
@@ -62,7 +62,7 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
                 await self.send(text_data=json.dumps({"error": refusal.to_problem()}))
                 await self.close(REFUSED)
                 return
-            self.watch(who, look_at(who, partial(open_refused, ticket=self.ticket)))
+            self.watch(who, look_at(who, partial(find_port_refusal, ticket=self.ticket)))
             await self.send(text_data=json.dumps({"opened": {"window": NUMBERS.open_window_bytes}}))
             self.carrying = asyncio.create_task(self._carry(streams))
             kept = held.pop_all()
@@ -76,9 +76,9 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         """Return the access of the client that opened the socket."""
         return entrance(self.scope)
 
-    def given_ticket(self) -> Ticket:
+    def given_ticket(self) -> PortTicket:
         """Return the ticket; Refusal if it is not valid."""
-        return ticket_read(self.scope["url_route"]["kwargs"]["ticket"])
+        return parse_port_ticket(self.scope["url_route"]["kwargs"]["ticket"])
 
     async def _connected(self, person: str) -> Streams:
         protocol = Unconnected()
@@ -160,14 +160,14 @@ class SitePortConsumer(PortConsumer):
         identity = Identity.objects.filter(pk=ticket.identity).first() if ticket.site else None
         return SiteEntrance(identity) if identity is not None else None
 
-    def given_ticket(self) -> Ticket:
+    def given_ticket(self) -> PortTicket:
         """Return the ticket from the header, where no log shows it."""
         found = dict(self.scope["headers"]).get(b"authorization", b"")
         if found[: len(SCHEME)].lower() != SCHEME:
             raise Refusal("ticket_spent", "there is no ticket", status=403)
-        return ticket_read(found[len(SCHEME) :].decode("latin-1").strip())
+        return parse_port_ticket(found[len(SCHEME) :].decode("latin-1").strip())
 
     async def holder(self) -> Holder:
         """Return the site, and its person who has the job."""
-        found: Holder = await database_sync_to_async(holder_of)(self.ticket.allocation)
+        found: Holder = await database_sync_to_async(load_supply_holder)(self.ticket.allocation)
         return found

@@ -35,11 +35,17 @@ from django.db import connections
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.messages import SIZE_MAX
-from deployments.access.exec.selectors import AllocationEnded, find_stop_reason
-from deployments.access.exec.services import command_of, exec_begin, exec_end, exec_seen, exec_site
+from deployments.access.exec.selectors import AllocationEndedError, find_stop_reason
+from deployments.access.exec.services import (
+    build_session_command,
+    close_exec_session,
+    find_ticket_site,
+    open_exec_session,
+    record_exec_progress,
+)
 from deployments.access.exec.ssh_logins import mark_command, remember_ssh_login
-from deployments.entry.checks import exec_refused, is_ssh_login_revoked
-from deployments.outside import OUTSIDE, Terminal, Unopened
+from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedError, Terminal
+from deployments.entry.checks import find_exec_refusal, is_ssh_login_revoked
 from dmsweb.proxy.meter import METER
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
 from dmsweb.sockets.watch import look_at, watched
@@ -89,16 +95,16 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         await self.accept()
         try:
             ticket = self.scope["url_route"]["kwargs"]["ticket"]
-            self.session = await database_sync_to_async(exec_begin)(ticket, who.identity)
+            self.session = await database_sync_to_async(open_exec_session)(ticket, who.identity)
         except Refusal as refusal:
             await self._refuse(refusal)
             return
         # This comes before the check, so that no revocation falls between the two.
         self.ssh_login = await database_sync_to_async(remember_ssh_login)(self.session, who.identity)
-        self.look = look_at(who, partial(exec_refused, session=self.session))
+        self.look = look_at(who, partial(find_exec_refusal, session=self.session))
         lost = await self.look()
         if lost is not None:
-            await database_sync_to_async(exec_end)(
+            await database_sync_to_async(close_exec_session)(
                 self.session, exit_code=None, reason=lost.code, bytes_in=0, bytes_out=0
             )
             await self._refuse(lost)
@@ -147,7 +153,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
                 await in_thread(_alone, self._close_terminal, self.terminal, code is None)
             except Exception as error:  # noqa: BLE001 - the end must be recorded even if the engine fails
                 logger.warning("closing the terminal of session %s: %s", self.session.pk, error)
-        await database_sync_to_async(exec_end)(
+        await database_sync_to_async(close_exec_session)(
             self.session, exit_code=code, reason=reason, bytes_in=self.bytes_in, bytes_out=self.bytes_out
         )
 
@@ -158,7 +164,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
                 terminal.signal("KILL")
 
     async def _open(self) -> Terminal:
-        source = OUTSIDE.terminals
+        source = WORKER_INTERFACES.terminals
         if source is None:
             raise Refusal("exec_unavailable", "this process cannot open terminals", status=503)
         session = self.session
@@ -167,7 +173,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             if session.volume_id
             else partial(source.open, session.allocation_id)
         )
-        command = command_of(session)
+        command = build_session_command(session)
         if self.ssh_login:
             command = await database_sync_to_async(mark_command)(command, self.ssh_login)
         opening = asyncio.ensure_future(in_thread(_alone, begin, command))
@@ -176,7 +182,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             self.terminal = terminal
         except asyncio.CancelledError:
             # The person has left meanwhile, but the command that is starting must still be ended.
-            with suppress(Unopened):
+            with suppress(OpenFailedError):
                 self.terminal = await opening
             raise
         self.moved = asyncio.get_running_loop().time()
@@ -204,14 +210,14 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         if code >= 128:
             await self._require_not_stopped()
             if not await in_thread(_alone, self._runs):
-                raise AllocationEnded
+                raise AllocationEndedError
         return code
 
     async def _require_not_stopped(self) -> None:
         if refusal := await self.look():
             raise refusal
         if reason := await database_sync_to_async(find_stop_reason)(self.session):
-            raise AllocationEnded(reason)
+            raise AllocationEndedError(reason)
 
     async def _carry(self, terminal: Terminal) -> int:
         """Pass on input and output until the command ends; raise Refusal if something else ends the session."""
@@ -277,11 +283,15 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             METER.use(key.partition("_")[0])
 
     def _seen(self, terminal: Terminal) -> None:
-        exec_seen(self.session, bytes_in=self.bytes_in, bytes_out=self.bytes_out, handle=terminal.handle)
+        record_exec_progress(
+            self.session, bytes_in=self.bytes_in, bytes_out=self.bytes_out, handle=terminal.handle
+        )
 
     def _runs(self) -> bool:
         key = self.session.allocation_id
-        return OUTSIDE.terminals is not None and (key is None or OUTSIDE.terminals.runs(key))
+        return WORKER_INTERFACES.terminals is not None and (
+            key is None or WORKER_INTERFACES.terminals.runs(key)
+        )
 
     async def receive(self, text_data: str | None = None, bytes_data: bytes | None = None) -> None:
         """Handle input or an instruction."""
@@ -351,5 +361,5 @@ class SiteTerminalConsumer(TerminalConsumer):
 
     def who_comes(self) -> Entrance | SiteEntrance | None:
         """Return the site that got the ticket."""
-        identity = exec_site(self.scope["url_route"]["kwargs"]["ticket"])
+        identity = find_ticket_site(self.scope["url_route"]["kwargs"]["ticket"])
         return SiteEntrance(identity) if identity is not None else None

@@ -18,7 +18,7 @@ from django.db import DatabaseError
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.access.sharing.checks import Check
+from deployments.access.sharing.checks import AccessCheck
 from dmsweb.sockets.access import Entrance, SiteEntrance
 from node.pages.live import format_account_group
 
@@ -33,7 +33,7 @@ class Lapsed(Refusal):
     """The right to a connection has ended while it was open."""
 
 
-def look_at(who: Entrance | SiteEntrance, check: Check) -> Look:
+def look_at(who: Entrance | SiteEntrance, check: AccessCheck) -> Look:
     """Return the look at a login and at what `check` asks of its identity."""
     look: Look = database_sync_to_async(lambda: who.refused() or check(who.identity))
     return look

@@ -169,7 +169,7 @@ def test_a_backup_has_all_of_a_used_home_or_names_it(tmp_path: Path) -> None:
             assert (site.home / name).read_bytes() == (site.home.with_name("lost") / name).read_bytes()
         (store,) = stores(site.home)
         (bundle,) = (store / "bundles").iterdir()
-        (entry,) = Store(store).entries(bundle.name)
+        (entry,) = Store(store).read_entries(bundle.name)
         assert b"".join(Store(store).content(entry)) == (tmp_path / "disk.raw").read_bytes()
         site.up()
         assert image_states(site) == ["here"]

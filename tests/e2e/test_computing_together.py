@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from deployments.spec.template.library import templates
-from deployments.spec.template.rules import fill
+from deployments.spec.template.library import load_templates
+from deployments.spec.template.rules import render_template
 from tests.integration.test_across import peer_of, status, where
 from tests.support.apps.science import PYTORCH
 from tests.support.programs import PATIENCE_S, image, install, script
@@ -123,7 +123,7 @@ def test_mpi_gathers_from_both_sites(bed: Bed, tmp_path: Path) -> None:
 def test_an_all_reduce_of_torchrun_gives_the_right_sum(bed: Bed, tmp_path: Path) -> None:
     one, file = bed.sites[0], tmp_path / "training.yaml"
     (tag,) = {replace(PYTORCH, files={"/workspace/total.py": TOTAL}).build(site.docker) for site in bed.sites}
-    template = templates(tmp_path / "templates")["torchrun"]
+    template = load_templates(tmp_path / "templates")["torchrun"]
     values = template.defaults | {
         "image": tag,
         "command": "total.py",
@@ -132,7 +132,7 @@ def test_an_all_reduce_of_torchrun_gives_the_right_sum(bed: Bed, tmp_path: Path)
         "disk": "1",
         "gpus": "0",
     }
-    file.write_text(fill(template, values))
+    file.write_text(render_template(template, values))
 
     key = completed(bed, file, "train")
     for rank in range(2):

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from deployments.spec.ensemble.parse import parse
-from deployments.spec.template.library import templates
-from deployments.spec.template.rules import FOLDER, fill
+from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.template.library import load_templates
+from deployments.spec.template.rules import FOLDER, render_template
 from tests.e2e.working import info, leave_nothing, onboard_when_free
 from tests.support.apps.image import Image
 from tests.support.apps.uses import PASSWORD, USES, USES_PER_RELEASE, Use
@@ -24,7 +24,7 @@ from tests.support.site import Site, running_site
 
 pytestmark = [pytest.mark.xdist_group("templates"), pytest.mark.timeout(3600)]
 
-OURS = templates(Path("/nowhere"))
+OURS = load_templates(Path("/nowhere"))
 SIZE = {"cores": "1", "ram": "1", "disk": "1", "gpus": "0"}
 # By itself, `start` waits two minutes, which is less than the start period of most programs.
 AS_LONG_AS_APPLY = ("--timeout", str(PATIENCE_S))
@@ -66,13 +66,13 @@ def apply(use: Use, images: Mapping[str, Image], folder: Path) -> None:
         (folder / "upload").mkdir(exist_ok=True)
         (folder / "upload" / name).write_text(text)
         values[FOLDER] = DIGEST
-    (folder / "app.yaml").write_text(fill(template, values).replace(DIGEST, '"${folder:upload}"'))
+    (folder / "app.yaml").write_text(render_template(template, values).replace(DIGEST, '"${folder:upload}"'))
     done(use.site, "apply", "-f", str(folder / "app.yaml"))
 
 
 def volumes_of(use: Use) -> list[str]:
     template = OURS[use.template]
-    allocations = parse(fill(template, template.defaults)).required().allocations
+    allocations = parse_ensemble(render_template(template, template.defaults)).require_ensemble().allocations
     return [volume.src for allocation in allocations.values() for volume in allocation.volumes]
 
 

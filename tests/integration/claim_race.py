@@ -25,7 +25,7 @@ if __name__ == "__main__":
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Part
-from deployments.remote.services import conversation
+from deployments.remote.services import part_responses
 from dmsweb.database.schema import migrate_if_needed
 from node.models import Node
 from node.outside import OUTSIDE
@@ -77,7 +77,7 @@ def one_of_many_gets_the_claim(node: Node) -> None:
 
     def race() -> None:
         together.wait(WAIT_S)
-        if conversation.part_claim(part.pk, timezone.now()):
+        if part_responses.claim_part(part.pk, timezone.now()):
             with winners.get_lock():
                 winners.value += 1
 
@@ -88,22 +88,22 @@ def one_of_many_gets_the_claim(node: Node) -> None:
 
 def a_paused_holder_of_a_part_changes_nothing(node: Node) -> None:
     part = part_of(due(node))
-    message = conversation.Due(conversation.COMMIT, {})
+    message = part_responses.DuePartMessage(part_responses.COMMIT, {})
 
     def late(pause: Callable[[], None]) -> None:
-        mine = conversation.part_claim(part.pk, timezone.now())
+        mine = part_responses.claim_part(part.pk, timezone.now())
         assert mine
         pause()
         with pytest.raises(Interrupted):
-            conversation.part_unreached(mine, message, "silent", timezone.now())
+            part_responses.record_part_unreachable(mine, message, "silent", timezone.now())
         with pytest.raises(Interrupted):
-            conversation.part_answered(mine, message, {"Ports": {}}, timezone.now())
+            part_responses.record_part_response(mine, message, {"Ports": {}}, timezone.now())
         with pytest.raises(Interrupted):
-            conversation.part_refused(mine, message, Refusal("full", "no room"), timezone.now())
+            part_responses.record_part_refusal(mine, message, Refusal("full", "no room"), timezone.now())
         mine.release()
 
     first = paused(late)
-    assert conversation.part_claim(part.pk, timezone.now() + LATER)
+    assert part_responses.claim_part(part.pk, timezone.now() + LATER)
     before = Part.objects.values().get(pk=part.pk)
     ends_well(first)
     assert Part.objects.values().get(pk=part.pk) == before
@@ -115,7 +115,7 @@ def only_the_claims_of_an_ended_worker_are_dropped(node: Node) -> None:
         part = part_of(row)
 
         def hold(pause: Callable[[], None]) -> None:
-            assert conversation.part_claim(part.pk, timezone.now())
+            assert part_responses.claim_part(part.pk, timezone.now())
             pause()
 
         return paused(hold), Part.objects.filter(pk=part.pk).exclude(lease_until=None).exists
@@ -126,7 +126,7 @@ def only_the_claims_of_an_ended_worker_are_dropped(node: Node) -> None:
     killed.kill()
     killed.join(WAIT_S)
     assert [detect_ended_workers(), detect_ended_workers()] == [True, False]
-    conversation.part_claims_drop()
+    part_responses.release_abandoned_part_claims()
     assert (of_living(), of_killed()) == (True, False)
     ends_well(living)
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.storage.image.rules import image_of
+from deployments.storage.image.rules import derive_image_name
 from dmsweb.cli.files.scan import scan
 from tests.integration.docker_rig import Rig
 from workers.executors.order import ExecutionRequest
@@ -43,7 +43,7 @@ class Build:
     def image_of(request: ExecutionRequest) -> str:
         """Return the name of the image that the node builds for a request."""
         owner = {"owner": request.owner_did, "deployment": request.deployment_id}
-        return image_of(request.workload, node=request.node_did, **owner)
+        return derive_image_name(request.workload, node=request.node_did, **owner)
 
 
 @pytest.fixture

@@ -51,7 +51,7 @@ class Rig:
             "node_did": self.node,
             "owner_did": "did:key:owner",
             "type": "task",
-            "workload": Workload.of({"image": REFERENCE, "cmd": list(command)} | (params or {})),
+            "workload": Workload.from_params({"image": REFERENCE, "cmd": list(command)} | (params or {})),
             "cpu_centicores": 50,
             "ram_bytes": 64 << 20,
             "disk_bytes": 1 << 30,

@@ -42,7 +42,7 @@ class Bench:
             "node_did": self.node_did,
             "owner_did": "did:key:owner",
             "type": "task",
-            "workload": Workload.of(params),
+            "workload": Workload.from_params(params),
             "cpu_centicores": 100,
             "ram_bytes": 64 * MIB,
             "disk_bytes": 64 * MIB,

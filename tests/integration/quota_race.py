@@ -22,7 +22,7 @@ def main(rounds: int) -> None:
     from capabilities.rules.refusal import Refusal
     from deployments.engine.advance import deployment_advance
     from deployments.models import Deployment
-    from deployments.placement.quota.services import quota_set
+    from deployments.placement.quota.services import set_quota
     from dmsweb.database.schema import migrate_if_needed
     from node.models import Reservation
     from node.outside import OUTSIDE
@@ -36,7 +36,7 @@ def main(rounds: int) -> None:
     tree = world.ensemble({"one": world.allocation(resources=resources)})
     for number in range(rounds):
         owner = world.make_owner(f"owner{number}")
-        quota_set(owner, {"cpu_centicores": ALLOWED * 100})
+        set_quota(owner, {"cpu_centicores": ALLOWED * 100})
         let_in: list[str] = []
 
         def submit() -> None:
@@ -47,7 +47,7 @@ def main(rounds: int) -> None:
 
         in_threads([submit] * HANDS)
         assert len(let_in) == ALLOWED, let_in
-        lower = partial(quota_set, owner, {"cpu_centicores": (ALLOWED - 1) * 100})
+        lower = partial(set_quota, owner, {"cpu_centicores": (ALLOWED - 1) * 100})
         in_threads([lower, *(partial(deployment_advance, pk) for pk in let_in)])
         held = Reservation.objects.filter(owner=owner).count()
         unfinished = Deployment.objects.filter(owner=owner).exclude(status="Failed").count()

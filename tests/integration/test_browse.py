@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from deployments.outside import Command, Terminal
+from deployments.access.worker_interfaces import ExecCommand, Terminal
 from tests.integration.docker_rig import Rig
 from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
 from tests.integration.process_site import process_bench
@@ -46,9 +46,9 @@ def worked(terminal: Terminal, data: bytes = b"") -> tuple[dict[str, Any], bytes
 def work(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Work]:
     """Work on the files of something that runs; `beside` is the way of a site that is not root."""
 
-    def until_ready(begin: Callable[[Command], Terminal]) -> Work:
+    def until_ready(begin: Callable[[ExecCommand], Terminal]) -> Work:
         def run(act: str, *words: str, data: bytes = b"") -> tuple[dict[str, Any], bytes]:
-            return worked(begin(Command(files=act, argv=words)), data)
+            return worked(begin(ExecCommand(files=act, argv=words)), data)
 
         until = time.monotonic() + 30
         while "error" in run("look", "/tmp/ready", "0", "0")[0]:
@@ -67,7 +67,7 @@ def work(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
     name = rig.start("sh", "-c", PREPARED)
     if request.param == "beside":
         monkeypatch.setattr(browse, "is_in", lambda *_: False)
-        first = rig.docker.open_terminal(name, Command(files="look", argv=("/", "0", "0")))
+        first = rig.docker.open_terminal(name, ExecCommand(files="look", argv=("/", "0", "0")))
         assert isinstance(first, Beside)
         first.close()
     yield until_ready(lambda command: rig.docker.open_terminal(name, command))

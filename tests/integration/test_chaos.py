@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from bench.chaos import storm
 from bench.chaos_plan import ENGINE, KINDS, PROCESSES, ROUND_S, WIPE, plan
-from deployments.spec.ensemble.parse import parse
+from deployments.spec.ensemble.parse import parse_ensemble
 from tests.support.examples import is_soak, search_seed
 from tests.support.require import require
 from tests.support.rotation import rotate
@@ -43,7 +43,7 @@ def test_every_kind_of_the_plan_is_a_valid_ensemble() -> None:
     made = plan(SEED)
     assert {one.kind for one in made.submissions()} == set(KINDS)
     for one in made.submissions():
-        assert parse(json.dumps(one.ensemble)).errors == ()
+        assert parse_ensemble(json.dumps(one.ensemble)).errors == ()
 
 
 @pytest.mark.xdist_group("own-engine")

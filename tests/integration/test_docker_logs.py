@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import plain
+from deployments.access.logs.text import iter_raw_log_text
 from dmsweb.launch.doctor.containers import engine_socket
 from tests.integration.docker_registry import relay
 from tests.integration.docker_rig import Rig, wait_for
@@ -132,6 +132,6 @@ def test_since_until_and_times(rig: Rig) -> None:
     # A busy engine notes a line late, and the next one soon after it.
     before, after = (datetime.fromtimestamp(sum(pair) / 2e9, UTC) for pair in pairwise(times))
     later = LogQuery(since=after)
-    assert b"".join(plain(rig.docker.pieces(execution_id, later))) == b"three\n"
+    assert b"".join(iter_raw_log_text(rig.docker.pieces(execution_id, later))) == b"three\n"
     earlier = LogQuery(until=before)
-    assert b"".join(plain(rig.docker.pieces(execution_id, earlier))) == b"one\n"
+    assert b"".join(iter_raw_log_text(rig.docker.pieces(execution_id, earlier))) == b"one\n"

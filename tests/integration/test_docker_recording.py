@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import Piece
+from deployments.access.logs.text import LogPiece
 from tests.integration.docker_rig import Rig, wait_for
 from workers.executors.base import Cause
 from workers.executors.docker import executor
@@ -25,7 +25,7 @@ def writers(monkeypatch: pytest.MonkeyPatch) -> list[Writer]:
     return found
 
 
-def text(batches: Iterator[list[Piece]]) -> bytes:
+def text(batches: Iterator[list[LogPiece]]) -> bytes:
     return b"".join(payload for batch in batches for _, _, payload in batch)
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import docker
 import pytest
 
-from deployments.spec.ensemble.model import Response
+from deployments.spec.ensemble.model import ExpectedResponse
 from dmsweb.launch.doctor import containers
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.test_health_asked import SERVE, asked_of
@@ -63,7 +63,7 @@ def tunnel(rig, name, port, address=""):
 
 def test_health_checks_give_the_answers_of_the_service(rig, web):
     assert asked_of(
-        rig, web, type="http", endpoint="/health", port=8080, response=Response(value="well")
+        rig, web, type="http", endpoint="/health", port=8080, response=ExpectedResponse(value="well")
     ).good
     refused = asked_of(rig, web, type="tcp", port=8081)
     assert (refused.good, "refused" in refused.text) == (False, True)

@@ -13,11 +13,11 @@ from django.conf import settings
 from django.utils import timezone
 
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import Piece
+from deployments.access.logs.text import LogPiece
 from deployments.engine.advance import deployment_advance
-from deployments.engine.due import under_way
-from deployments.lifecycle.allocation.services import waking
-from deployments.lifecycle.version.selectors import ensemble_in, wanted_in
+from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.lifecycle.allocation.services import wakeups
+from deployments.lifecycle.version.selectors import load_version_allocations, load_version_ensemble
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node, Reservation
@@ -98,7 +98,7 @@ def test_a_row_that_cannot_be_read_keeps_no_other_waiting(node: Node) -> None:
 def test_what_runs_goes_on_if_its_version_cannot_be_read_and_can_be_stopped(node: Node) -> None:
     row = started(node, "service", "sleep", "600")
     row.deployment.versions.update(ensemble={"V1": {"allocations": 1}})
-    for cached in (ensemble_in, wanted_in):
+    for cached in (load_version_ensemble, load_version_allocations):
         cached.cache_clear()
     with pytest.raises(ValueError, match="not a V1 ensemble"):
         deployment_advance(row.deployment_id)
@@ -110,13 +110,13 @@ def test_what_runs_goes_on_if_its_version_cannot_be_read_and_can_be_stopped(node
 def test_the_sweep_leaves_alone_what_just_runs(node: Node) -> None:
     row = started(node, "service", "sleep", "600")
     assert status_of(row) == states.RUNNING
-    assert under_way(node, timezone.now()) == []
+    assert list_advanceable_deployments(node, timezone.now()) == []
     Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
-    assert under_way(node, timezone.now()) == [row.deployment_id]
+    assert list_advanceable_deployments(node, timezone.now()) == [row.deployment_id]
     run.take_up(node)
     run.take_up(node)
     assert status_of(row) == states.COMPLETED
-    assert under_way(node, timezone.now()) == []
+    assert list_advanceable_deployments(node, timezone.now()) == []
 
 
 def test_what_has_passed_its_deadline_is_not_started_any_more(node: Node) -> None:
@@ -136,10 +136,10 @@ def test_a_node_is_told_once_to_stop_the_allocations_of_a_deployment(
     woken: list[str] = []
 
     def wake(task: str, key: str, *, queue: str) -> None:
-        if task == waking.SYNC:
+        if task == wakeups.SYNC_TASK:
             woken.append(key)
 
-    monkeypatch.setattr(waking, "enqueue_on_commit", wake)
+    monkeypatch.setattr(wakeups, "enqueue_on_commit", wake)
     Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
     for row in deployment.allocations.all():
         deployment_advance(deployment.pk)
@@ -245,7 +245,7 @@ def test_a_kept_log_is_never_replaced_by_less(node: Node, monkeypatch: pytest.Mo
     AllocationLogs().write(row.pk)
     executor = registry.executors(node.identity.did)["process"]
 
-    def away(*_: object, **__: object) -> Iterator[list[Piece]]:
+    def away(*_: object, **__: object) -> Iterator[list[LogPiece]]:
         yield [(1, 1, b"ke")]
         raise ExecutorError(Cause.ENGINE_UNREACHABLE, "away", transient=True)
 
@@ -268,7 +268,7 @@ def test_a_reader_that_comes_just_after_the_removal_gets_the_kept_log(
     executor = registry.executors(node.identity.did)["process"]
     real = executor.pieces
 
-    def removed_meanwhile(*arguments: Any, **options: Any) -> Iterator[list[Piece]]:
+    def removed_meanwhile(*arguments: Any, **options: Any) -> Iterator[list[LogPiece]]:
         with monkeypatch.context() as patched:
             patched.setattr(executor, "pieces", real)
             Allocation.objects.filter(pk=row.pk).update(desired="stop")

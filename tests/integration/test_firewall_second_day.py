@@ -97,7 +97,7 @@ def test_the_first_act_of_a_build_a_hook_a_script_and_a_command_is_guarded(
     hooks = {PRE_START: [{"cmd": dial("hook")}]}
     scripts = (("setup", f"#!/bin/sh\n{join(dial('script'))}\n".encode()),)
     node.docker.start(
-        replace(request, workload=Workload.of(request.workload.document() | hooks), scripts=scripts)
+        replace(request, workload=Workload.from_params(request.workload.document() | hooks), scripts=scripts)
     )
     node.ended(request.execution_id)
     said = node.text(request.execution_id).splitlines()

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from deployments.spec.ensemble.model import HealthcheckSpec, Response
+from deployments.spec.ensemble.model import ExpectedResponse, HealthcheckSpec
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.process_site import Bench, process_bench
 from workers.executors.base import Cause, ExecutorError
@@ -55,16 +55,22 @@ def test_http_answers(rig: Rig, web: str) -> None:
     assert found.good is True
     assert found.text.startswith("GET /health -> 200 after ")
     found = asked_of(
-        rig, web, type="http", endpoint="http://localhost:8080/health", response=Response(value="all is well")
+        rig,
+        web,
+        type="http",
+        endpoint="http://localhost:8080/health",
+        response=ExpectedResponse(value="all is well"),
     )
     assert found.good is True
     found = asked_of(rig, web, type="http", endpoint="http://web:8080/nothing")
     assert (found.good, found.text.split(" after ")[0]) == (False, "GET /nothing -> 404")
     assert asked_of(rig, web, type="http", endpoint="/nothing", port=8080, status="404").good is True
-    found = asked_of(rig, web, type="http", endpoint="/health", port=8080, response=Response(value="all"))
+    found = asked_of(
+        rig, web, type="http", endpoint="/health", port=8080, response=ExpectedResponse(value="all")
+    )
     assert found.good is False
     assert '"all is well" is not "all"' in found.text
-    contains: dict[str, Any] = {"response": Response("contains", "is we")}
+    contains: dict[str, Any] = {"response": ExpectedResponse("contains", "is we")}
     assert asked_of(rig, web, type="http", endpoint="/health", port=8080, **contains).good is True
     found = asked_of(rig, web, type="http", endpoint="/health", port=8081)
     assert (found.good, "refused" in found.text) == (False, True)
@@ -87,10 +93,12 @@ def test_a_service_that_listens_only_on_its_loopback_is_told_so(
 
 def test_command_answers(rig: Rig, web: str) -> None:
     words = ("sh", "-c", "wget -q -O - http://127.0.0.1:8080/health; echo aside >&2")
-    found = asked_of(rig, web, type="command", exec=words, response=Response(value="is well"))
+    found = asked_of(rig, web, type="command", exec=words, response=ExpectedResponse(value="is well"))
     assert (found.good, found.text.split(" after ")[0]) == (True, "exit code 0")
-    assert asked_of(rig, web, type="command", exec=words, response=Response(value="aside")).good is True
-    found = asked_of(rig, web, type="command", exec=words, response=Response(value="ill"))
+    assert (
+        asked_of(rig, web, type="command", exec=words, response=ExpectedResponse(value="aside")).good is True
+    )
+    found = asked_of(rig, web, type="command", exec=words, response=ExpectedResponse(value="ill"))
     assert found.good is False
     assert 'does not contain "ill"' in found.text
     found = asked_of(rig, web, type="command", exec=("sh", "-c", "echo no good; exit 3"))
@@ -101,8 +109,8 @@ def test_command_answers(rig: Rig, web: str) -> None:
 
 def test_tcp_answers(rig: Rig) -> None:
     name = tricky(rig, "echo 220 hello")
-    assert asked_of(rig, name, type="tcp", port=8080, response=Response(value="220 ")).good is True
-    found = asked_of(rig, name, type="tcp", port=8080, response=Response(value="250 "))
+    assert asked_of(rig, name, type="tcp", port=8080, response=ExpectedResponse(value="220 ")).good is True
+    found = asked_of(rig, name, type="tcp", port=8080, response=ExpectedResponse(value="250 "))
     assert (found.good, '"220 hello" does not contain "250"' in found.text) == (False, True)
     assert asked_of(rig, name, type="tcp", port=9).good is False
 
@@ -173,7 +181,7 @@ def test_a_redirect_elsewhere_is_an_answer_and_not_followed(rig: Rig) -> None:
 )
 def test_an_answer_without_end_is_bounded(rig: Rig, answer: str) -> None:
     name = tricky(rig, answer)
-    found = asked_of(rig, name, type="http", endpoint="/", port=8080, response=Response(value="ok"))
+    found = asked_of(rig, name, type="http", endpoint="/", port=8080, response=ExpectedResponse(value="ok"))
     assert found.good is False
     assert len(found.text) < 400
 
@@ -191,7 +199,7 @@ def test_a_slow_answer_ends_with_the_time_out(rig: Rig, answer: str) -> None:
     name = tricky(rig, answer)
     began = time.monotonic()
     found = asked_of(
-        rig, name, timeout_s=1.5, type="http", endpoint="/", port=8080, response=Response(value="ok")
+        rig, name, timeout_s=1.5, type="http", endpoint="/", port=8080, response=ExpectedResponse(value="ok")
     )
     assert found.good is False
     assert "no answer within 1500 ms" in found.text
@@ -233,7 +241,7 @@ def test_commands_inside_a_sandbox(bench: Bench) -> None:
     )
 
     def answer(*words: str, value: str = "", timeout_s: float = LIMIT_S) -> Answer:
-        spec = HealthcheckSpec("command", exec=words, response=Response(value=value))
+        spec = HealthcheckSpec("command", exec=words, response=ExpectedResponse(value=value))
         return ask(Asked(run, "a", "a", spec), bench.executor, "", timeout_s=timeout_s)
 
     assert answer("cat", "state", value="fine").good is True

@@ -16,11 +16,11 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
-from deployments.outside import Command
 from deployments.rules import states
-from deployments.storage.files.services import results_left
+from deployments.storage.files.services import load_recorded_results
 from node.machine.services.ledger import ledger
 from node.models import Node
 from tests.integration.test_log_to_its_end import executor, node
@@ -67,7 +67,7 @@ def finished(node: Node, executor: str, owner: Identity | None = None) -> Alloca
 
 def copied(row: Allocation) -> tuple[dict[str, int], int]:
     """Return the size of each entry that `cp` gets, and its exit code."""
-    terminal = AllocationTerminals().open(row.pk, Command(files="pack", argv=("/work/out",)))
+    terminal = AllocationTerminals().open(row.pk, ExecCommand(files="pack", argv=("/work/out",)))
     try:
         chunks = [chunk for name, chunk in iter(terminal.read, None) if name == "stdout"]
         code = terminal.wait()
@@ -87,8 +87,10 @@ def stays(row: Allocation) -> bool:
 @pytest.mark.usefixtures("tight")
 def test_results_over_the_limit_can_be_copied_until_their_time_is_over(node: Node, executor: str) -> None:
     row = finished(node, executor)
-    assert row.deployment.status == states.COMPLETED and results_left(row).held == ["/work/out"]
-    slow = AllocationTerminals().open(row.pk, Command(files="pack", argv=("/work/out",)))
+    assert row.deployment.status == states.COMPLETED and load_recorded_results(row).retained_paths == [
+        "/work/out"
+    ]
+    slow = AllocationTerminals().open(row.pk, ExecCommand(files="pack", argv=("/work/out",)))
     listed = executor_of(row).executions(node.identity.did)
     slow.close()
     assert [one.state for one in listed] == [State.EXITED]
@@ -97,7 +99,7 @@ def test_results_over_the_limit_can_be_copied_until_their_time_is_over(node: Nod
     assert 8_000_000 <= ledger(node).kept_containers.disk_bytes < 9_000_000
     Allocation.objects.update(ended_at=timezone.now() - timedelta(seconds=NUMBERS.log_kept_s + 1))
     run.compare(node)
-    assert not stays(row) and results_left(row).held == []
+    assert not stays(row) and load_recorded_results(row).retained_paths == []
     assert ledger(node).kept_containers.disk_bytes == 0
     assert copied(row) == ({"out": 0, "out/small": 6}, 1)
 

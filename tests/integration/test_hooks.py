@@ -11,7 +11,7 @@ from docker import DockerClient
 from deployments.access.logs.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.stop import stop_ask
+from deployments.services.stop import request_deployment_stop
 from node.workers.stopping import Interrupted
 from tests.integration.turns import Site, container, row, site
 from workers.executors.docker.hooks import running
@@ -51,7 +51,7 @@ def left(engine: DockerClient, deployment: Deployment) -> list[object]:
 
 
 def stopped(site: Site, deployment: Deployment) -> Allocation:
-    stop_ask(deployment, "asked for")
+    request_deployment_stop(deployment, "asked for")
     return reaches(site, deployment, states.COMPLETED)
 
 
@@ -86,7 +86,7 @@ def test_a_hook_that_fails_fails_the_start(
 
 
 def test_a_stop_does_not_wait_for_a_hook_that_hangs(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hooks, "PRE_STOP_LEAST_S", 1.0)
+    monkeypatch.setattr(hooks, "PRE_STOP_MIN_S", 1.0)
     tree = container("sleep", "600")
     tree["execution"] |= {"stop_grace_period": "1s", "pre_stop": [{"cmd": ["sleep", "600"]}]}
     deployment = site.deploy({"app": tree})

@@ -18,7 +18,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.entries import FILE
-from deployments.spec.formats.ignore import Ignored
+from deployments.spec.formats.ignore import IgnoreRules
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.scan import Reader
 
@@ -108,7 +108,7 @@ def test_the_same_files_stay_behind_as_with_docker(engine: str, tmp_path: Path) 
         (tmp_path / ".dockerignore").write_text("\n".join(lines))
         try:
             entries = Reader(
-                tmp_path, lambda *_: None, Ignored.for_build(files_of(tmp_path), "Dockerfile")
+                tmp_path, lambda *_: None, IgnoreRules.for_build(files_of(tmp_path), "Dockerfile")
             ).entries()
             ours = sorted(os.fsdecode(entry.path) for entry in entries if entry.type == FILE)
         except Refusal:

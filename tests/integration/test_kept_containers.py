@@ -18,16 +18,16 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
-from deployments.engine.wishes import (
-    allocation_restart_ask,
-    allocation_start_ask,
-    allocation_stop_ask,
-    deployment_start,
+from deployments.engine.desired_state import (
+    request_allocation_restart,
+    request_allocation_start,
+    request_allocation_stop,
+    start_ended_deployment,
 )
 from deployments.models import Allocation, Deployment
-from deployments.removal import deployments_delete
+from deployments.operations.cleanup.removal import delete_ended_deployments
 from deployments.rules import states
-from deployments.services.stop import stop_ask
+from deployments.services.stop import request_deployment_stop
 from node.actors.registry import Call
 from node.machine.services import kept_containers
 from node.machine.services.ledger import ledger
@@ -166,7 +166,7 @@ def has_started(site: Site, deployment: Deployment, number: int, *, times: int) 
 
 
 def shut_down(site: Site, deployment: Deployment) -> None:
-    stop_ask(deployment, "enough")
+    request_deployment_stop(deployment, "enough")
     site.until(Deployment.objects.filter(pk=deployment.pk, status__in=states.TERMINAL).exists, "its end")
 
 
@@ -181,17 +181,17 @@ def test_the_container_stays_through_a_crash_a_restart_and_a_stop_of_its_service
     has_started(site, deployment, 2, times=2)
 
     site.until(Deployment.objects.filter(status=states.RUNNING).exists, "Running")
-    allocation_restart_ask(row(deployment, "db"), **asked)
+    request_allocation_restart(row(deployment, "db"), **asked)
     has_started(site, deployment, 3, times=3)
 
     def stop() -> None:
         site.until(Deployment.objects.filter(status=states.RUNNING).exists, "Running")
-        allocation_stop_ask(row(deployment, "db"), **asked)
+        request_allocation_stop(row(deployment, "db"), **asked)
         site.until(lambda: row(deployment, "db").status == "terminated", "the stop")
         run.compare(site.node)
 
     stop()
-    allocation_start_ask(row(deployment, "db"), **asked)
+    request_allocation_start(row(deployment, "db"), **asked)
     has_started(site, deployment, 4, times=4)
 
     stop()
@@ -225,7 +225,7 @@ def test_the_last_service_starts_again_with_its_files_after_a_crash(
     assert site.docker.deployments(did) == []
     site.docker.stand_by(wanted=True)
 
-    allocation_restart_ask(row(deployment, "db"), actor="", name="alice")
+    request_allocation_restart(row(deployment, "db"), actor="", name="alice")
     has_started(site, deployment, 2, times=2)
     (running,) = docker_client.containers.list(filters={"label": f"dms.node={did}"})
     (network,) = running.attrs["NetworkSettings"]["Networks"]
@@ -266,13 +266,13 @@ def test_a_stopped_deployment_keeps_its_files_but_no_network(site: Site) -> None
     run.compare(site.node)
     assert (kept_mib(site), site.docker.deployments(did)) == (2, [])
 
-    deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
     assert kept_mib(site) == 0
     shut_down(site, deployment)  # before its second attempt has begun
     run.compare(site.node)
     assert kept_mib(site) == 2
 
-    deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
     has_started(site, deployment, 3, times=2)
     assert kept_mib(site) == 0
 
@@ -307,7 +307,7 @@ def test_the_node_is_told_at_once_to_remove_a_kept_container(
     woken: list[tuple[str, str]] = []
     monkeypatch.setattr(kept_containers, "enqueue_on_commit", lambda task, queue: woken.append((task, queue)))
     if then == "deleted":
-        deployments_delete([deployment.pk], actor="")
+        delete_ended_deployments([deployment.pk], actor="")
     else:
         offboard_machine(Call(invoker=site.node.identity, node=site.node, now=timezone.now(), source="cli"))
     assert woken == [(remove_unwanted.name, format_node_queue(site.node.pk))]

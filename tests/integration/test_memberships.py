@@ -10,8 +10,15 @@ from typing import Any
 
 import pytest
 
-from deployments.access.subnet.rules.wire import Member, Plan, Report, Segment, Share, Way
-from deployments.lifecycle.allocation.rules.names import Layout, Naming
+from deployments.access.subnet.rules.wire import (
+    AddressShare,
+    NetworkMember,
+    NetworkPlan,
+    Report,
+    Segment,
+    Way,
+)
+from deployments.lifecycle.allocation.rules.names import InstanceNames, NameLayout
 from deployments.spec.ensemble.workload.model import KEEP, Workload
 from deployments.spec.ensemble.workload.networks import Network
 from tests.integration.docker_rig import Rig, wait_for
@@ -43,13 +50,13 @@ class Node(Rig):
         )
 
     def serve(self, name: str, instance: str = "", **params: Any) -> str:
-        naming = Naming(name, (name,), places=Workload.of(params).attachments)
+        naming = InstanceNames(name, (name,), places=Workload.from_params(params).attachments)
         allocation = f"{self.deployment}_node.{instance or name}"
         with self.machine.inside.entered():
             command = ("sh", "-c", SERVE, instance or name)
             return self.start(*command, allocation_id=allocation, dns_name=name, naming=naming, params=params)
 
-    def join(self, plan: Plan, *, guest: bool = False) -> Report:
+    def join(self, plan: NetworkPlan, *, guest: bool = False) -> Report:
         hosts = (IPv4Address(self.machine.plan.address),)
         wish = Membership(
             deployment_id=self.deployment, member_id=self.id, plan=plan, hosts=hosts, guest=guest
@@ -66,7 +73,9 @@ class Node(Rig):
         return self.machine.client.api.containers(all=True, filters={"label": f"dms.node={self.node}"})
 
 
-def planned(nodes: Sequence[Node], subnets: dict[str, IPv4Network], reports: Sequence[Report] = ()) -> Plan:
+def planned(
+    nodes: Sequence[Node], subnets: dict[str, IPv4Network], reports: Sequence[Report] = ()
+) -> NetworkPlan:
     """Return a plan in which each node has eight addresses from the top of each subnet, and those that it holds."""
     members = []
     for number, node in enumerate(nodes, 2):
@@ -76,11 +85,11 @@ def planned(nodes: Sequence[Node], subnets: dict[str, IPv4Network], reports: Seq
             block = list(subnet.subnets(new_prefix=29))[-number]
             held = (at for one in report.holdings if one.segment.key == key for at in one.addresses)
             ranges = (block, *(IPv4Network(at) for at in held if at not in block))
-            shares.append(Share(segment=key, ranges=ranges, router=block[-1]))
+            shares.append(AddressShare(segment=key, ranges=ranges, router=block[-1]))
         members.append(
-            Member(id=node.id, shares=shares, public_key=report.public_key, endpoints=report.endpoints)
+            NetworkMember(id=node.id, shares=shares, public_key=report.public_key, endpoints=report.endpoints)
         )
-    return Plan(
+    return NetworkPlan(
         generation=1 + max((one.generation for one in reports), default=0),
         segments=[Segment(key=key, subnet=subnet) for key, subnet in subnets.items()],
         members=members,
@@ -88,7 +97,7 @@ def planned(nodes: Sequence[Node], subnets: dict[str, IPv4Network], reports: Seq
     )
 
 
-def linked(nodes: Sequence[Node], subnets: dict[str, IPv4Network]) -> Plan:
+def linked(nodes: Sequence[Node], subnets: dict[str, IPv4Network]) -> NetworkPlan:
     """Go through the generations of a plan until the machines have a way to each other, and know all names."""
     reports = [one.join(planned(nodes, subnets)) for one in nodes]
     assert all(one.public_key and not one.taken for one in reports), reports
@@ -101,7 +110,7 @@ def linked(nodes: Sequence[Node], subnets: dict[str, IPv4Network]) -> Plan:
     return plan
 
 
-def told(nodes: Sequence[Node], plan: Plan) -> Plan:
+def told(nodes: Sequence[Node], plan: NetworkPlan) -> NetworkPlan:
     """Bring the names of each machine to the other one."""
     names = tuple(name for one in nodes for name in one.join(plan).names)
     plan = plan.model_copy(update={"names": names, "generation": plan.generation + 1})
@@ -139,7 +148,7 @@ def nodes(machines: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> I
 def test_a_running_deployment_spreads_and_shrinks_without_new_containers(nodes: tuple[Node, Node]) -> None:
     left, right = nodes
     web, _ = left.serve("web"), left.serve("cache")
-    alone = left.join(Plan(generation=1))
+    alone = left.join(NetworkPlan(generation=1))
     (holding,) = alone.holdings
     assert (alone.public_key, [one.name for one in alone.names]) == (None, ["cache", "web"])
 
@@ -223,7 +232,7 @@ def test_a_successor_answers_at_the_address_that_another_machine_has_resolved(
     assert [str(one.address) for one in right.join(plan).names] == [address]  # the successor is not ready yet
 
     successor = f"{right.deployment}_node.db~2"
-    layout = Layout({successor: Naming("db", ("db",))}, live=frozenset([successor]))
+    layout = NameLayout({successor: InstanceNames("db", ("db",))}, live=frozenset([successor]))
     right.docker.arrange(right.deployment, layout)
     right.docker.remove(old)
     right.docker.arrange(right.deployment, layout)
@@ -235,7 +244,7 @@ def test_a_successor_answers_at_the_address_that_another_machine_has_resolved(
 def test_a_restarted_container_and_a_killed_router_get_their_names_back(nodes: tuple[Node, Node]) -> None:
     left, right = nodes
     web = left.serve("web")
-    plan = linked(nodes, {"": left.join(Plan(generation=1)).holdings[0].segment.subnet})
+    plan = linked(nodes, {"": left.join(NetworkPlan(generation=1)).holdings[0].segment.subnet})
     db = right.serve("db")
     plan = told(nodes, plan)
     left.machine.client.api.restart(container_name(left.node, web), timeout=0)
@@ -254,7 +263,7 @@ def test_a_restarted_container_and_a_killed_router_get_their_names_back(nodes: t
 def test_the_detour_of_lookups_does_not_open_the_loopback_to_neighbours(nodes: tuple[Node, Node]) -> None:
     left, _ = nodes
     web = left.serve("web")
-    left.join(planned(nodes, {"": left.join(Plan(generation=1)).holdings[0].segment.subnet}))
+    left.join(planned(nodes, {"": left.join(NetworkPlan(generation=1)).holdings[0].segment.subnet}))
     found = left.docker.inspect(web)
     own = ("sh", "-c", "httpd -p 127.0.0.9:8081 -h /tmp/www")
     assert left.docker.run_inside(web, own, timeout_s=20, max_bytes=100)[0] == 0
@@ -276,7 +285,7 @@ def test_the_detour_of_lookups_does_not_open_the_loopback_to_neighbours(nodes: t
 def test_a_kept_container_does_not_wait_for_the_router_of_its_last_run(nodes: tuple[Node, Node]) -> None:
     _, right = nodes
     right.join(planned(nodes, {"": SUBNET}))
-    kept = right.request("sleep", "600", params={KEEP: True}, naming=Naming("alloc", ("alloc",)))
+    kept = right.request("sleep", "600", params={KEEP: True}, naming=InstanceNames("alloc", ("alloc",)))
     with right.machine.inside.entered():
         right.docker.start(kept)
         right.docker.stop(kept.execution_id, 0)

@@ -19,14 +19,17 @@ from docker import DockerClient
 
 from capabilities.models import Identity
 from deployments.access.logs.query import LogQuery
-from deployments.lifecycle.allocation.rules.assignments import Assignment, Wish
-from deployments.lifecycle.allocation.services.lifecycle import allocations_stop, with_all
-from deployments.lifecycle.allocation.services.recovery import upcoming
+from deployments.lifecycle.allocation.rules.assignments import Assignment, DesiredAction
+from deployments.lifecycle.allocation.services.lifecycle import (
+    request_instances_stop,
+    select_allocation_relations,
+)
+from deployments.lifecycle.allocation.services.recovery import preview_next_attempt
 from deployments.models import Allocation, Deployment, Secret
 from deployments.rules import states
-from deployments.services.stop import stop_ask
-from deployments.storage.files.services import store_of
-from deployments.storage.secret.services import secret_set
+from deployments.services.stop import request_deployment_stop
+from deployments.storage.files.services import get_upload_store
+from deployments.storage.secret.services import store_secret
 from dmsweb.cli.files.scan import scan
 from node.models import Volume
 from tests.integration.docker_registry import Registry, push, registry
@@ -76,11 +79,11 @@ def uploaded(owner: Identity, tmp_path: Path) -> Callable[[str, str], str]:
     """Return a function that uploads a folder with one file, and returns its digest."""
 
     def upload(name: str, text: str) -> str:
-        top, files = tmp_path / uuid.uuid4().hex, store_of(owner)
+        top, files = tmp_path / uuid.uuid4().hex, get_upload_store(owner)
         top.mkdir()
         (top / name).write_text(text)
         digest = scan(top, lambda _, data: files.add(data)).digest
-        files.complete(digest)
+        files.commit_bundle(digest)
         return digest
 
     return upload
@@ -96,7 +99,7 @@ def unbegun(site: Site, tree: Tree) -> Allocation:
     """Return an allocation without an attempt: it waits for another one, which starts with the worker's next turn."""
     deployment = site.deploy({"gate": container("sleep", "600"), "app": tree})
     rows = deployment.allocations.filter(name="app")
-    allocation = with_all(rows).get()
+    allocation = select_allocation_relations(rows).get()
     assert (allocation.status, allocation.attempt, allocation.execution_id) == ("pending", 0, "")
     return allocation
 
@@ -112,7 +115,11 @@ class Preparing(Runner):
     def assignments(self, ended, now) -> list[Assignment]:
         return [
             Assignment(
-                key=one.pk, deployment_id=one.deployment_id, execution_id="", wish=Wish.PREPARE, due_at=now
+                key=one.pk,
+                deployment_id=one.deployment_id,
+                execution_id="",
+                wish=DesiredAction.PREPARE,
+                due_at=now,
             )
             for one in self.rows.filter(prepared_at=None, execution_id="")
         ]
@@ -125,7 +132,7 @@ def prepared(allocation: Allocation, runner: Preparing | None = None) -> bool:
 
 
 def prepare(allocation: Allocation) -> None:
-    preparation.prepare(Job(upcoming(allocation)))
+    preparation.prepare(Job(preview_next_attempt(allocation)))
 
 
 def start(site: Site, allocation: Allocation) -> None:
@@ -160,7 +167,7 @@ def test_a_missing_image_ends_the_allocation_with_its_cause(site: Site, store: R
 
 
 def test_a_secret_that_was_deleted_ends_the_allocation(site: Site, owner: Identity) -> None:
-    secret_set("token", b"value", owner=owner, team=None, by=owner)
+    store_secret("token", b"value", owner=owner, team=None, by=owner)
     allocation = unbegun(site, app("true", environment=["TOKEN=${secret:token}"]))
     Secret.objects.all().delete()
     assert "there is no secret 'token'" in failure(allocation).detail
@@ -217,7 +224,7 @@ def test_a_build_that_never_starts_leaves_only_its_log(
     allocation = unbegun(site, app("true", image="app", build={"context": folder}))
     prepare(allocation)
     assert left_for_builds()
-    stop_ask(allocation.deployment, "enough")
+    request_deployment_stop(allocation.deployment, "enough")
     site.until(Deployment.objects.filter(status__in=states.TERMINAL).exists, "the end")
     run.compare(site.node)
     assert not left_for_builds()
@@ -253,7 +260,7 @@ def test_a_start_fetches_no_prepared_file_again(
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nCOPY . /built\n")
     files = [{"path": "/shared", "bundle": folder}, {"path": "/own", "bundle": folder, "read_only": False}]
     allocation = unbegun(site, app("sleep", "600", image="app", build={"context": folder}, files=files))
-    elsewhere, asked = Store(Path(shutil.move(store_of(owner).root, tmp_path / "elsewhere"))), []
+    elsewhere, asked = Store(Path(shutil.move(get_upload_store(owner).root, tmp_path / "elsewhere"))), []
 
     def fetch(digest: str, groups: list[list[str]]) -> Iterator[bytes]:
         asked.append(groups)
@@ -283,7 +290,9 @@ def test_a_stop_ends_a_build(site: Site, uploaded: Callable[[str, str], str]) ->
         try:
             wait_for(lambda: "begun 42\n" in log(allocation), "the output while it builds")
         finally:
-            allocations_stop(Allocation.objects.filter(pk=allocation.pk), states.Desired.STOP, "asked for")
+            request_instances_stop(
+                Allocation.objects.filter(pk=allocation.pk), states.Desired.STOP, "asked for"
+            )
             runner.sync()
         assert not working.result()
     ended = Allocation.objects.get(pk=allocation.pk)
@@ -315,6 +324,6 @@ def test_what_runs_on_the_same_volume_is_not_disturbed(
     new.save(update_fields=["spec"])
     assert prepared(new)
     assert seen() == before
-    stop_ask(old.deployment, "replaced")
+    request_deployment_stop(old.deployment, "replaced")
     start(site, new)
     assert sh(site, new, "cat /data/page") == "new"

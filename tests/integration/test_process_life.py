@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from node.workers.stopping import STOPPING, Interrupted
 from tests.integration.process_site import MIB, Bench, process_bench
 from tests.support.require import require
@@ -137,7 +137,7 @@ def test_folders_too_deep_to_measure_end_the_sandbox_and_are_deleted(bench: Benc
 
 def test_a_command_inside_is_killed_for_memory_before_the_site(bench: Bench) -> None:
     name = bench.start("sleep", "60").execution_id
-    terminal = bench.executor.open_terminal(name, Command(argv=("cat", "/proc/self/oom_score_adj")))
+    terminal = bench.executor.open_terminal(name, ExecCommand(argv=("cat", "/proc/self/oom_score_adj")))
     try:
         assert terminal.read() == ("stdout", b"200\n")
     finally:

@@ -24,7 +24,7 @@ PROGRAM = """
 import dataclasses, json, pathlib, sys, time
 root, home, did, backend = sys.argv[1:]
 sys.path.insert(0, root)
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from workers.executors.base import ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.process import ProcessExecutor
@@ -48,7 +48,7 @@ if found.available:
     answer["cause"] = executor.inspect("one").cause
     executor.remove("one")
     executor.start(dataclasses.replace(request, execution_id="two", workload=Workload(cmd=("sleep", "1000"))))
-    terminal = executor.open_terminal("two", Command(argv=("sh", "-c", "id -u; stty size"), tty=True, rows=11))
+    terminal = executor.open_terminal("two", ExecCommand(argv=("sh", "-c", "id -u; stty size"), tty=True, rows=11))
     said = b""
     while piece := terminal.read():
         said += piece[1]

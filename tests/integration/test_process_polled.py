@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from tests.integration.process_site import MIB, Bench, process_bench
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -50,7 +50,7 @@ def test_limits_apply(bench: Bench, script: str, cause: Cause) -> None:
 
 def test_memory_of_terminal_counts(bench: Bench) -> None:
     name = bench.start("sleep", "20", ram_bytes=16 * MIB).execution_id
-    terminal = bench.executor.open_terminal(name, Command(argv=("sh", "-c", FILL_MEMORY), tty=True))
+    terminal = bench.executor.open_terminal(name, ExecCommand(argv=("sh", "-c", FILL_MEMORY), tty=True))
     try:
         assert bench.ended(name).cause is Cause.OOM_KILLED
     finally:
@@ -75,7 +75,7 @@ def test_no_process_is_left(bench: Bench, ending: str) -> None:
 def test_files_can_be_listed(bench: Bench) -> None:
     name = bench.start("sh", "-c", "touch result.txt; echo ready; sleep 20").execution_id
     wait_for(lambda: bench.log(name), timeout_s=10, what="the start")
-    listing = bench.executor.open_terminal(name, Command(files="look", argv=("/work", "0", "10")))
+    listing = bench.executor.open_terminal(name, ExecCommand(files="look", argv=("/work", "0", "10")))
     try:
         assert b"result.txt" in b"".join(data for _, data in iter(listing.read, None))
     finally:

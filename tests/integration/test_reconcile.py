@@ -15,7 +15,7 @@ from django.utils import timezone
 
 from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node, Reservation
@@ -140,7 +140,7 @@ def test_a_node_that_is_back_stores_the_log_of_what_has_moved_and_removes_it(nod
     executor = registry.executors(node.identity.did)["process"]
     assert (executor.inspect(old.execution_id).state, log_of(old)) == (State.GONE, b"before\n")
     # Its next instance may well come to the same node.
-    node_beat(node, timezone.now())
+    handle_node_heartbeat(node, timezone.now())
     deployment.bid_requests.update(created_at=timezone.now() - timedelta(hours=1))
     run.take_up(node)
     run.compare(node)

@@ -17,7 +17,7 @@ from docker import DockerClient
 from capabilities.services import ensure_user_identity
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
-from deployments.rules.failures import explain
+from deployments.rules.failures import describe_cause
 from dmsweb.accounts.services import user_create
 from tests.integration.docker_rig import wait_for
 from tests.integration.turns import Site, container, row, site
@@ -192,9 +192,9 @@ def test_exactly_the_right_ones_restart_in_order_with_the_reason(
         ended = attempt_of(before["b"], before["b"].attempt)
         assert (ended.cause, words in ended.detail) == (cause, True), ended.detail
         again = {name: attempt_of(after[name], after[name].attempt) for name in expected}
-        assert again["b"].why.startswith(explain(cause)), again["b"].why
+        assert again["b"].why.startswith(describe_cause(cause)), again["b"].why
         others = {name: one.why for name, one in again.items() if name != "b"}
-        assert others == dict.fromkeys(others, f"with {after['b']}: {explain(cause)}")
+        assert others == dict.fromkeys(others, f"with {after['b']}: {describe_cause(cause)}")
         assert {attempt_of(before[name], before[name].attempt).cause for name in others} <= {"stopped"}
         in_order(before, again, {name: moment(one.started_at) for name, one in runs.items()})
 

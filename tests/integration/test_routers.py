@@ -11,7 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from deployments.access.subnet.rules.wire import Endpoint, Forward, Member, Name, Segment, Share, Way
+from deployments.access.subnet.rules.wire import (
+    AddressForward,
+    AddressShare,
+    Endpoint,
+    Name,
+    NetworkMember,
+    Segment,
+    Way,
+)
 from dmsweb.testbed.shell import run
 from tests.support.routers import Guest, Mesh, echoed, fetched, mesh, namespace_of, reached
 from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, World, world
@@ -125,7 +133,7 @@ def test_the_private_key_is_in_one_private_file_and_unknown_to_the_engine(rig):
 
 def test_an_old_address_leads_to_its_holder_from_both_machines(rig):
     old = rig.mesh.subnets[""][-20]
-    rig.mesh.extra = {"forwards": (Forward(old=old, new=rig.cache.address),)}
+    rig.mesh.extra = {"forwards": (AddressForward(old=old, new=rig.cache.address),)}
     neighbour = rig.mesh.guest(rig.mesh.sides[1], "neighbour")
     rig.mesh.apply()
     assert [fetched(guest.inside, old) for guest in (rig.web, neighbour)] == ["cache", "cache"]
@@ -167,8 +175,8 @@ def test_an_endpoint_that_another_site_names_gets_only_handshakes(rig):
 def test_an_address_that_has_led_into_the_tunnel_never_leads_to_the_local_network(rig):
     public = rig.mesh.sides[0]
     plan, printer = rig.mesh.plan(), IPv4Address(BEYOND[1])
-    share = Share(segment="far", ranges=(IPv4Network(printer),), router=printer)
-    third = Member(id="third", shares=(share,), public_key="A" * 41 + "EE=")
+    share = AddressShare(segment="far", ranges=(IPv4Network(printer),), router=printer)
+    third = NetworkMember(id="third", shares=(share,), public_key="A" * 41 + "EE=")
     segments = (*plan.segments, Segment(key="far", subnet=IPv4Network((printer, 24), strict=False)))
 
     def way() -> str:

@@ -9,7 +9,7 @@ import pytest
 from docker import APIClient, DockerClient
 
 from deployments.models import Deployment
-from deployments.services.stop import stop_ask
+from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.workload.model import KEEP
 from deployments.spec.ensemble.workload.networks import IN_NETWORKS
 from tests.integration.docker_rig import Rig
@@ -106,7 +106,7 @@ def test_copies_have_a_front_in_each_network_and_leave_nothing_behind(shop: Shop
         shop.settled()
     assert set(outside) == set(behind) == {"v1", "v2"}, (outside, behind)
 
-    stop_ask(shop.deployment, "enough")
+    request_deployment_stop(shop.deployment, "enough")
     shop.site.until(lambda: Deployment.objects.get(pk=shop.deployment.pk).completed_at is not None, "its end")
     run.compare(shop.site.node)
     assert (shop.fronts(), networks_of(shop.engine, shop.deployment.pk)) == ([], [])

@@ -22,10 +22,10 @@ from docker.models.containers import Container
 from capabilities.config.numbers import NUMBERS
 from deployments.engine import instances
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.change.services import change_apply, change_of
 from deployments.models import Allocation, Deployment
+from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.rules import states
-from deployments.services.stop import stop_ask
+from deployments.services.stop import request_deployment_stop
 from deployments.spec.ensemble.workload.model import KEEP, UNNAMED
 from tests.integration.turns import Site, container, row, site
 from tests.support import runner as run
@@ -91,8 +91,9 @@ class Shop:
             world.ensemble(allocations, nodes=nodes(allocations, self.ports))
         )
         self.deployment.refresh_from_db()
-        change_apply(
-            change_of(self.deployment, self.deployment.owner, ensemble, source=text), now=timezone.now()
+        apply_version_change(
+            build_version_change(self.deployment, self.deployment.owner, ensemble, source=text),
+            now=timezone.now(),
         )
         deployment_advance(self.deployment.pk)
 
@@ -267,7 +268,7 @@ def test_a_front_keeps_name_and_ports_through_an_update_and_its_own_death(shop: 
     run.compare(shop.site.node)
     assert version_at(place) == version_at(shop.inner("proxy")) == "v2"
 
-    stop_ask(shop.deployment, "enough")
+    request_deployment_stop(shop.deployment, "enough")
     shop.site.until(lambda: Deployment.objects.get(pk=shop.deployment.pk).completed_at is not None, "its end")
     assert shop.fronts() == []
 
@@ -355,7 +356,7 @@ def test_a_take_over_is_mended_after_a_worker_died_in_it_and_the_addresses_were_
 
     shop.container(new).kill()
     shop.site.until(lambda: shop.row("web").status == "failed", "its end")
-    instances.again(shop.deployment, shop.row("web"), "somebody asks", timezone.now())
+    instances.request_next_attempt(shop.deployment, shop.row("web"), "somebody asks", timezone.now())
     deployment_advance(shop.deployment.pk)
     shop.settled()
     shop.container(shop.row("web")).exec_run(["touch", "/tmp/go"])
@@ -373,7 +374,7 @@ def test_a_first_copy_that_restarts_gets_its_address_back_from_the_front(shop: S
     shop.site.until(lambda: shop.row("web").status == "failed", "its end")
     assert f"{address}\n" in front.exec_run(routes).output.decode()
     assert version_at(shop.inner("proxy")) == "v1"
-    instances.again(shop.deployment, shop.row("web"), "somebody asks", timezone.now())
+    instances.request_next_attempt(shop.deployment, shop.row("web"), "somebody asks", timezone.now())
     deployment_advance(shop.deployment.pk)
     shop.settled()
     assert shop.row("web").priv_addr == address

@@ -16,7 +16,7 @@ import pytest
 from docker import DockerClient
 
 from deployments.access.exec.rules import SshCommand
-from deployments.outside import Command, Terminal
+from deployments.access.worker_interfaces import ExecCommand, Terminal
 from tests.integration.docker_rig import Rig
 from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
 from tests.integration.process_site import process_bench
@@ -36,7 +36,7 @@ BLOB_BYTES = 4 << 20
 class Place:
     """Something that runs, and how to get in and to look at it from outside."""
 
-    open: Callable[[Command], Terminal]
+    open: Callable[[ExecCommand], Terminal]
     processes: Callable[[], str]
 
 
@@ -82,7 +82,7 @@ def finish(terminal: Terminal) -> tuple[bytes, bytes, int]:
 
 
 def run(place: Place, *argv: str, **how: object) -> tuple[bytes, bytes, int]:
-    return finish(place.open(Command(argv=argv, **how)))  # type: ignore[arg-type]
+    return finish(place.open(ExecCommand(argv=argv, **how)))  # type: ignore[arg-type]
 
 
 def until(terminal: Terminal, text: bytes) -> bytes:
@@ -105,7 +105,7 @@ def test_outputs_are_apart_and_the_code_comes_back(place: Place) -> None:
 
 def test_megabytes_pass_both_ways_unchanged(place: Place) -> None:
     blob = os.urandom(BLOB_BYTES)
-    terminal = place.open(Command(argv=("cat",)))
+    terminal = place.open(ExecCommand(argv=("cat",)))
 
     def feed() -> None:
         terminal.write(blob)
@@ -121,7 +121,7 @@ def test_megabytes_pass_both_ways_unchanged(place: Place) -> None:
 def test_the_window_is_right_from_the_first_moment_and_can_be_resized(place: Place) -> None:
     assert run(place, "stty", "size", tty=True, rows=33, columns=111)[0] == b"33 111\r\n"
     script = 'trap "stty size" WINCH; echo ready; while :; do sleep 0.1; done'
-    terminal = place.open(Command(argv=("sh", "-c", script), tty=True, rows=10, columns=20))
+    terminal = place.open(ExecCommand(argv=("sh", "-c", script), tty=True, rows=10, columns=20))
     until(terminal, b"ready")
     terminal.resize(44, 122)
     until(terminal, b"44 122")
@@ -129,7 +129,7 @@ def test_the_window_is_right_from_the_first_moment_and_can_be_resized(place: Pla
 
 
 def test_what_is_typed_is_answered_in_any_alphabet(place: Place) -> None:
-    terminal = place.open(Command(tty=True))
+    terminal = place.open(ExecCommand(tty=True))
     terminal.write(b"stty -echo; echo begin\n")
     until(terminal, b"begin\r\n")
     terminal.write("printf '%s|' ä 漢字 👩‍🚀 é; printf '%s\\n' $TERM\n".encode())
@@ -139,7 +139,7 @@ def test_what_is_typed_is_answered_in_any_alphabet(place: Place) -> None:
 
 
 def test_ctrl_c_ends_the_foreground_alone(place: Place) -> None:
-    terminal = place.open(Command(argv=("sh",), tty=True))
+    terminal = place.open(ExecCommand(argv=("sh",), tty=True))
     terminal.write(b"echo be''gun; sleep 1000\n")
     until(terminal, b"begun\r\n")
     wait_for(lambda: "sleep 1000" in place.processes(), what="the sleep")
@@ -151,7 +151,7 @@ def test_ctrl_c_ends_the_foreground_alone(place: Place) -> None:
 
 def test_a_signal_reaches_a_command_without_a_terminal(place: Place) -> None:
     terminal = place.open(
-        Command(argv=("sh", "-c", "trap 'exit 9' INT; echo on; while :; do sleep 0.1; done"))
+        ExecCommand(argv=("sh", "-c", "trap 'exit 9' INT; echo on; while :; do sleep 0.1; done"))
     )
     until(terminal, b"on\n")
     terminal.signal("INT")
@@ -161,7 +161,7 @@ def test_a_signal_reaches_a_command_without_a_terminal(place: Place) -> None:
 @pytest.mark.parametrize("tty", [True, False])
 def test_closing_ends_everything_of_the_session(place: Place, tty: bool) -> None:
     script = "trap '' HUP; sleep 1001 & echo here; sleep 1002"
-    terminal = place.open(Command(argv=("sh", "-c", script), tty=tty))
+    terminal = place.open(ExecCommand(argv=("sh", "-c", script), tty=tty))
     until(terminal, b"here")
     wait_for(lambda: "sleep 1002" in place.processes(), what="the sleep")
     reader = threading.Thread(target=terminal.read)
@@ -176,7 +176,9 @@ def test_closing_ends_everything_of_the_session(place: Place, tty: bool) -> None
 @pytest.mark.parametrize("tty", [True, False])
 def test_closing_ssh_only_hangs_up_and_survivors_are_killed_by_their_marker(place: Place, tty: bool) -> None:
     def start(line: str, marker: str) -> Terminal:
-        return place.open(Command(argv=SshCommand(f"n=100; {line}", variables={marker: "1"}).argv, tty=tty))
+        return place.open(
+            ExecCommand(argv=SshCommand(f"n=100; {line}", variables={marker: "1"}).argv, tty=tty)
+        )
 
     def sleeping() -> set[int]:
         processes = place.processes()
@@ -203,10 +205,10 @@ def test_closing_ssh_only_hangs_up_and_survivors_are_killed_by_their_marker(plac
 def test_ssh_of_a_dead_web_process_is_hung_up_from_within(rig: Rig, tty: bool) -> None:
     name = rig.start(*LIVES)
     line = "n=100; (trap '' HUP; sleep ${n}1) & sleep ${n}2; true"
-    terminal = rig.docker.open_terminal(name, Command(argv=SshCommand(line).argv, tty=tty))
+    terminal = rig.docker.open_terminal(name, ExecCommand(argv=SshCommand(line).argv, tty=tty))
 
     def list_processes() -> bytes:
-        return finish(rig.docker.open_terminal(name, Command(argv=("ps",))))[0]
+        return finish(rig.docker.open_terminal(name, ExecCommand(argv=("ps",))))[0]
 
     wait_for(lambda: list_processes().count(b"sleep 100") == 2, what="both jobs")
     rig.docker.end_terminal(name, terminal.handle)
@@ -235,7 +237,7 @@ def test_ssh_login_shell_keeps_path_and_home_of_the_image(profile_image: str, ri
     name = rig.start(*LIVES, params={"image": profile_image})
     path = "/etc/bin:/first/bin:/venv/bin:/usr/bin:/bin:/usr/local/bin"
     for tty, user in ((True, "nobody"), (False, "4242")):
-        terminal = rig.docker.open_terminal(name, Command(argv=SshCommand().argv, tty=tty, user=user))
+        terminal = rig.docker.open_terminal(name, ExecCommand(argv=SshCommand().argv, tty=tty, user=user))
         terminal.write(b'echo "<$USER $LANG $PWD $PATH$ENV>"; exit 3\n')
         out, err, code = finish(terminal)
         assert f"<{user} C.UTF-8 /etc {path}>" in out.decode()
@@ -268,7 +270,7 @@ def test_the_helper_of_a_sandbox_is_closed_to_what_runs_inside() -> None:
     require("userns")
     with process_bench("unshare") as bench:
         name = bench.start(*LIVES).execution_id
-        terminal = bench.executor.open_terminal(name, Command(argv=("sleep", "100"), tty=True))
+        terminal = bench.executor.open_terminal(name, ExecCommand(argv=("sleep", "100"), tty=True))
         assert isinstance(terminal, ProcessTerminal)
         helper = Path(f"/proc/{terminal._process.pid}")
         assert helper.joinpath("status").read_text().split("Uid:")[1].split()[1] != "0"
@@ -283,16 +285,18 @@ def test_a_container_is_cleared_from_within_where_the_host_does_not_let_us(
     """As for a worker without root's rights, or with an engine on another machine."""
     monkeypatch.setattr(DockerTerminal, "_on_host", lambda *_: False)
     name = rig.start(*LIVES)
-    terminal = rig.docker.open_terminal(name, Command(argv=("sh", "-c", "trap '' HUP; sleep 1003"), tty=True))
+    terminal = rig.docker.open_terminal(
+        name, ExecCommand(argv=("sh", "-c", "trap '' HUP; sleep 1003"), tty=True)
+    )
 
     def listed() -> bool:
-        out = finish(rig.docker.open_terminal(name, Command(argv=("sh", "-c", "cat /proc/[0-9]*/cmdline"))))[
-            0
-        ]
+        out = finish(
+            rig.docker.open_terminal(name, ExecCommand(argv=("sh", "-c", "cat /proc/[0-9]*/cmdline")))
+        )[0]
         return b"sleep\x001003" in out
 
     wait_for(listed, what="the sleep")
-    left = rig.docker.open_terminal(name, Command(argv=("sleep", "1003")))
+    left = rig.docker.open_terminal(name, ExecCommand(argv=("sleep", "1003")))
     terminal.close()
     rig.docker.end_terminal(name, left.handle)
     wait_for(lambda: not listed(), what="the end of the sleeps")
@@ -309,13 +313,13 @@ def test_a_container_without_a_shell_says_what_it_lacks(rig: Rig, docker_client:
     try:
         params = {"image": f"{image}:1", "entrypoint": ["/busybox"]}
         name = rig.start("sleep", "1000", params=params)
-        out, err, code = finish(rig.docker.open_terminal(name, Command()))
+        out, err, code = finish(rig.docker.open_terminal(name, ExecCommand()))
         assert (out, code) == (b"", 127)
         assert b"/bin/sh" in err
         sized = "until /busybox stty size 2>/dev/null | /busybox grep 33; do :; done"
-        command = Command(argv=("/busybox", "sh", "-c", sized), tty=True, rows=33)
+        command = ExecCommand(argv=("/busybox", "sh", "-c", sized), tty=True, rows=33)
         assert finish(rig.docker.open_terminal(name, command)) == (b"33 80\r\n", b"", 0)
-        command = Command(argv=("/busybox", "id", "-u"), user="4242")
+        command = ExecCommand(argv=("/busybox", "id", "-u"), user="4242")
         assert finish(rig.docker.open_terminal(name, command)) == (b"4242\n", b"", 0)
     finally:
         rig.clean(docker_client)
@@ -324,7 +328,7 @@ def test_a_container_without_a_shell_says_what_it_lacks(rig: Rig, docker_client:
 
 def test_what_does_not_run_is_not_entered(rig: Rig) -> None:
     with pytest.raises(ExecutorError, match="does not run"):
-        rig.docker.open_terminal("nothing", Command())
+        rig.docker.open_terminal("nothing", ExecCommand())
 
 
 def test_a_sandbox_has_one_user() -> None:
@@ -333,8 +337,8 @@ def test_a_sandbox_has_one_user() -> None:
     with process_bench("unshare") as bench:
         name = bench.start(*LIVES).execution_id
         with pytest.raises(ExecutorError, match="runs as nobody"):
-            bench.executor.open_terminal(name, Command(argv=("true",), user="root"))
-        (out, _, code) = finish(bench.executor.open_terminal(name, Command(argv=("pwd",), user="nobody")))
+            bench.executor.open_terminal(name, ExecCommand(argv=("true",), user="root"))
+        (out, _, code) = finish(bench.executor.open_terminal(name, ExecCommand(argv=("pwd",), user="nobody")))
         assert (out, code) == (b"/work\n", 0)
 
 

@@ -12,12 +12,12 @@ from django.utils import timezone
 from docker import DockerClient
 
 from deployments.engine.advance import deployment_advance
-from deployments.engine.wishes import allocation_restart_ask, deployment_start
+from deployments.engine.desired_state import request_allocation_restart, start_ended_deployment
 from deployments.models import Deployment, DeploymentEvent
-from deployments.removal import deployments_delete
+from deployments.operations.cleanup.removal import delete_ended_deployments
 from deployments.rules import states
-from deployments.services.stop import stop_ask
-from deployments.storage.volume.unnamed import going_with, name_for
+from deployments.services.stop import request_deployment_stop
+from deployments.storage.volume.unnamed import derive_unnamed_volume_name, list_cascading_volumes
 from node.models import Volume
 from tests.integration.turns import Site, container, row, site
 from tests.support import runner as run
@@ -77,15 +77,15 @@ class Shop:
         return Deployment.objects.get(pk=deployment.pk)
 
     def stop(self, deployment: Deployment) -> None:
-        stop_ask(deployment, "enough")
+        request_deployment_stop(deployment, "enough")
         self.reaches(deployment, *states.TERMINAL)
 
     def start(self, deployment: Deployment) -> None:
-        deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+        start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
 
     def restart(self, deployment: Deployment) -> None:
         before = row(deployment, "db")
-        allocation_restart_ask(before, actor="", name="alice")
+        request_allocation_restart(before, actor="", name="alice")
         again = deployment.allocations.filter(status="running", attempt=before.attempt + 1)
         self.site.until(again.exists, "the restart")
 
@@ -117,12 +117,12 @@ def test_a_volume_outlives_attempts_a_stop_and_a_new_version(shop: Shop) -> None
     assert sorted(Volume.objects.values_list("destination", flat=True)) == ["/cache", "/db"]
 
     shop.stop(second)
-    deployments_delete([second.pk], actor="")
+    delete_ended_deployments([second.pk], actor="")
     assert not Volume.objects.filter(delete_wanted=True).exists()
-    assert going_with(Deployment.objects.filter(pk=first.pk)) == sorted(
+    assert list_cascading_volumes(Deployment.objects.filter(pk=first.pk)) == sorted(
         Volume.objects.values_list("name", flat=True)
     )
-    deployments_delete([first.pk], actor="")
+    delete_ended_deployments([first.pk], actor="")
     assert Volume.objects.filter(delete_wanted=True).count() == 2
 
 
@@ -196,7 +196,7 @@ def test_the_engines_volume_stays_if_it_cannot_be_handed_over(
     name = running.attrs["Mounts"][0]["Name"]
     folder = owner_folder(settings.DMS_HOME.root, shop.owner.did)
     folder.mkdir(parents=True, exist_ok=True)
-    (folder / name_for("shop", "db", "/db")).write_text("a file is in the way")
+    (folder / derive_unnamed_volume_name("shop", "db", "/db")).write_text("a file is in the way")
     shop.stop(deployment)
     docker_client.volumes.get(name).remove()
     assert deployment.events.filter(kind="notice", text__contains=f"{name} (/db)").exists()

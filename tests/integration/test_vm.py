@@ -12,7 +12,7 @@ import pytest
 from docker import DockerClient
 from docker.models.containers import Container
 
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from tests.integration.docker_rig import wait_for
 from tests.integration.vm_rig import MIB, VmRig
 from tests.support.require import require
@@ -50,7 +50,7 @@ def test_a_guest_boots_answers_takes_input_and_powers_off(vm_rig: VmRig, docker_
     emulator_is_confined(container)
     # Two consoles in turn: the end of the first one is not the end of the guest's input.
     for number in (20, 30):
-        console = vm_rig.vm.open_terminal(name, Command(tty=True))
+        console = vm_rig.vm.open_terminal(name, ExecCommand(tty=True))
         console.write(f"echo $(({number} + 1)) so\n".encode())
         said = b""
         while f"{number + 1} so".encode() not in said:
@@ -198,7 +198,7 @@ def test_the_emulator_stays_within_its_memory_when_the_guest_reboots(vm_rig: VmR
         found = vm_rig.vm.inspect(name)
         assert found.state is State.RUNNING, found
         if boot < 3:
-            vm_rig.vm.open_terminal(name, Command(argv=("reboot", "-f")))
+            vm_rig.vm.open_terminal(name, ExecCommand(argv=("reboot", "-f")))
 
 
 def test_the_probe_of_kvm_says_whether_a_system_boots(guest_files: Path) -> None:

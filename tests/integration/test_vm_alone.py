@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from deployments.access.exec.rules import SshCommand
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.workload.model import Workload
 from tests.integration.process_site import MIB, Bench
@@ -38,7 +38,7 @@ def test_a_guest_without_docker(tmp_path: Path, kept: bool) -> None:
     volume.chmod(0o777)
     mounts = (Mount(files, "/files", read_only=True), *([Mount(volume, "/guest")] if kept else []))
     request = bench.request(ram_bytes=300 * MIB, mounts=mounts)
-    request = replace(request, workload=Workload.of(params))
+    request = replace(request, workload=Workload.from_params(params))
     with pytest.raises(ExecutorError, match="no network on this node"):
         executor.start(replace(request, ports=(PortBinding(0, 22),)))
     name = executor.start(request).execution_id
@@ -46,18 +46,18 @@ def test_a_guest_without_docker(tmp_path: Path, kept: bool) -> None:
         wait_for(lambda: "guest is up" in bench.log(name), what="the guest")
         assert "disk: a small disk" in bench.log(name)
         assert has_guests(bench.home)
-        command = executor.open_terminal(name, Command(argv=("uname",)))
+        command = executor.open_terminal(name, ExecCommand(argv=("uname",)))
         assert (command.read(), command.read(), command.wait()) == (("stdout", b"Linux\n"), None, 0)
         for refused, why in (
-            (Command(argv=("id",), user="ann"), "as root"),
-            (Command(argv=SshCommand().argv), "own SSH"),
+            (ExecCommand(argv=("id",), user="ann"), "as root"),
+            (ExecCommand(argv=SshCommand().argv), "own SSH"),
         ):
             with pytest.raises(ExecutorError, match=why):
                 executor.open_terminal(name, refused)
         with socket.create_server(("127.0.0.1", 0)) as server:
             server.settimeout(0)
             port = str(server.getsockname()[1])
-            reaching = executor.open_terminal(name, Command(argv=("nc", "-w", "3", "10.0.2.2", port)))
+            reaching = executor.open_terminal(name, ExecCommand(argv=("nc", "-w", "3", "10.0.2.2", port)))
             while reaching.read():
                 continue
             assert reaching.wait() != 0

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.timeout(BOOT_S + 60)
 
 
 def started(vm_rig: VmRig, **params: Any) -> str:
-    request = replace(vm_rig.machine(), workload=Workload.of(params), ram_bytes=420 * MIB)
+    request = replace(vm_rig.machine(), workload=Workload.from_params(params), ram_bytes=420 * MIB)
     return vm_rig.vm.start(request).execution_id
 
 

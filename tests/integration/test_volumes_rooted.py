@@ -6,7 +6,7 @@ import os
 import uuid
 from pathlib import Path
 
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from tests.support.require import require
 from workers.executors.docker import browse, folders
 
@@ -26,7 +26,7 @@ def test_a_containers_root_measures_and_deletes(tmp_path: Path) -> None:
 
 
 def _read(volume: Path, path: str) -> bytes:
-    terminal = browse.below(folders.ENGINE, volume, Command(files="read", argv=(path, "0", "0")))
+    terminal = browse.below(folders.ENGINE, volume, ExecCommand(files="read", argv=(path, "0", "0")))
     try:
         return b"".join(chunk for _, chunk in iter(terminal.read, None)).partition(b"\n")[2]
     finally:

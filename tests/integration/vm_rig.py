@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.spec.ensemble.workload.model import Workload
 from tests.integration.docker_rig import Rig
 from tests.support import guest
@@ -41,11 +41,11 @@ class VmRig(Rig):
         given = {"kernel_image": "/files/vmlinuz", "initrd": "/files/initrd", "expose": [80]} | params
         mounts = (Mount(self.files, "/files", read_only=True),)
         request = self.request(mounts=mounts, ram_bytes=300 * MIB, disk_bytes=64 * MIB, type="service")
-        return replace(request, workload=Workload.of(given), cpu_centicores=100)
+        return replace(request, workload=Workload.from_params(given), cpu_centicores=100)
 
     def inside(self, execution_id: str, *argv: str) -> tuple[str, str, int]:
         """Run a command through the guest agent; return what it has written, and its exit code."""
-        command = self.vm.open_terminal(execution_id, Command(argv=argv))
+        command = self.vm.open_terminal(execution_id, ExecCommand(argv=argv))
         said = {"stdout": b"", "stderr": b""}
         while piece := command.read():
             said[piece[0]] += piece[1]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from deployments.spec.ensemble.workload.files import File
+from deployments.spec.ensemble.workload.files import FileSpec
 from workers.executors.docker.rules.container import files_archive
 from workers.storage.files.packing import Packing
 from workers.storage.files.store import Store
@@ -11,5 +11,5 @@ from workers.storage.files.store import Store
 def packed(store: Store, content: str) -> str:
     """Store a bundle whose only file has this content, and return its digest."""
     packing = Packing(store, lambda size: None)
-    packing.add([files_archive([File(path="/file", content=content)])])
+    packing.add([files_archive([FileSpec(path="/file", content=content)])])
     return packing.finish().digest

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.spec.ensemble.problems import Report
-from deployments.spec.ensemble.text.placeholders import resolve_placeholders, sources_of
-from deployments.spec.ensemble.text.source import decode
+from deployments.spec.ensemble.problems import ProblemReport
+from deployments.spec.ensemble.text.placeholders import build_placeholder_sources, resolve_placeholders
+from deployments.spec.ensemble.text.source import decode_source
 
 
 def resolve_text(text: str | bytes, folder: Path, environ: Mapping[str, str]) -> str:
@@ -17,10 +17,10 @@ def resolve_text(text: str | bytes, folder: Path, environ: Mapping[str, str]) ->
 
     Raise the Refusal `unresolved_placeholder` with every placeholder that has no value.
     """
-    report = Report()
-    decoded = decode(text, report, max_bytes=NUMBERS.ensemble_max_bytes)
+    report = ProblemReport()
+    decoded = decode_source(text, report, max_bytes=NUMBERS.ensemble_max_bytes)
     if decoded is not None:
-        decoded = resolve_placeholders(decoded, report, sources_of(folder, environ))
+        decoded = resolve_placeholders(decoded, report, build_placeholder_sources(folder, environ))
     if decoded is None or report.errors:
         first = report.errors[0]
         raise Refusal(

@@ -6,7 +6,16 @@ import base64
 import random
 from ipaddress import IPv4Address, IPv4Network
 
-from deployments.access.subnet.rules.wire import Endpoint, Forward, Member, Name, Plan, Relay, Segment, Share
+from deployments.access.subnet.rules.wire import (
+    AddressForward,
+    AddressShare,
+    Endpoint,
+    Name,
+    NetworkMember,
+    NetworkPlan,
+    Relay,
+    Segment,
+)
 
 ODD_SUBNETS = ("0.0.0.0/0", "127.0.0.0/22", "10.216.0.0/16", "10.217.0.0/22", "224.0.0.0/24")
 ODD_HOSTS = ("0.0.0.0", "127.0.0.11", "169.254.9.9", "255.255.255.255", "198.51.100.1")  # noqa: S104
@@ -14,7 +23,7 @@ ODD_NAMES = ("web", "WEB", "a..b", "dot.", "x" * 64, "y." * 126, "_srv", "intern
 IDS = ("a", "b", "c", "client:1", "client:2")
 
 
-def contradictory_plan(dice: random.Random, sound: Plan) -> Plan:
+def contradictory_plan(dice: random.Random, sound: NetworkPlan) -> NetworkPlan:
     """Return a plan that has the segments and the first member of a sound one, and random additions."""
     own = sound.members[0]
     segments = (*sound.segments, Segment(key=dice.choice(("", "odd")), subnet=dice.choice(ODD_SUBNETS)))
@@ -24,16 +33,16 @@ def contradictory_plan(dice: random.Random, sound: Plan) -> Plan:
         subnet = (segment or dice.choice(segments)).subnet
         return subnet[dice.choice((0, 1, -1, *range(509, 517), *range(540, 560))) % subnet.num_addresses]
 
-    def share(segment: Segment) -> Share:
+    def share(segment: Segment) -> AddressShare:
         addresses = [address(segment), address(segment), address()]
         ranges = tuple(
             IPv4Network((one, dice.choice((32, 32, 32, 30, 27, 20))), strict=False) for one in addresses
         )
-        return Share(segment=segment.key, ranges=ranges, router=dice.choice(addresses))
+        return AddressShare(segment=segment.key, ranges=ranges, router=dice.choice(addresses))
 
-    def member(member_id: str) -> Member:
+    def member(member_id: str) -> NetworkMember:
         hosts = (*ODD_HOSTS, address())
-        return Member(
+        return NetworkMember(
             id=member_id,
             shares=tuple(share(dice.choice(segments)) for _ in range(dice.randrange(5))),
             public_key=base64.b64encode(bytes([dice.randrange(8)]) * 32).decode()[:42]
@@ -42,7 +51,7 @@ def contradictory_plan(dice: random.Random, sound: Plan) -> Plan:
             via=dice.choice(ids) if dice.random() < 0.3 else None,
         )
 
-    return Plan(
+    return NetworkPlan(
         generation=1,
         segments=segments,
         members=(own, *(member(dice.choice(ids)) for _ in range(7))),
@@ -50,7 +59,7 @@ def contradictory_plan(dice: random.Random, sound: Plan) -> Plan:
             Name(segment=dice.choice(segments).key, name=name, address=address())
             for name in dice.sample(ODD_NAMES, 5)
         ),
-        forwards=tuple(Forward(old=address(), new=address()) for _ in range(12)),
+        forwards=tuple(AddressForward(old=address(), new=address()) for _ in range(12)),
         relays=tuple(
             Relay(left=dice.choice(ids), right=dice.choice(ids), by=dice.choice(ids)) for _ in range(30)
         ),

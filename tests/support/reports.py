@@ -6,20 +6,20 @@ from datetime import datetime
 
 from django.utils import timezone
 
-from deployments.lifecycle.allocation.rules.assignments import Prepared, Started, Wish
-from deployments.lifecycle.allocation.services.assignments import assignments_on
-from deployments.lifecycle.allocation.services.reports import reports_store
+from deployments.lifecycle.allocation.rules.assignments import DesiredAction, PreparedReport, StartedReport
+from deployments.lifecycle.allocation.services.assignments import list_node_assignments
+from deployments.lifecycle.allocation.services.reports import store_instance_reports
 from deployments.models import Allocation
 from workers.runner.job import attempt_of
 
 
 def allocation_started(row: Allocation, *, priv_addr: str, started_at: datetime | None, **more) -> bool:
-    report = Started(**attempt_of(row), address=priv_addr, at=started_at or timezone.now(), **more)
-    return reports_store([report])[0].stored
+    report = StartedReport(**attempt_of(row), address=priv_addr, at=started_at or timezone.now(), **more)
+    return store_instance_reports([report])[0].stored
 
 
 def allocation_prepared(row: Allocation) -> None:
-    reports_store([Prepared(**attempt_of(row))])
+    store_instance_reports([PreparedReport(**attempt_of(row))])
 
 
 def due(key: str, now: datetime | None = None) -> Allocation | None:
@@ -27,7 +27,7 @@ def due(key: str, now: datetime | None = None) -> Allocation | None:
     row, now = Allocation.objects.get(pk=key), now or timezone.now()
     wishes = [
         one.wish
-        for one in assignments_on(row.node_id, (), now)
+        for one in list_node_assignments(row.node_id, (), now)
         if one.key == key and one.due_at and one.due_at <= now
     ]
-    return row if wishes and wishes != [Wish.RUN] else None
+    return row if wishes and wishes != [DesiredAction.RUN] else None

@@ -20,7 +20,15 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from docker.models.containers import Container
 from docker.types import IPAMConfig, IPAMPool
 
-from deployments.access.subnet.rules.wire import Member, Name, Plan, Report, Segment, Share, Way
+from deployments.access.subnet.rules.wire import (
+    AddressShare,
+    Name,
+    NetworkMember,
+    NetworkPlan,
+    Report,
+    Segment,
+    Way,
+)
 from tests.support.namespaces import MOCK_PORT, Arrival, Namespace
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -96,7 +104,7 @@ class Side:
     id: str
     machine: Machine
     routers: Routers
-    shares: dict[str, Share] = field(default_factory=dict)
+    shares: dict[str, AddressShare] = field(default_factory=dict)
     bridges: dict[str, str] = field(default_factory=dict)
     views: dict[IPv4Address, frozenset[str]] = field(default_factory=dict)
     report: Report | None = None
@@ -118,7 +126,7 @@ class Mesh:
         self.id = str(uuid.uuid4())
         self.subnets = {key: IPv4Network(subnet) for key, subnet in subnets.items()}
         self.names: list[Name] = []
-        self.clients: list[Member] = []
+        self.clients: list[NetworkMember] = []
         self.extra: dict[str, Any] = {}
         self._stack = stack
         self.sides = [self._side(number, machine, home) for number, machine in enumerate(machines)]
@@ -130,7 +138,7 @@ class Mesh:
         for key, subnet in self.subnets.items():
             lower, upper = subnet.subnets()
             block = list(upper.subnets(new_prefix=27))[number]
-            side.shares[key] = Share(segment=key, ranges=(block,), router=block[1])
+            side.shares[key] = AddressShare(segment=key, ranges=(block,), router=block[1])
             pools = IPAMConfig(pool_configs=[IPAMPool(str(subnet), str(lower))])
             network = machine.client.networks.create(f"dms-{uuid.uuid4().hex[:20]}", ipam=pools)
             self._stack.callback(network.remove)
@@ -172,8 +180,10 @@ class Mesh:
             for raw in (key.private_bytes_raw(), key.public_key().public_bytes_raw())
         )
         address = self.subnets[""][-2 - len(self.clients)]
-        share = Share(ranges=(IPv4Network(address),), router=address)
-        self.clients.append(Member(id=f"client:{device}", shares=(share,), public_key=public, via=via.id))
+        share = AddressShare(ranges=(IPv4Network(address),), router=address)
+        self.clients.append(
+            NetworkMember(id=f"client:{device}", shares=(share,), public_key=public, via=via.id)
+        )
         self.apply()
         assert via.report
         endpoint, control = via.report.endpoints[0], Path(f"/var/run/wireguard/{device}.sock")
@@ -194,16 +204,18 @@ class Mesh:
         marks = [f"dms.deployment={self.id}", "dms.executor=router"]
         return side.machine.client.containers.list(all=True, filters={"label": marks})[0]
 
-    def plan(self) -> Plan:
+    def plan(self) -> NetworkPlan:
         """Return the plan that follows from the last reports."""
         segments = tuple(Segment(key=key, subnet=subnet) for key, subnet in self.subnets.items())
         members = (*map(self._member, self.sides), *self.clients)
-        return Plan(generation=1, segments=segments, members=members, names=tuple(self.names), **self.extra)
+        return NetworkPlan(
+            generation=1, segments=segments, members=members, names=tuple(self.names), **self.extra
+        )
 
-    def _member(self, side: Side) -> Member:
+    def _member(self, side: Side) -> NetworkMember:
         links = [link for other in self.sides if other.report for link in other.report.links]
         seen = [link.seen_at for link in links if link.to == side.id and link.seen_at]
-        return Member(
+        return NetworkMember(
             id=side.id,
             shares=tuple(side.shares.values()),
             public_key=side.report and side.report.public_key,
@@ -211,7 +223,7 @@ class Mesh:
             host=side.host,
         )
 
-    def apply_at(self, side: Side, plan: Plan) -> Report:
+    def apply_at(self, side: Side, plan: NetworkPlan) -> Report:
         """Give one side a plan, and keep its report."""
         with side.machine.inside.entered():
             side.report = side.routers.apply(

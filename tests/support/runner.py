@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from deployments.lifecycle.allocation.rules.assignments import Assignment, Wish
+from deployments.lifecycle.allocation.rules.assignments import Assignment, DesiredAction
 from deployments.models import Allocation
 from node.models import Node
 from workers.runner import reconciliation
@@ -46,7 +46,7 @@ def allocation_start(key: str) -> None:
 def allocation_stop(key: str) -> None:
     _once(
         Allocation.objects.get(pk=key).node_id,
-        lambda one: one.key == key and one.wish in (Wish.STOP, Wish.DRAIN),
+        lambda one: one.key == key and one.wish in (DesiredAction.STOP, DesiredAction.DRAIN),
     ).sync()
 
 

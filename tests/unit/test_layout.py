@@ -64,10 +64,12 @@ def test_no_module_of_deployments_imports_one_that_imports_it():
 
 
 def test_only_the_gate_asks_for_budget_quota_consent_and_allowances():
-    checks = re.compile(r"(?<!def )\b(demand_budget|enforce|demand_allowed|refuse_forbidden)\(")
+    checks = re.compile(
+        r"(?<!def )\b(require_budget|require_quota|require_allowed_sites|require_allowed_options)\("
+    )
     files = (ROOT / "deployments").rglob("*.py")
     assert {str(one.relative_to(ROOT)) for one in files if checks.search(one.read_text("utf-8"))} == {
-        "deployments/gate.py",
+        "deployments/submission/gate.py",
         "deployments/placement/plan/services.py",  # a plan lists what the gate would refuse
         "deployments/engine/admission.py",  # a provider admits the jobs of other sites
         "deployments/remote/services/bids.py",

@@ -17,18 +17,18 @@ from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Any, Protocol
 
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import Piece
-from deployments.lifecycle.allocation.rules.names import Layout
-from deployments.outside import Command, Terminal
+from deployments.access.logs.text import LogPiece
+from deployments.access.worker_interfaces import ExecCommand, Terminal
+from deployments.lifecycle.allocation.rules.names import NameLayout
 from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
-from deployments.spec.ensemble.workload.hooks import Hook
+from deployments.spec.ensemble.workload.hooks import LifecycleHook
 from deployments.spec.ensemble.workload.networks import Network
-from deployments.storage.secret.rules.masking import Covers
+from deployments.storage.secret.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
 from workers.executors.order import ExecutionRequest, Unnamed
 
 if TYPE_CHECKING:  # the executor `process` needs only the standard library, and these need pydantic
-    from deployments.access.subnet.rules.wire import Plan, Report
+    from deployments.access.subnet.rules.wire import NetworkPlan, Report
 
 LABEL = "dms"  # prefix of labels: dms.node, dms.deployment, dms.allocation, dms.execution, dms.attempt
 HEALTHCHECK = f"{LABEL}.healthcheck"
@@ -88,7 +88,7 @@ class Membership:
 
     deployment_id: str
     member_id: str
-    plan: Plan
+    plan: NetworkPlan
     # The networks of the deployment's ensemble. A plan has only their keys.
     networks: tuple[Network, ...] = ()
     # The addresses at which other machines may reach this one.
@@ -198,10 +198,10 @@ class Runtime(Protocol):
     def before_stop(
         self,
         execution_id: str,
-        hooks: Sequence[Hook],
+        hooks: Sequence[LifecycleHook],
         *,
         within_s: float,
-        covers: Covers,
+        covers: SecretMasks,
         cancelled: Callable[[], bool],
     ) -> str:
         """Run hooks inside a running execution. Return why one has failed or was given up, or ""."""
@@ -250,7 +250,7 @@ class Streams(Protocol):
 
     def pieces(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
-    ) -> Iterator[list[Piece]]:
+    ) -> Iterator[list[LogPiece]]:
         """Yield the log with the time and the stream of each piece. The search of `query` is ignored."""
 
     def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
@@ -275,7 +275,7 @@ class Streams(Protocol):
         After `timeout_s` the command and its children are ended, and `commands.TookTooLong` is raised.
         """
 
-    def open_terminal(self, execution_id: str, command: Command) -> Terminal:
+    def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Run a command inside a running execution, confined like it. ExecutorError when that is impossible."""
 
     def end_terminal(self, execution_id: str, handle: str) -> None:
@@ -312,7 +312,7 @@ class Networking(Protocol):
         The ended containers of the allocations `kept` stay.
         """
 
-    def arrange(self, deployment_id: str, layout: Layout) -> None:
+    def arrange(self, deployment_id: str, layout: NameLayout) -> None:
         """Make the deployment's names and load balancers what the layout says. Harmless when they are."""
 
     def drain(self, execution_id: str, within_s: float, quiet_s: float, alive: Callable[[], None]) -> None:

@@ -6,7 +6,7 @@ import threading
 import time
 from contextlib import suppress
 
-from deployments.outside import Terminal
+from deployments.access.worker_interfaces import Terminal
 from workers.executors.base import ExecutorError
 
 

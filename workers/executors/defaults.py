@@ -7,11 +7,11 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import plain
-from deployments.lifecycle.allocation.rules.names import Layout
-from deployments.outside import Command
-from deployments.spec.ensemble.workload.hooks import Hook
-from deployments.storage.secret.rules.masking import Covers
+from deployments.access.logs.text import iter_raw_log_text
+from deployments.access.worker_interfaces import ExecCommand
+from deployments.lifecycle.allocation.rules.names import NameLayout
+from deployments.spec.ensemble.workload.hooks import LifecycleHook
+from deployments.storage.secret.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
 from workers.executors import commands
 from workers.executors.base import Cause, Executor, ExecutorError, ExternalContainer, Membership
@@ -30,10 +30,10 @@ class Defaults(Executor):
     def before_stop(
         self,
         execution_id: str,
-        hooks: Sequence[Hook],
+        hooks: Sequence[LifecycleHook],
         *,
         within_s: float,
-        covers: Covers,
+        covers: SecretMasks,
         cancelled: Callable[[], bool],
     ) -> str:
         """Do nothing, because the executions have no hooks."""
@@ -43,7 +43,7 @@ class Defaults(Executor):
         """Return nothing, because the executions share nothing."""
         return ""
 
-    def arrange(self, deployment_id: str, layout: Layout) -> None:
+    def arrange(self, deployment_id: str, layout: NameLayout) -> None:
         """Do nothing, because the executions have no network."""
 
     def join(self, wish: Membership) -> Report:
@@ -114,7 +114,9 @@ class Defaults(Executor):
         stopped: Callable[[], bool] = lambda: False,
     ) -> Iterator[bytes]:
         """Yield chunks of stdout, stderr or both; with `follow` until the execution ends or `stopped()` is true."""
-        return plain(self.pieces(execution_id, LogQuery(stream=stream, tail=tail, follow=follow), stopped))
+        return iter_raw_log_text(
+            self.pieces(execution_id, LogQuery(stream=stream, tail=tail, follow=follow), stopped)
+        )
 
     def run_inside(
         self,
@@ -126,5 +128,5 @@ class Defaults(Executor):
         user: str | None = None,
     ) -> tuple[int, bytes]:
         """Run a command through `open_terminal`, without a TTY and without input."""
-        terminal = self.open_terminal(execution_id, Command(argv=tuple(argv), user=user or ""))
+        terminal = self.open_terminal(execution_id, ExecCommand(argv=tuple(argv), user=user or ""))
         return commands.finish(terminal, timeout_s=timeout_s, max_bytes=max_bytes)

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import Piece
-from deployments.outside import Command, Terminal
+from deployments.access.logs.text import LogPiece
+from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.spec.ensemble.model import AllocationType
 from workers.executors.base import Availability, Cause, Execution, ExecutorError, State, Stats
 from workers.executors.defaults import Defaults
@@ -112,7 +112,7 @@ class NullExecutor(Defaults):
 
     def pieces(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
-    ) -> Iterator[list[Piece]]:
+    ) -> Iterator[list[LogPiece]]:
         return iter(())
 
     def disk_used_bytes(self, execution_id: str) -> int:
@@ -124,7 +124,7 @@ class NullExecutor(Defaults):
         running = [key for key in execution_ids if self.inspect(key).state == State.RUNNING]
         return {key: Stats(read_ns=now, cpu_ns=0) for key in running}
 
-    def open_terminal(self, execution_id: str, command: Command) -> Terminal:
+    def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         raise ExecutorError(Cause.START_FAILED, "the executor null runs nothing")
 
     def end_terminal(self, execution_id: str, handle: str) -> None:

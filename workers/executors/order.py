@@ -7,13 +7,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-from deployments.lifecycle.allocation.rules.names import Naming
+from deployments.lifecycle.allocation.rules.names import InstanceNames
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.networks import Attachment
-from deployments.spec.formats.entries import Entry
-from deployments.storage.image.rules import Ran
-from deployments.storage.secret.rules.masking import Covers
+from deployments.spec.ensemble.workload.networks import NetworkAttachment
+from deployments.spec.formats.entries import BundleEntry
+from deployments.storage.image.rules import PinnedImage
+from deployments.storage.secret.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
 from node.machine.rules.gpus import GpuDocument
 
@@ -68,10 +68,10 @@ class Context(Protocol):
     def archive(self, own: Mapping[str, bytes], wanted: Sequence[str]) -> Iterator[bytes]:
         """Yield a tar archive of the files in `own`, and of the `wanted` files and folders with all that is in them."""
 
-    def entries(self) -> Iterator[Entry]:
+    def entries(self) -> Iterator[BundleEntry]:
         """Yield the files, folders and links that a build may use, each folder before its content."""
 
-    def content(self, entry: Entry) -> Iterator[bytes]:
+    def content(self, entry: BundleEntry) -> Iterator[bytes]:
         """Yield the content of one of these files."""
 
     def drop(self) -> None:
@@ -107,12 +107,12 @@ class WorkOrder:
     ports: tuple[PortBinding, ...] = ()
     mounts: tuple[Mount, ...] = ()
     # The image that it has to run, whatever its name means now. `ran` hears which one it has got.
-    image: Ran = Ran()
+    image: PinnedImage = PinnedImage()
     dns_name: str = ""
     # Without it, the execution has all its names at once, and any address.
-    naming: Naming | None = None
+    naming: InstanceNames | None = None
     # The subnets and fixed addresses that its ensemble has chosen on this node, also for other allocations.
-    chosen: tuple[Attachment, ...] = ()
+    chosen: tuple[NetworkAttachment, ...] = ()
     # How far its deployment gets from this node.
     egress: Egress = Egress()
     hosts: Mapping[str, str] = field(default_factory=dict)
@@ -142,7 +142,7 @@ class ExecutionRequest(WorkOrder):
     merges: tuple[Callable[[tuple[int, int]], None], ...] = ()
     # The folder from which its image is built.
     context: Context | None = None
-    ran: Callable[[Ran], None] = lambda image: None
+    ran: Callable[[PinnedImage], None] = lambda image: None
     # The id under which the engine finds that image, if the name does not lead to it.
     image_id: str = ""
     # Raises ExecutorError unless the node has proved the firewall that this egress needs.
@@ -150,7 +150,7 @@ class ExecutionRequest(WorkOrder):
     # Called only on a machine with proxies, for work that may use them.
     get_proxy_grant: Callable[[], ProxyGrant] = ProxyGrant
     # Texts that no stored log of the execution may contain.
-    covers: Covers = field(default=Covers(), repr=False)
+    covers: SecretMasks = field(default=SecretMasks(), repr=False)
     # Returns why an image of at least so many bytes has no room on the node; an empty text if it fits.
     too_large: Callable[[int], str] = lambda bytes_: ""
     progress: Callable[[str], None] = lambda text: None

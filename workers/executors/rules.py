@@ -6,7 +6,7 @@ import posixpath
 from collections.abc import Iterable
 from pathlib import PurePosixPath
 
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.ssh_scripts import build_start_argv
 
@@ -15,14 +15,14 @@ MARK = "DMS_EXEC"
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
-def argv_of(command: Command) -> list[str]:
+def argv_of(command: ExecCommand) -> list[str]:
     """Return the words of the command, or those of a shell when it has none."""
     if ssh := command.ssh:
         return build_start_argv(ssh)
     return list(command.argv or SHELL)
 
 
-def additions(command: Command, present: Iterable[str], mark: str) -> dict[str, str]:
+def additions(command: ExecCommand, present: Iterable[str], mark: str) -> dict[str, str]:
     """Return the variables that a terminal adds to those `present` in the workload's environment.
 
     `mark` names the terminal, so that the processes it started can be found again. Line editing needs a UTF-8 locale;

@@ -9,7 +9,7 @@ from dataclasses import asdict
 
 from django.utils import timezone
 
-from deployments.lifecycle.allocation.rules.usage import cpu_percent
+from deployments.lifecycle.allocation.rules.usage import compute_cpu_percent
 from node.machine.services.hardware import record_external_containers, record_node_event
 from node.models import ForeignContainer, Node
 from node.pages.live import publish_live_update
@@ -86,7 +86,9 @@ class ExternalContainerWatch:
     def _row(self, one: ExternalContainer) -> ForeignContainer:
         now, before = one.stats, self._before.get(one.container_id)
         percent = (
-            cpu_percent(now.cpu_ns, before.cpu_ns, now.read_ns - before.read_ns) if now and before else None
+            compute_cpu_percent(now.cpu_ns, before.cpu_ns, now.read_ns - before.read_ns)
+            if now and before
+            else None
         )
         return ForeignContainer(
             container_id=one.container_id,

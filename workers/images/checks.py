@@ -13,7 +13,7 @@ from docker.utils import parse_repository_tag
 
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.options import architecture_of
+from deployments.spec.ensemble.workload.options import parse_platform_architecture
 from deployments.storage.image.rules import ALWAYS, BUILT, ID, NEVER
 from node.machine.rules.engines import TAGS
 from workers.executors.base import Cause, ExecutorError
@@ -76,7 +76,7 @@ def ready(engine: Engine, request: ExecutionRequest, private: Private) -> Image:
 
 def _is_for(found: Image, platform: str) -> bool:
     """Say whether an image is for the platform. Without the containerd store, a name has only one."""
-    wanted = architecture_of(platform)
+    wanted = parse_platform_architecture(platform)
     return not wanted or platform_of(None, found.get("Architecture"))[1] == wanted
 
 

@@ -19,9 +19,13 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import RegistryLogin
-from deployments.storage.image.kept import images_kept_on, images_running, images_scheduled_on
-from deployments.storage.image.selectors import images_awaited_on, images_used_on
-from deployments.storage.secret.services import login_of
+from deployments.storage.image.retention import (
+    backfill_instance_images,
+    list_rollback_images,
+    list_scheduled_images,
+)
+from deployments.storage.image.selectors import list_images_in_use, list_pending_images
+from deployments.storage.secret.services import find_registry_login
 from node.image.rules import StoredImage, compute_image_disk_usage, resolve_image_ids, select_images_to_delete
 from node.image.services import (
     ObservedImage,
@@ -129,7 +133,7 @@ def _wanted_gone(node: Node, seen: Sequence[Seen]) -> set[str]:
     wanted = set(Image.objects.filter(node=node, delete_wanted=True).values_list("image_id", flat=True))
     if not wanted:
         return wanted
-    used = resolve_image_ids(images_used_on(node), _names(seen)) | {
+    used = resolve_image_ids(list_images_in_use(node), _names(seen)) | {
         one.image_id for one in seen if one.containers
     }
     for key in wanted & used:
@@ -147,7 +151,9 @@ def _record(node: Node, stock: Stock) -> tuple[list[Seen], list[StoredImage]]:
         seen = stock.look()
         images = _stored(node, seen)
         _store(node, seen, images)
-    images_running(node, {key: (one.image_id, one.digests) for one in seen for key in one.executions})
+    backfill_instance_images(
+        node, {key: (one.image_id, one.digests) for one in seen for key in one.executions}
+    )
     return seen, images
 
 
@@ -181,10 +187,10 @@ def _stored(node: Node, seen: Iterable[Seen]) -> list[StoredImage]:
     """
     names = _names(seen)
     asked, awaited = (
-        resolve_image_ids(images_used_on(node), names),
-        resolve_image_ids(images_awaited_on(node), names),
+        resolve_image_ids(list_images_in_use(node), names),
+        resolve_image_ids(list_pending_images(node), names),
     )
-    kept = awaited | resolve_image_ids(images_kept_on(node) | images_scheduled_on(node), names)
+    kept = awaited | resolve_image_ids(list_rollback_images(node) | list_scheduled_images(node), names)
     return [
         StoredImage(
             key=one.image_id,
@@ -235,7 +241,7 @@ def _login(row: Image) -> RegistryLogin | None:
     """Return the login of the person who wants the image. Only the host node can read it."""
     if row.owner is None or is_on_worker_node():
         return None
-    return login_of(row.owner, row.wanted)
+    return find_registry_login(row.owner, row.wanted)
 
 
 def pull(node: Node, stock: Stock, row: Image) -> None:

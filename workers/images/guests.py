@@ -9,13 +9,13 @@ import socket
 from collections.abc import Collection
 
 from capabilities.rules.hosts import is_public
-from deployments.storage.secret.rules.registries import HUB, registry_of
+from deployments.storage.secret.rules.registries import HUB, parse_image_registry
 from workers.executors.base import Cause, ExecutorError
 
 
 def demand_open_registry(image: str, named: Collection[str]) -> None:
     """Raise ExecutorError unless the image's registry has only public addresses, or the owner has named it."""
-    registry = registry_of(image).lower()
+    registry = parse_image_registry(image).lower()
     if registry == HUB or registry in map(str.lower, named):
         return
     host = registry[1:].partition("]")[0] if registry.startswith("[") else registry.partition(":")[0]

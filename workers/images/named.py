@@ -9,7 +9,7 @@ from django.conf import settings
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import VmImage
-from deployments.storage.image.services import demand_disk_room
+from deployments.storage.image.services import require_disk_image_space
 from node.models import Node
 from workers.images.cleaning import full_for
 from workers.storage.files.downloads import downloaded
@@ -36,7 +36,7 @@ def fetch(node: Node, row: VmImage) -> None:
             say=say,
             stopped=lambda: not rows.exists(),
             too_large=partial(full_for, node, row.owner_id),
-            demand=partial(demand_disk_room, row),
+            demand=partial(require_disk_image_space, row),
         )
         rows.update(state=VmImage.State.HERE, progress="", size_bytes=place.stat().st_size)
     except Refusal as refusal:

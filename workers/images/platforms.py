@@ -10,7 +10,7 @@ from docker.errors import NotFound
 
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.ensemble.workload.options import ARCHITECTURES, architecture_of
+from deployments.spec.ensemble.workload.options import ARCHITECTURES, parse_platform_architecture
 from deployments.storage.image.rules import OWN
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Container, Image, merged
@@ -56,7 +56,7 @@ def chosen(engine: Engine, workload: Workload) -> str | None:
     """
     engine.client()
     platform = workload.platform
-    architecture = architecture_of(platform)
+    architecture = parse_platform_architecture(platform)
     if not architecture or not engine.traits.containerd_store or workload.image.startswith(OWN):
         return None
     return "/".join(["linux", architecture, *platform.removeprefix("linux/").split("/")[1:]])

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from deployments.storage.image.rules import Ran
+from deployments.storage.image.rules import PinnedImage
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest
@@ -99,17 +99,17 @@ def note(
     (folder.parent / NEWS).touch(mode=0o600)
 
 
-def note_built(folder: Path, image: Ran) -> None:
+def note_built(folder: Path, image: PinnedImage) -> None:
     """Record on which images a build rests."""
     _write(folder / BASES, str(image))
 
 
-def built(folder: Path) -> Ran:
+def built(folder: Path) -> PinnedImage:
     """Return a built image with those on which it rests; nothing if an earlier release has built it."""
     try:
-        return Ran.parse((folder / BASES).read_text())
+        return PinnedImage.parse((folder / BASES).read_text())
     except FileNotFoundError:
-        return Ran()
+        return PinnedImage()
 
 
 def _write(place: Path, text: str) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from deployments.storage.image.rules import ALWAYS, NEVER, Ran, sources_of
+from deployments.storage.image.rules import ALWAYS, NEVER, PinnedImage, list_digest_references
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Image
@@ -62,7 +62,9 @@ class Images:
             image = self._allowed(replace(request, workload=replace(request.workload, pull_policy="")))
         else:
             image = self._allowed(request)
-        ran = Ran(str(image.get("Id") or ""), sources_of(name, image.get("RepoDigests") or ()))
+        ran = PinnedImage(
+            str(image.get("Id") or ""), list_digest_references(name, image.get("RepoDigests") or ())
+        )
         return replace(request, image=ran), image
 
     def _kept(self, request: ExecutionRequest) -> Image | None:

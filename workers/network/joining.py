@@ -18,12 +18,12 @@ from django.conf import settings
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.firewall.selectors import egress_of
-from deployments.access.subnet.rules.wire import Plan, Report, Way
-from deployments.access.subnet.services import reported
-from deployments.lifecycle.version.selectors import readable
+from deployments.access.firewall.selectors import compute_deployment_egress
+from deployments.access.subnet.rules.wire import NetworkPlan, Report, Way
+from deployments.access.subnet.services import record_router_report
+from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Router
-from deployments.placement.bids.services.bid_terms import hosts_of
+from deployments.placement.bids.services.bid_terms import resolve_public_hosts
 from deployments.rules.states import ALLOCATION_TERMINAL, UNFINISHED
 from deployments.spec.ensemble.workload.networks import Network
 from node.models import Node
@@ -58,7 +58,9 @@ def follow(deployment_id: str) -> None:
 def catch_up(deployment_id: str) -> None:
     """Carry out a plan that this node has not followed yet. It has the names of what a new instance has waited for."""
     router = Router.objects.filter(deployment=deployment_id, node=get_local_node_ids()[0]).first()
-    if router and (router.reported is None or router.reported.generation < router.planned.generation):
+    if router and (
+        router.parsed_report is None or router.parsed_report.generation < router.parsed_plan.generation
+    ):
         follow(deployment_id)
 
 
@@ -98,7 +100,7 @@ def _carry_out(deployment_id: str, router: Router | None) -> bool:
         if deployment_id in executor.joined():
             executor.leave(deployment_id)
         return False
-    deployment, plan = router.deployment, router.planned
+    deployment, plan = router.deployment, router.parsed_plan
     wish = Membership(
         deployment_id=deployment_id,
         member_id=router.node.peer_id,
@@ -106,10 +108,10 @@ def _carry_out(deployment_id: str, router: Router | None) -> bool:
         networks=tuple(dict.fromkeys(_networks(router))),
         hosts=tuple(dict.fromkeys(_hosts(router.node))),
         guest=bool(deployment.site),
-        egress=egress_of(deployment, router.node),
+        egress=compute_deployment_egress(deployment, router.node),
     )
     report = executor.join(wish)
-    reported(deployment_id, router.node_id, report)
+    record_router_report(deployment_id, router.node_id, report)
     return _is_young(router) and _lacks_link(plan, report)
 
 
@@ -124,22 +126,22 @@ def _executor() -> Executor:
 def _networks(router: Router) -> Iterator[Network]:
     """Yield the networks of the deployment's ensemble, and those of its older instances on this node."""
     deployment = router.deployment
-    ensemble = readable(deployment.version_id)
+    ensemble = find_readable_ensemble(deployment.version_id)
     here = deployment.instances.filter(node=router.node_id).exclude(status__in=ALLOCATION_TERMINAL)
-    older = (one.declared for one in here.exclude(version=deployment.version_id))
+    older = (one.parsed_spec for one in here.exclude(version=deployment.version_id))
     for spec in (*(ensemble.allocations.values() if ensemble else ()), *older):
         yield from (place.network for place in spec.workload.attachments)
 
 
 def _hosts(node: Node) -> Iterator[IPv4Address]:
     """Yield the addresses at which other machines may reach this one: those that it names, and the one it has."""
-    for host in filter(None, (hosts_of([node])[node.pk], own_address(), routed_address())):
+    for host in filter(None, (resolve_public_hosts([node])[node.pk], own_address(), routed_address())):
         with suppress(OSError, UnicodeError):
             if not (address := IPv4Address(socket.gethostbyname(host))).is_loopback:
                 yield address
 
 
-def _lacks_link(plan: Plan, report: Report) -> bool:
+def _lacks_link(plan: NetworkPlan, report: Report) -> bool:
     """Say whether the node has no way yet to another machine that has a router."""
     linked = {one.to for one in report.links if one.way is not Way.NONE}
     others = {one.id for one in plan.members if one.public_key and not one.via} - {report.member}

@@ -22,10 +22,10 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import BidRequest
-from deployments.placement.bids.rules.sampling import EVERYBODY, Tally, Wave, begin, widen
+from deployments.placement.bids.rules.sampling import EVERYBODY, BidTally, Wave, plan_next_wave, start_tally
 from deployments.placement.bids.services import rounds, sampling
-from deployments.placement.bids.services.predecessors import sites_with_predecessors
-from deployments.placement.services.choice import round_suffices
+from deployments.placement.bids.services.predecessors import list_sites_with_predecessors
+from deployments.placement.services.choice import has_sufficient_bids
 from node.logger.rules.context import wrap_with_current_context
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
@@ -60,21 +60,23 @@ def _together(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidReq
     pool = ThreadPoolExecutor(max(1, min(len(peers), NUMBERS.bid_requests_at_once)), "bids")
     asking = {peer.did: pool.submit(asks, request, peer) for peer in peers}
     began = heard = time.monotonic()
-    until, came, looked = began + rounds.time_left_s(request), 0, False
+    until, came, looked = began + rounds.compute_round_remaining_s(request), 0, False
     while (late := [did for did, one in asking.items() if not one.done()]) and time.monotonic() < until:
         now = time.monotonic()
         if len(peers) - len(late) > came:
             came, heard, looked = len(peers) - len(late), now, False
         # Wait longer when all sites are slow.
         elif not looked and 2 * came >= len(peers) and now - heard >= max(NUMBERS.bid_quiet_s, heard - began):
-            if round_suffices(request, timezone.now()):
+            if has_sufficient_bids(request, timezone.now()):
                 break
             looked = True
         time.sleep(LOOK_S)
     pool.shutdown(wait=False, cancel_futures=True)
     raise_if_stopping()
     for did in late:
-        rounds.round_silent(request, did, rounds.UNASKED if asking[did].cancelled() else rounds.LATE)
+        rounds.record_unanswered_site(
+            request, did, rounds.UNASKED if asking[did].cancelled() else rounds.LATE
+        )
 
 
 def _others_there(peers: Sequence[Peer]) -> int:
@@ -85,22 +87,24 @@ def _others_there(peers: Sequence[Peer]) -> int:
 
 def _ask_unknown(request: BidRequest, count: int) -> None:
     """Ask `count` unknown sites, any of which may accept this one: few at once, many in waves until one bids."""
-    tally: Tally | None = begin(NUMBERS.bids_wanted, count)
-    while tally and sampling.lacks_bids(request) and (left_s := rounds.time_left_s(request)) > 0:
+    tally: BidTally | None = start_tally(NUMBERS.bids_wanted, count)
+    while (
+        tally and sampling.lacks_bids(request) and (left_s := rounds.compute_round_remaining_s(request)) > 0
+    ):
         if left_s < 2 * NUMBERS.sample_wave_s:
             # There is no time for another wave. Make this a later one, in which only some of many sites answer.
             rate = min(EVERYBODY, max(tally.wave.rate, NUMBERS.bid_unicast_max / count))
             tally = replace(tally, wave=Wave(tally.wave.number + 1, tally.wave.above, rate))
-        if not sampling.wave_publish(request, tally.wave, timezone.now()):
+        if not sampling.publish_wave(request, tally.wave, timezone.now()):
             return
         _wait(lambda: not sampling.lacks_bids(request), _gossip_until(request, tally.wave))
-        tally = widen(sampling.tallied(tally, request))
+        tally = plan_next_wave(sampling.recount_tally(tally, request))
 
 
 def _in_waves(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidRequest, Peer], None]) -> None:
-    key = sampling.key_of_request(request)
+    key = sampling.format_request_lot_key(request)
     pinned = {item["V1"].get("Peer", "") for item in request.request["Request"]} - {""}
-    lending = sites_with_predecessors(request, peers)
+    lending = list_sites_with_predecessors(request, peers)
     drawn = {
         peer.did: peer for peer in peers if peer.did in lending or pinned & set(map_peer_signing_keys(peer))
     }
@@ -118,29 +122,29 @@ def _in_waves(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidReq
 
     try:
         directly(named := list(drawn))
-        tally = begin(NUMBERS.bids_wanted, len(peers))
+        tally = start_tally(NUMBERS.bids_wanted, len(peers))
         # A site answers a round once, and gossip does not name the predecessors: it must not arrive first.
         _wait(lambda: all(asking[did].done() for did in lending), _until(request, tally.wave))
         while True:
             wave = tally.wave
-            now = {peer.did: peer for peer in peers if wave.asks(key, peer.did)}
+            now = {peer.did: peer for peer in peers if wave.includes_provider(key, peer.did)}
             drawn |= now
-            if by_gossip := sampling.wave_publish(request, wave, timezone.now()):
+            if by_gossip := sampling.publish_wave(request, wave, timezone.now()):
                 told |= set(now)
             else:
                 directly(now)
             if wave.rate >= EVERYBODY and not tally.good:
                 # Either gossip has failed, or no site can bid: ask some of the silent ones directly to find out.
-                silent = sorted(set(drawn) - sampling.answered_by(request) - set(asking))
+                silent = sorted(set(drawn) - sampling.list_responding_sites(request) - set(asking))
                 directly(silent[: NUMBERS.bid_unicast_max])
             # All sites of the first wave answer.
             until = _gossip_until(request, wave) if by_gossip and wave.number else _until(request, wave)
             tally = _after(request, tally, drawn, until)
-            wider = widen(tally)
-            if wider is None or rounds.time_left_s(request) <= 0:
+            wider = plan_next_wave(tally)
+            if wider is None or rounds.compute_round_remaining_s(request) <= 0:
                 break
             if not wave.number:
-                directly(set(drawn) - sampling.answered_by(request))
+                directly(set(drawn) - sampling.list_responding_sites(request))
             tally = wider
         if not tally.good:
             _wait(settled, _until(request, EVERYONE))
@@ -149,18 +153,20 @@ def _in_waves(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidReq
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
         raise_if_stopping()
-        sampling.silent(request, told | {did for did, one in asking.items() if not one.cancelled()})
+        sampling.record_sampled_sites(
+            request, told | {did for did, one in asking.items() if not one.cancelled()}
+        )
 
 
-def _after(request: BidRequest, tally: Tally, drawn: Collection[str], until: float) -> Tally:
+def _after(request: BidRequest, tally: BidTally, drawn: Collection[str], until: float) -> BidTally:
     """Wait for the bids of a wave; return the tally with them."""
 
     def enough() -> bool:
-        everybody = set(drawn) <= sampling.answered_by(request)
-        return sampling.tallied(tally, request).good >= tally.wanted or everybody
+        everybody = set(drawn) <= sampling.list_responding_sites(request)
+        return sampling.recount_tally(tally, request).good >= tally.wanted or everybody
 
     _wait(enough, until)
-    return sampling.tallied(tally, request)
+    return sampling.recount_tally(tally, request)
 
 
 def _gossip_until(request: BidRequest, wave: Wave) -> float:
@@ -174,7 +180,7 @@ def _gossip_until(request: BidRequest, wave: Wave) -> float:
 
 def _until(request: BidRequest, wave: Wave) -> float:
     now = timezone.now()
-    return time.monotonic() + (sampling.wave_ends(request, wave, now) - now).total_seconds()
+    return time.monotonic() + (sampling.compute_wave_deadline(request, wave, now) - now).total_seconds()
 
 
 def _wait(condition: Callable[[], bool], until: float) -> None:
@@ -185,33 +191,39 @@ def _wait(condition: Callable[[], bool], until: float) -> None:
 def bids_of(request: BidRequest, peer: Peer) -> None:
     """Ask one site directly; store its answer, or the reason why there is none."""
     try:
-        wanted = rounds.request_for(request, peer)
+        wanted = rounds.build_site_bid_request(request, peer)
         if wanted is None:
             return
-        left_s = rounds.time_left_s(request)
+        left_s = rounds.compute_round_remaining_s(request)
         if left_s <= 0:
-            rounds.round_silent(request, peer.did, rounds.UNASKED)
+            rounds.record_unanswered_site(request, peer.did, rounds.UNASKED)
             return
         # End a little before the round does, so that it has the reason when no site answers.
         timeout_s = left_s * 0.9
         named = any(item["V1"].get("Peer") for item in wanted["Request"])
-        if peer.state == "unreachable" and not named and peer.did not in rounds.late_before(request):
+        if (
+            peer.state == "unreachable"
+            and not named
+            and peer.did not in rounds.list_previously_late_sites(request)
+        ):
             timeout_s = min(timeout_s, NUMBERS.bid_unreachable_s)
         answer = invoke_peer(
             build_peer_destination(peer), rounds.REQUEST, wanted, timeout_s=timeout_s, rounds=2
         )
-        if rounds.round_over(request):
+        if rounds.is_round_closed(request):
             raise Unreachable("answer", "it answered after the end of the round")
-        rounds.round_answered(request, peer, answer.payload)
+        rounds.record_site_bids(request, peer, answer.payload)
     except Refusal as refusal:
         late = isinstance(refusal, Unreachable) and refusal.step == "answer"
-        rounds.round_silent(request, peer.did, f"{rounds.LATE}: {refusal.detail}" if late else refusal.detail)
+        rounds.record_unanswered_site(
+            request, peer.did, f"{rounds.LATE}: {refusal.detail}" if late else refusal.detail
+        )
     except DatabaseError as fault:
         # That is this site's own trouble, and says nothing about the other one.
         logger.warning("bids of %s: %s; it is asked again", peer, fault)
-        rounds.round_silent(request, peer.did, rounds.UNASKED)
+        rounds.record_unanswered_site(request, peer.did, rounds.UNASKED)
     except Exception:
         logger.exception("bids of %s", peer)
-        rounds.round_silent(request, peer.did, "its answer could not be used")
+        rounds.record_unanswered_site(request, peer.did, "its answer could not be used")
     finally:
         close_old_connections()

@@ -15,9 +15,9 @@ from datetime import datetime, timedelta
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.cursor import unpack
+from deployments.access.logs.cursor import unpack_log_pieces
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import Piece, broken, notice
+from deployments.access.logs.text import LogPiece, build_broken_notice, build_log_notice
 from deployments.models import Allocation
 from deployments.models.allocation import END_KNOWN_AT
 from deployments.remote.services.routing import route_to_allocation
@@ -40,7 +40,7 @@ LOOKED_AT = ("status", "attempt")
 class Pulled:
     """The answer to one request."""
 
-    pieces: list[Piece]
+    pieces: list[LogPiece]
     cursor: str
     end: bool
     attempts: list[int]
@@ -65,7 +65,7 @@ def pull(allocation: Allocation, query: LogQuery, cursor: str) -> Pulled:
     answer = route_to_allocation(allocation, "logs", wanted).payload
     try:
         return Pulled(
-            unpack(str(answer["Data"]), MOST_BYTES),
+            unpack_log_pieces(str(answer["Data"]), MOST_BYTES),
             str(answer["Cursor"]),
             bool(answer["EOF"]),
             [int(number) for number in answer.get("Attempts") or ()],
@@ -75,7 +75,7 @@ def pull(allocation: Allocation, query: LogQuery, cursor: str) -> Pulled:
         raise Unreachable("http", f"the answer is not a part of a log: {fault}") from None
 
 
-def read(allocation: Allocation, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
+def read(allocation: Allocation, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
     """Yield pieces of the log, with `follow` until its end or until `stopped()`. Wait for the start of the allocation.
 
     A failure before the first piece raises Refusal, a later one appears in the log. This yields at least once.
@@ -104,9 +104,9 @@ def read(allocation: Allocation, query: LogQuery, stopped: Callable[[], bool]) -
             if not lost_at:
                 lost_at = now
                 if waits:
-                    yield [notice(f"{refusal.detail}: trying again")]
+                    yield [build_log_notice(f"{refusal.detail}: trying again")]
             if not waits or now - lost_at > NUMBERS.stream_lost_s:
-                yield [broken(refusal.detail)]
+                yield [build_broken_notice(refusal.detail)]
                 return
             time.sleep(NUMBERS.stream_pause_s)
             continue
@@ -149,7 +149,7 @@ def keep(allocation: Allocation) -> None:
             (folder / WHOLE).touch()
 
 
-def _bounded(allocation: Allocation, attempt: int) -> Iterator[list[Piece]]:
+def _bounded(allocation: Allocation, attempt: int) -> Iterator[list[LogPiece]]:
     cursor, left = "", 4 * NUMBERS.log_max_bytes
     query = LogQuery(attempt=attempt)
     while left > 0:

@@ -12,11 +12,11 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from deployments.models import Job
-from deployments.remote.messages import Wanted, understood
+from deployments.monitoring.tracing import trace_deployment
+from deployments.remote.messages import Wanted, parse_site_response
 from deployments.remote.services import reports
-from deployments.remote.services.grants import ensemble_grant
-from deployments.rules.paths import ensemble_path
-from deployments.tracing import following
+from deployments.remote.services.grants import grant_ensemble_access
+from deployments.rules.paths import build_ensemble_path
 from node.logger.rules.context import bind_log_ids
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
@@ -33,7 +33,7 @@ from node.peers.services.sending import (
 class Sending:
     """A report on its way, and the time at which it was written."""
 
-    report: reports.Report
+    report: reports.OutgoingJobReport
     at: datetime
 
     @property
@@ -44,7 +44,7 @@ class Sending:
     @property
     def behavior(self) -> str:
         """The behavior of the orchestrator that takes it."""
-        return f"{ensemble_path(self.job.deployment_id)}/report"
+        return f"{build_ensemble_path(self.job.deployment_id)}/report"
 
     def receiver(self) -> Peer:
         """Return the orchestrator; raise Unreachable if this site has forgotten it."""
@@ -53,24 +53,24 @@ class Sending:
             raise Unreachable("address", f"this site no longer knows {self.job.site}")
         # An orchestrator that gets reports never asks for the state, but still needs the right to read logs and open
         # terminals.
-        ensemble_grant(self.job.site, self.job.deployment_id)
+        grant_ensemble_access(self.job.site, self.job.deployment_id)
         return peer
 
     def ended(self, end: PeerResponse | Refusal) -> bool:
         """Store how the sending ended; return whether the orchestrator has answered and still wants the job."""
         if isinstance(end, Refusal):
-            reports.report_lost(self.job, end.detail, timezone.now())
+            reports.record_report_undelivered(self.job, end.detail, timezone.now())
             return False
         try:
-            answer = understood(Wanted, end.payload)
+            answer = parse_site_response(Wanted, end.payload)
         except Refusal:
             answer = Wanted(wanted=True)  # the orchestrator is there, and has not said otherwise
-        reports.report_heard(self.report, answer, self.at, timezone.now())
+        reports.record_report_acknowledged(self.report, answer, self.at, timezone.now())
         return answer.wanted
 
 
 def _due(deployment_id: str) -> Sending | None:
-    report = reports.report_due(deployment_id, timezone.now())
+    report = reports.find_due_job_report(deployment_id, timezone.now())
     return None if report is None else Sending(report, timezone.now())
 
 
@@ -82,7 +82,7 @@ def report_send(deployment_id: str) -> bool:
         to, report = build_peer_destination(sending.receiver()), sending.report
         # A report that only renews the lease is no part of the deployment's trace.
         renewal = report.digest == report.job.digest
-        with bind_log_ids(deployment=deployment_id) if renewal else following("report", deployment_id):
+        with bind_log_ids(deployment=deployment_id) if renewal else trace_deployment("report", deployment_id):
             answer = invoke_peer(
                 to, sending.behavior, report.state.wire(), timeout_s=NUMBERS.part_ask_timeout_s, rounds=1
             )

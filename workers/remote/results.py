@@ -22,15 +22,15 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.paging import prefix_related_fields
 from capabilities.rules.full_disk import require_free_disk
 from capabilities.rules.refusal import Refusal
-from deployments.models import DOCUMENTS, Allocation, Part
+from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, Part
 from deployments.models.allocation import END_KNOWN_AT
-from deployments.remote.services.routing import naming, site_of
+from deployments.remote.services.routing import build_instance_reference, load_allocation_site
 from deployments.rules import states
-from deployments.rules.paths import path_at
-from deployments.spec.formats.archives import END, Broken, Sieve, stored
+from deployments.rules.paths import build_allocation_path
+from deployments.spec.formats.archives import END, ArchiveFilter, InvalidArchiveError, open_archive_file
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, PATH_MAX
-from deployments.spec.formats.results import Left, still_held
-from deployments.storage.files.services import results_left, results_note
+from deployments.spec.formats.results import AttemptResults, describe_retained_path
+from deployments.storage.files.services import load_recorded_results, record_results
 from node.machine.rules.quantities import format_byte_size
 from node.models import Peer
 from node.peers.services.sending import PeerRequest, ask_many
@@ -82,8 +82,8 @@ class OfSite:
         part = Part.objects.filter(deployment=allocation.deployment_id, site=site).first()
         self._allocation = allocation
         self._peer = Peer.objects.filter(did=site).first()
-        self._behavior = path_at(allocation.deployment_id, "results")
-        self._asked = naming(allocation, part or Part(epoch=0, whole=True)).wire()
+        self._behavior = build_allocation_path(allocation.deployment_id, "results")
+        self._asked = build_instance_reference(allocation, part or Part(epoch=0, whole=True)).wire()
 
     def find(self) -> Found:
         """Ask what there is."""
@@ -117,7 +117,9 @@ class OfSite:
 
     def note(self, found: Found) -> None:
         """Write what the other site has said on this site's timeline."""
-        results_note(self._allocation, Left(found.size, found.places, found.left_out, sifted=True))
+        record_results(
+            self._allocation, AttemptResults(found.size, found.places, found.left_out, sifted=True)
+        )
 
     def _asks(self, wanted: list[tuple[int, int]]) -> Iterator[dict[str, Any]]:
         if self._peer is None:
@@ -151,12 +153,12 @@ class OfNode:
     def note(self, found: Found) -> None:
         """Say what did not come; the other node has written the rest to the same timeline."""
         if found.left_out:
-            before = results_left(self._allocation)
-            results_note(self._allocation, replace(before, left_out=before.left_out + found.left_out))
+            before = load_recorded_results(self._allocation)
+            record_results(self._allocation, replace(before, left_out=before.left_out + found.left_out))
 
 
 class AllocationResults:
-    """Implements `deployments.outside.ResultSource`."""
+    """Implements `deployments.access.worker_interfaces.ResultSource`."""
 
     def path(self, allocation: Allocation) -> Path | None:
         """Return the archive if it is on this node."""
@@ -180,10 +182,10 @@ class AllocationResults:
 def comes(allocation: Allocation, now: datetime) -> bool:
     """Say whether the results of an allocation on another node or site are still on their way."""
     if (
-        not allocation.declared.results
+        not allocation.parsed_spec.results
         or not allocation.attempt
         or allocation.status not in states.ALLOCATION_TERMINAL
-        or not (on_other_node(allocation.node) or site_of(allocation))
+        or not (on_other_node(allocation.node) or load_allocation_site(allocation))
         or (allocation.end_reported_at or allocation.ended_at or now)
         < now - timedelta(seconds=NUMBERS.results_late_s)
     ):
@@ -205,7 +207,7 @@ def fetch_if_due(allocation_id: str) -> None:
     row = Allocation.objects.select_related("node__identity", "deployment").filter(pk=allocation_id).first()
     if row is None or not comes(row, timezone.now()):
         return
-    site = site_of(row)
+    site = load_allocation_site(row)
     try:
         require_free_disk()
         _fetch(row, OfSite(row, site) if site else OfNode(row))
@@ -228,7 +230,7 @@ def _fetch(allocation: Allocation, source: Source) -> None:
         return
     if found.size > NUMBERS.results_max_bytes + BUNDLE_CHUNK_BYTES:
         message = f"they have {format_byte_size(found.size)}, and this site takes {format_byte_size(NUMBERS.results_max_bytes)}"
-        _give_up(folder, source, found, message, *map(still_held, filter(None, found.places)))
+        _give_up(folder, source, found, message, *map(describe_retained_path, filter(None, found.places)))
         return
     part = folder / f".results-{int(found.version)}"
     with part.open("ab") as file:
@@ -241,7 +243,7 @@ def _fetch(allocation: Allocation, source: Source) -> None:
         raise Refusal("results_changed", f"{size} of {found.size} bytes came", status=409)
     try:
         _sift(part)
-    except Broken as fault:
+    except InvalidArchiveError as fault:
         part.unlink()
         _give_up(folder, source, found, f"they came damaged: {fault}")
         return
@@ -255,7 +257,7 @@ def _give_up(folder: Path, source: Source, found: Found, *why: str) -> None:
 
 
 def _sift(path: Path) -> None:
-    """Take everything harmful out of an archive, and put it on the disk for good. Raise Broken.
+    """Take everything harmful out of an archive, and put it on the disk for good. Raise InvalidArchiveError.
 
     Only an archive that has something harmful needs room for a second copy.
     """
@@ -266,11 +268,13 @@ def _sift(path: Path) -> None:
         def fits(size: int) -> bool:
             raise_if_stopping()
             if next(count) > NUMBERS.results_max_count:
-                raise Broken(f"there are more than {NUMBERS.results_max_count:,} files and folders")
+                raise InvalidArchiveError(
+                    f"there are more than {NUMBERS.results_max_count:,} files and folders"
+                )
             return True
 
-        with stored(path) as archive:
-            yield from Sieve(fits=fits).entries(archive)
+        with open_archive_file(path) as archive:
+            yield from ArchiveFilter(fits=fits).filter_entries(archive)
         yield END
 
     with path.open("r+b") as file:
@@ -303,7 +307,7 @@ def due(now: datetime) -> list[str]:
     )
     rows = (
         rows.select_related("deployment", "node")
-        .defer(*prefix_related_fields("deployment", DOCUMENTS))
+        .defer(*prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS))
         .order_by("ended_at")
     )
     return list(itertools.islice((row.pk for row in rows.iterator() if comes(row, now)), DUE_MAX))

@@ -12,9 +12,9 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.allocation.services.samples import is_kept, samples_keep
+from deployments.lifecycle.allocation.services.samples import is_first_in_step, store_allocation_samples
 from deployments.models import Allocation, AllocationSample, Part
-from deployments.rules.paths import path_at
+from deployments.rules.paths import build_allocation_path
 from node.models import Peer
 from node.peers.services.sending import PeerRequest, ask_many
 
@@ -44,7 +44,7 @@ class RemoteSampler:
         of: dict[int, dict[str, Allocation]] = {}
         for part, rows in running:
             if part.site in peers:
-                behavior = path_at(part.deployment_id, "stats")
+                behavior = build_allocation_path(part.deployment_id, "stats")
                 asks.append(PeerRequest(peers[part.site], behavior, {"Epoch": part.epoch}))
                 of[id(asks[-1])] = rows
         kept = 0
@@ -53,7 +53,9 @@ class RemoteSampler:
                 logger.info("usage on %s: %s", one.to, answer.detail)
                 continue
             try:
-                kept += samples_keep(list(self._samples(of[id(one)], answer.payload, timezone.now())))
+                kept += store_allocation_samples(
+                    list(self._samples(of[id(one)], answer.payload, timezone.now()))
+                )
             except (KeyError, TypeError, ValueError, AttributeError) as fault:
                 logger.warning("usage on %s: not understood: %s", one.to, fault)
         return kept
@@ -97,7 +99,7 @@ class RemoteSampler:
                 allocation_id=row.pk,
                 at=at,
                 attempt=_count(sample["attempt"]),
-                kept=is_kept(at, datetime.fromisoformat(before[1]) if before else None),
+                kept=is_first_in_step(at, datetime.fromisoformat(before[1]) if before else None),
                 cpu_percent=None if percent is None else float(percent),
                 ram_used_bytes=_count(sample.get("ram_used_bytes") or 0),
                 pids=_count(sample.get("pids") or 0) % 2**31,

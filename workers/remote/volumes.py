@@ -13,7 +13,7 @@ from deployments.models import Transfer
 from deployments.remote.services.routing import route_to_site
 from deployments.rules.states import TransferState
 from deployments.storage.volume.remote import messages
-from deployments.storage.volume.remote.services import volumes_compare
+from deployments.storage.volume.remote.services import sync_remote_volumes
 from node.models import Peer, Volume
 from node.peers.services.sending import build_peer_destination, invoke_peer
 from node.volume.services import delete_volume_row
@@ -63,7 +63,7 @@ def compare_with(peer: Peer) -> None:
         listed += part.volumes
         if not (after := part.next):
             break
-    volumes_compare(peer.did, listed, asked_at, whole=not after)
+    sync_remote_volumes(peer.did, listed, asked_at, whole=not after)
 
 
 def opened_there(transfer: Transfer, asked: messages.ReceiveRequest) -> bool:

@@ -11,9 +11,9 @@ from types import MappingProxyType
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.advance import deployment_advance, deployments_advance
-from deployments.services.batches import together_or_apart
-from deployments.services.stop import ADVANCE
+from deployments.engine.advance import advance_deployments, deployment_advance
+from deployments.services.batches import run_batch_isolating_failures
+from deployments.services.stop import ADVANCE_TASK
 from node.logger.rules.context import bind_log_ids
 from node.logger.rules.spans import TRACES
 from node.wake import enqueue_now
@@ -74,7 +74,7 @@ class Advancer:
             if len(batch) == 1:
                 due[batch[0]].copy().run(deployment_advance, batch[0])
             else:
-                Context().run(deployments_advance, batch)
+                Context().run(advance_deployments, batch)
 
         # A span belongs to the trace of one deployment.
         size, left = 1 if TRACES.is_enabled else NUMBERS.steps_at_once, list(due)
@@ -83,6 +83,6 @@ class Advancer:
             held = self._not_yet()
             batch, left = [key for key in left[:size] if key not in held], left[size:]
             if batch and is_on_worker_node():  # only the host node has the key for bids and tokens
-                enqueue_now(ADVANCE, *batch, queue="orchestrator")
+                enqueue_now(ADVANCE_TASK, *batch, queue="orchestrator")
             elif batch:
-                together_or_apart(work, batch)
+                run_batch_isolating_failures(work, batch)

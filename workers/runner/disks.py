@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from functools import partial
 
 from deployments.models import Allocation
-from deployments.rules.limits import furthest_over, over, why_it_ends
+from deployments.rules.limits import choose_overusers_to_stop, compute_overuse, describe_overuse_stop
 from node.machine.rules.ledger import LedgerView
 from node.machine.rules.quantities import format_byte_size
 from node.machine.services.ledger import ledger
@@ -57,13 +57,13 @@ def relieve_disk(node: Node, used: Mapping[Allocation, int]) -> None:
     `used`: the bytes that each running allocation uses.
     """
     reserved = {holder: holder.resources.disk_bytes for holder in used}
-    if not over(used, reserved):
+    if not compute_overuse(used, reserved):
         return  # reservations always fit, so this needs no look at the ledger
     view = ledger(node)
-    for holder in furthest_over(used, reserved, offered_disk_bytes(view)):
+    for holder in choose_overusers_to_stop(used, reserved, offered_disk_bytes(view)):
         together = f"filled the {format_byte_size(view.onboarded.disk_bytes)} of disk"
         try:
-            _end_for_disk(holder, why_it_ends(together, used[holder], reserved[holder]))
+            _end_for_disk(holder, describe_overuse_stop(together, used[holder], reserved[holder]))
         except ExecutorError as error:
             logger.warning("ending %s: %s", holder.execution_id, error.detail)
 

@@ -11,14 +11,14 @@ from typing import Final
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.rules.assignments import Ended, Ending
-from deployments.lifecycle.allocation.services.assignments import to_be_killed
+from deployments.lifecycle.allocation.rules.assignments import EndedReport, ExecutionEnd
+from deployments.lifecycle.allocation.services.assignments import list_instances_to_kill
 from deployments.models import Allocation
 from deployments.remote.lending.pauses import find_eviction_grace_s
-from deployments.remote.services.jobs import stop_grace_s
+from deployments.remote.services.jobs import compute_stop_grace_s
 from deployments.rules.states import Desired
 from deployments.spec.ensemble.workload.model import GRACE_MAX_S
-from deployments.storage.secret.services import covers_of
+from deployments.storage.secret.services import load_secret_masks
 from node.machine.services.kept_containers import REMOVE_UNWANTED
 from node.storage.rules import StorageKind
 from node.storage.selectors import is_storage_in_use, load_storage_location
@@ -40,7 +40,9 @@ from workers.streams.log.source import keep_logs
 
 logger = logging.getLogger(__name__)
 KILLED_EXIT_CODE: Final = 137
-GONE: Final = Ending(Cause.GONE, "its container or sandbox no longer exists, and this node did not remove it")
+GONE: Final = ExecutionEnd(
+    Cause.GONE, "its container or sandbox no longer exists, and this node did not remove it"
+)
 
 
 def stop(job: Job) -> Steps:
@@ -52,7 +54,7 @@ def stop(job: Job) -> Steps:
     # A guest's hooks and its own stop share the time that the machine's owner allows.
     allowed_s, began = find_eviction_grace_s(allocation, timezone.now()), time.monotonic()
     usual_s, asked_s = min(usual_s, allowed_s), asked_s and min(asked_s, allowed_s)
-    grace_s = stop_grace_s(allocation, timezone.now(), usual_s if asked_s is None else asked_s)
+    grace_s = compute_stop_grace_s(allocation, timezone.now(), usual_s if asked_s is None else asked_s)
     try:
         executor, handed_over = executor_of(allocation), False
         if (
@@ -61,7 +63,7 @@ def stop(job: Job) -> Steps:
             handed_over = names.hand_over(job)
             before_stop(job, executor, grace_s)
             left_s = max(0.0, allowed_s - round(time.monotonic() - began))
-            grace_s = stop_grace_s(allocation, timezone.now(), min(grace_s, left_s))
+            grace_s = compute_stop_grace_s(allocation, timezone.now(), min(grace_s, left_s))
         execution = executor.stop(allocation.execution_id, grace_s)
         if handed_over:
             names.follow(allocation)  # at once: nothing answers at its address until then
@@ -76,9 +78,9 @@ def stop(job: Job) -> Steps:
     # It had done its work before the stop came, and a successor must not repeat that. A hook may have ended it, though.
     completed = execution.cause is Cause.COMPLETED and not allocation.workload.pre_stop
     cause = Cause.COMPLETED if completed else Cause.STOPPED
-    ending = Ending(cause, execution.detail, execution.exit_code, execution.ended_at)
+    ending = ExecutionEnd(cause, execution.detail, execution.exit_code, execution.ended_at)
     if execution.exit_code == KILLED_EXIT_CODE:
-        grace_s = 0 if to_be_killed().filter(pk=allocation.pk).exists() else grace_s
+        grace_s = 0 if list_instances_to_kill().filter(pk=allocation.pk).exists() else grace_s
         ending = replace(
             ending, cause=Cause.KILLED, detail=f"killed, because it did not end within {grace_s:g} s"
         )
@@ -95,12 +97,12 @@ def collect(job: Job) -> Steps:
         return
     if execution.state is State.EXITED:
         cause = execution.cause or Cause.EXIT_CODE
-        yield from finish(job, Ending(cause, execution.detail, execution.exit_code, execution.ended_at))
+        yield from finish(job, ExecutionEnd(cause, execution.detail, execution.exit_code, execution.ended_at))
     elif execution.state is State.GONE:
         yield from finish(job, GONE)
 
 
-def finish(job: Job, ending: Ending) -> Steps:
+def finish(job: Job, ending: ExecutionEnd) -> Steps:
     """Keep the log, the volumes and the results of an attempt, report its end, and then remove its execution."""
     raise_if_stopping()
     allocation = job.allocation
@@ -116,12 +118,12 @@ def finish(job: Job, ending: Ending) -> Steps:
     merge_back(allocation, job.say)
     SIZES.end(allocation)
     ending = examine_gpus_after(allocation, ending)
-    ending = replace(ending, detail=covers_of(allocation).masked(ending.detail))
-    receipt = yield Ended(**attempt_of(allocation), ending=ending)
+    ending = replace(ending, detail=load_secret_masks(allocation).mask_text(ending.detail))
+    receipt = yield EndedReport(**attempt_of(allocation), ending=ending)
     if not receipt.stored:
         remove_soon(allocation)
         return
-    if allocation.declared.balanced or allocation.deployment.desired == Desired.RUN:
+    if allocation.parsed_spec.is_load_balanced or allocation.deployment.desired == Desired.RUN:
         names.follow(allocation)
     if allocation.checkpoint_due or _site_takes_copy(allocation):
         enqueue_now(KEEP_RESULTS, allocation.pk, queue=NETWORK_QUEUE)
@@ -134,7 +136,7 @@ def finish(job: Job, ending: Ending) -> Steps:
 def _site_takes_copy(allocation: Allocation) -> bool:
     """Say whether the site's worker has to fetch what an attempt has left, or to put it into the site's storage."""
     if is_on_worker_node():
-        return bool(allocation.declared.results) or load_storage_location().kind is not StorageKind.HOME
+        return bool(allocation.parsed_spec.results) or load_storage_location().kind is not StorageKind.HOME
     return is_storage_in_use()
 
 

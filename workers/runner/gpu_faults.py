@@ -16,7 +16,7 @@ from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.allocation.rules.assignments import Ending
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
 from deployments.models import Allocation
 from deployments.rules.failures import CRASHES, Cause
 from node.machine.rules.gpu_state import NOT_REPORTED, GpuStatus, make_gpu_key
@@ -42,7 +42,7 @@ def require_working_gpus(allocation: Allocation) -> None:
             raise ExecutorError(Cause.GPU_FAILED, f"{state.gpu.label}: {state.reason}")
 
 
-def examine_gpus_after(allocation: Allocation, ending: Ending) -> Ending:
+def examine_gpus_after(allocation: Allocation, ending: ExecutionEnd) -> ExecutionEnd:
     """Return the end of an attempt, with a faulty card as its cause if there is one. That card is taken out."""
     if not allocation.resources.gpus:
         return ending

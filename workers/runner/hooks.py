@@ -5,10 +5,10 @@ from __future__ import annotations
 from django.utils import timezone
 
 from deployments.models import Allocation
-from deployments.remote.services.jobs import stop_grace_s
-from deployments.services.timeline import node_notice
-from deployments.spec.ensemble.workload.hooks import PRE_STOP_LEAST_S
-from deployments.storage.secret.services import covers_of
+from deployments.remote.services.jobs import compute_stop_grace_s
+from deployments.services.timeline import record_node_notice
+from deployments.spec.ensemble.workload.hooks import PRE_STOP_MIN_S
+from deployments.storage.secret.services import load_secret_masks
 from node.allowance.services import load_allowance_names
 from workers.executors.base import Runtime
 from workers.runner.job import Job
@@ -17,14 +17,14 @@ from workers.runner.job import Job
 def before_stop(job: Job, executor: Runtime, grace_s: float) -> None:
     """Run the hooks of an instance that runs, and put a failure on the timeline.
 
-    Together they get its grace period, but at least `PRE_STOP_LEAST_S`. The end of its lease cuts them short.
+    Together they get its grace period, but at least `PRE_STOP_MIN_S`. The end of its lease cuts them short.
     """
     allocation = job.allocation
-    spec = allocation.declared
+    spec = allocation.parsed_spec
     hooks = spec.workload.hooks_before_stop if spec.executor == "docker" else []
     if not hooks or allocation.status != Allocation.Status.RUNNING:
         return
-    within_s, covers = max(grace_s, PRE_STOP_LEAST_S), covers_of(allocation)
+    within_s, covers = max(grace_s, PRE_STOP_MIN_S), load_secret_masks(allocation)
     if any(hook.privileged for hook in hooks) and "privileged" not in load_allowance_names(
         allocation.node, allocation.owner
     ):
@@ -36,9 +36,9 @@ def before_stop(job: Job, executor: Runtime, grace_s: float) -> None:
             hooks,
             within_s=within_s,
             covers=covers,
-            cancelled=lambda: stop_grace_s(allocation, timezone.now(), within_s) < within_s,
+            cancelled=lambda: compute_stop_grace_s(allocation, timezone.now(), within_s) < within_s,
         )
     if failure:
-        node_notice(
-            allocation, f"{covers.masked(failure)}; attempt {allocation.attempt} is stopped all the same"
+        record_node_notice(
+            allocation, f"{covers.mask_text(failure)}; attempt {allocation.attempt} is stopped all the same"
         )

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from typing import Final, TypedDict
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.rules.assignments import Receipt, Report
+from deployments.lifecycle.allocation.rules.assignments import InstanceReport, ReportReceipt
 from deployments.models import Allocation
 from node.workers.stopping import raise_if_stopping
 
 # An action is a generator. It yields a report, and goes on with the receipt when the site has stored it.
-Steps = Generator[Report, Receipt, None]
+Steps = Generator[InstanceReport, ReportReceipt, None]
 PROGRESS_EVERY_S: Final = 0.5
 
 

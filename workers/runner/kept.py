@@ -7,7 +7,7 @@ from datetime import datetime
 
 from django.utils import timezone
 
-from deployments.lifecycle.allocation.services.kept import containers_kept
+from deployments.lifecycle.allocation.services.kept_containers import list_kept_containers
 from deployments.models import Allocation
 from node.machine.services.kept_containers import delete_kept_container_rows
 from node.models import KeptContainer, Node
@@ -24,7 +24,7 @@ def remove_unless_kept(allocation: Allocation, executor: Runtime) -> None:
     """Remove the execution of an attempt whose end is recorded, unless it stays."""
     if not _may_stay(allocation):
         executor.remove(allocation.execution_id)
-    elif not containers_kept().filter(pk=allocation.pk).exists():
+    elif not list_kept_containers().filter(pk=allocation.pk).exists():
         executor.remove(allocation.execution_id)
         delete_kept_container_rows(
             KeptContainer.objects.filter(node=allocation.node_id, allocation_id=allocation.pk)

@@ -15,11 +15,11 @@ from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.services.names import (
-    WITH_NAMES,
-    changing,
-    drain_chosen_s,
-    hands_over,
-    layout_on,
+    EXECUTORS_WITH_NAMES,
+    find_layout_executor,
+    has_running_substitute,
+    load_name_layout,
+    resolve_drain_period_s,
 )
 from deployments.models import Allocation
 from node.selectors import get_local_node_ids
@@ -42,10 +42,10 @@ def arrange(deployment_id: str, *, ready: Collection[str] = ()) -> None:
 
 def _arrange_here(deployment_id: str, ready: Collection[str] = ()) -> None:
     node_id, did = get_local_node_ids()
-    if executor := executors(did).get(changing(deployment_id, node_id) or ""):
+    if executor := executors(did).get(find_layout_executor(deployment_id, node_id) or ""):
         # The rows are read in turn, or an older reading could undo a newer one. Deployments share 16 locks.
         with hold_file_lock(settings.DMS_HOME.path("run", f"names-{deployment_id[:1]}.lock")):
-            layout = layout_on(node_id, deployment_id, ready)
+            layout = load_name_layout(node_id, deployment_id, ready)
             if layout.balancers:  # a load balancer may be the first in a new network
                 guard(executor, deployment_id)
             executor.arrange(deployment_id, layout)
@@ -68,10 +68,10 @@ def arranged(deployment_id: str) -> None:
 def follow(allocation: Allocation) -> None:
     """Arrange the names after the start or the end of an instance. A plain launch changes none."""
     deployment = allocation.deployment
-    if allocation.executor not in WITH_NAMES:
+    if allocation.executor not in EXECUTORS_WITH_NAMES:
         return
     with _or_later(deployment.pk):
-        if deployment.running_at is not None or allocation.ports or allocation.declared.balanced:
+        if deployment.running_at is not None or allocation.ports or allocation.parsed_spec.is_load_balanced:
             _arrange_here(deployment.pk)
         if deployment.has_subnet:
             joining.follow(deployment.pk)
@@ -87,12 +87,12 @@ def hand_over(job: Job) -> bool:
     Return False if no other instance goes on with its work, and it has asked for no time of its own.
     """
     allocation, begun = job.allocation, time.monotonic()
-    chosen_s = drain_chosen_s(allocation)
-    if not (chosen_s or hands_over(allocation)):
+    chosen_s = resolve_drain_period_s(allocation)
+    if not (chosen_s or has_running_substitute(allocation)):
         return False
     # A model may think for long between two parts of an answer, so a chosen time takes no pause for its end.
     within_s, quiet_s = chosen_s or NUMBERS.allocation_drain_s, chosen_s or NUMBERS.allocation_drain_quiet_s
-    if chosen_s and not allocation.declared.drain_s:
+    if chosen_s and not allocation.parsed_spec.drain_s:
         quiet_s = NUMBERS.shrink_drain_quiet_s  # by default, a neighbour's idle connection must not hold it
     looked_at = begun
 
@@ -101,7 +101,7 @@ def hand_over(job: Job) -> bool:
         job.say("finishing its connections" if time.monotonic() - begun > 1 else "")
         if chosen_s and time.monotonic() - looked_at > NUMBERS.sweep_pending_s:
             looked_at = time.monotonic()
-            if not drain_chosen_s(allocation):
+            if not resolve_drain_period_s(allocation):
                 raise _Hurried
 
     follow(allocation)

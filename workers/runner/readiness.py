@@ -8,7 +8,11 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules import readiness
-from deployments.lifecycle.allocation.services.uptime import allocations_up, not_up, settling
+from deployments.lifecycle.allocation.services.uptime import (
+    list_up_candidates,
+    mark_allocations_up,
+    record_not_up_reason,
+)
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from workers.executors.base import ExecutorError, Networking, State
@@ -21,13 +25,13 @@ def settle(job: Job) -> None:
     """Note which instances of the job's deployment are up on this node. It writes their rows, and has no report."""
     deployment, node, now = job.allocation.deployment, job.allocation.node, timezone.now()
     ready, opening, stuck = [], False, False
-    for row in settling(node.pk, now).filter(deployment=deployment).defer("spec"):
+    for row in list_up_candidates(node.pk, now).filter(deployment=deployment).defer("spec"):
         try:
             executor = executors(node.identity.did).get(row.executor)
             if executor is None or executor.inspect(row.execution_id).state is not State.RUNNING:
                 job.ended.append(row.execution_id)
             elif port := _awaited(row, executor, now):
-                not_up(row, f"waits until it opens {port}")
+                record_not_up_reason(row, f"waits until it opens {port}")
                 opening = True
             else:
                 ready.append(row)
@@ -39,9 +43,9 @@ def settle(job: Job) -> None:
             arrange(deployment.pk, ready=[row.pk for row in ready])
     except ExecutorError as error:
         for row in (row for row in ready if not row.current):
-            not_up(row, f"waits for its names: {error.detail}")
+            record_not_up_reason(row, f"waits for its names: {error.detail}")
         ready, stuck = [row for row in ready if row.current], True
-    if ready and allocations_up(deployment.pk, node.pk, now, [row.execution_id for row in ready]):
+    if ready and mark_allocations_up(deployment.pk, node.pk, now, [row.execution_id for row in ready]):
         # A deployment that runs without trouble has no further step.
         well = Deployment.objects.filter(pk=deployment.pk, status=states.RUNNING, reason="", update=None)
         job.has_news = not well.exists()
@@ -53,14 +57,14 @@ def _awaited(row: Allocation, executor: Networking, now: datetime) -> str:
     if row.open_before is None or row.health or (now_open := executor.listening(row.execution_id)) is None:
         return ""
     before = Allocation.objects.filter(pk=row.replaces_id or "").exclude(up_at=None).only("ports").first()
-    port = readiness.awaited(
+    port = readiness.describe_awaited_port(
         now_open,
-        public=readiness.inner(row.bindings),
+        public=readiness.list_private_ports(row.bindings),
         exposed=[f"{number}/tcp" for number in row.exposed.split()],
         open_before=row.open_before,
-        public_before=readiness.inner(before.bindings if before else ()),
+        public_before=readiness.list_private_ports(before.bindings if before else ()),
     )
     long_ago = row.started_at is None or now - row.started_at > timedelta(
         seconds=NUMBERS.allocation_any_port_s
     )
-    return "" if port == readiness.ANY and long_ago else port
+    return "" if port == readiness.ANY_PORT and long_ago else port

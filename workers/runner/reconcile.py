@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Final
 
 from capabilities.rules.supplies import Holder, Holdings
-from deployments.lifecycle.allocation.rules.assignments import Assignment, Wish
+from deployments.lifecycle.allocation.rules.assignments import Assignment, DesiredAction
 
 
 class Verb(StrEnum):
@@ -28,11 +28,11 @@ class Verb(StrEnum):
 
 
 VERBS: Final = {
-    Wish.PREPARE: Verb.PREPARE,
-    Wish.START: Verb.START,
-    Wish.RUN: Verb.SETTLE,
-    Wish.STOP: Verb.STOP,
-    Wish.DRAIN: Verb.DRAIN,
+    DesiredAction.PREPARE: Verb.PREPARE,
+    DesiredAction.START: Verb.START,
+    DesiredAction.RUN: Verb.SETTLE,
+    DesiredAction.STOP: Verb.STOP,
+    DesiredAction.DRAIN: Verb.DRAIN,
 }
 # Verbs that share threads. Neither a hanging pull nor a `drain_period` of an hour therefore delays a stop.
 LANES: Final = {
@@ -109,7 +109,11 @@ def reconcile_node(assignments: Sequence[Assignment], node: NodeState, now: date
             lane.add(action.holder)
             busy.add(action.subject)
             begin.append(action)
-    wanted = {assignment.key for assignment in assignments if assignment.wish in (Wish.PREPARE, Wish.START)}
+    wanted = {
+        assignment.key
+        for assignment in assignments
+        if assignment.wish in (DesiredAction.PREPARE, DesiredAction.START)
+    }
     starts = (action for action in node.under_way if LANES[action.verb] is Verb.START)
     return Step(
         begin, [action for action in starts if action.subject not in wanted], min(later, default=None)

@@ -15,20 +15,23 @@ from datetime import datetime
 
 from django.utils import timezone
 
-from deployments.engine.due import under_way
-from deployments.engine.freed_resources import drain_complete, resources_freed
-from deployments.lifecycle.allocation.services.assignments import to_be_killed
-from deployments.lifecycle.allocation.services.idle import idle_gpus
-from deployments.lifecycle.allocation.services.kept import containers_kept, kept_of
-from deployments.lifecycle.allocation.services.lifecycle import with_all
-from deployments.lifecycle.allocation.services.names import deployments_changing
-from deployments.lifecycle.nodes.services.notice import notices_give
-from deployments.lifecycle.nodes.services.reconciliation import leftovers_mend
+from deployments.engine.freed_resources import complete_drain_if_empty, handle_freed_resources
+from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.lifecycle.allocation.services.assignments import list_instances_to_kill
+from deployments.lifecycle.allocation.services.idle import check_idle_gpus
+from deployments.lifecycle.allocation.services.kept_containers import (
+    list_kept_containers,
+    map_kept_containers,
+)
+from deployments.lifecycle.allocation.services.lifecycle import select_allocation_relations
+from deployments.lifecycle.allocation.services.names import list_deployments_with_layout
+from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
+from deployments.lifecycle.nodes.services.reconciliation import repair_ledger
 from deployments.models import Allocation, Deployment
-from deployments.remote.services.conversation import part_claims_drop
+from deployments.monitoring.tracing import trace_deployment
+from deployments.remote.services.part_responses import release_abandoned_part_claims
 from deployments.rules import states
-from deployments.services.stop import overdue_allocations, overdue_stop
-from deployments.tracing import following
+from deployments.services.stop import list_overdue_attempts, stop_overdue_deployments
 from node.hosts.rules.lease import get_own_leader_term
 from node.logger.rules.context import bind_log_ids
 from node.machine.rules.gpus import Gpu
@@ -64,12 +67,12 @@ def take_up(node: Node, runner: Runner) -> None:
     """
     with guarded("freeing the claims of ended workers on", node.name):
         if detect_ended_workers():
-            part_claims_drop()
+            release_abandoned_part_claims()
     # The site's deployments belong to its first node, whichever host leads.
     orchestrator = None if is_on_worker_node() else host_node() if get_own_leader_term() else node
     if orchestrator:
         with guarded("stopping overdue deployments on", node.name):
-            overdue_stop(orchestrator, timezone.now())
+            stop_overdue_deployments(orchestrator, timezone.now())
     with guarded("killing attempts beyond their maximum run time on", node.name):
         _end_overdue(node)
     if not runner.is_idle:
@@ -79,9 +82,9 @@ def take_up(node: Node, runner: Runner) -> None:
         _deployments_take_up(orchestrator, runner)
     if orchestrator != node:
         with guarded("completing the drain of", node.name):
-            drain_complete(node)
+            complete_drain_if_empty(node)
     with guarded("giving back to its owners", node.name):
-        runner.advance(notices_give(node, timezone.now()))
+        runner.advance(sync_eviction_notices(node, timezone.now()))
     runner.retry()
     if runner.has_work():
         runner.wake()
@@ -89,24 +92,24 @@ def take_up(node: Node, runner: Runner) -> None:
 
 def _deployments_take_up(orchestrator: Node, runner: Runner) -> None:
     """Advance the site's deployments and its queue."""
-    waiting = under_way(orchestrator, timezone.now())
+    waiting = list_advanceable_deployments(orchestrator, timezone.now())
     runner.advance(waiting)
     with guarded("using the free resources of", orchestrator.name):
         if waiting:  # the steps above may have taken long
             orchestrator.refresh_from_db(
                 fields=["draining_at", "drained_at", "drain_reason", "vacating", "vacate_by", "preferences"]
             )
-        resources_freed(orchestrator)
+        handle_freed_resources(orchestrator)
 
 
 def _end_overdue(node: Node) -> None:
     """Kill the attempts that have exceeded their maximum run time."""
-    _end(node, overdue_allocations(node, timezone.now()), Cause.MAX_RUNTIME)
+    _end(node, list_overdue_attempts(node, timezone.now()), Cause.MAX_RUNTIME)
 
 
 def _end_hurried(node: Node) -> None:
     """Kill the attempts whose time for a stop was taken away while that stop was under way."""
-    rows = to_be_killed().filter(node=node).values_list("executor", "execution_id")
+    rows = list_instances_to_kill().filter(node=node).values_list("executor", "execution_id")
     _end(
         node,
         [(executor, execution_id, "killed on request") for executor, execution_id in rows],
@@ -116,7 +119,7 @@ def _end_hurried(node: Node) -> None:
 
 def end_idle(node: Node) -> None:
     """Write notices about idle GPUs, and kill the attempts that the node's owner no longer wants because of them."""
-    _end(node, idle_gpus(node, timezone.now(), remote=not is_on_worker_node()), Cause.IDLE_GPUS)
+    _end(node, check_idle_gpus(node, timezone.now(), remote=not is_on_worker_node()), Cause.IDLE_GPUS)
 
 
 def end_on_lost_gpus(node: Node, lost: Iterable[Gpu]) -> None:
@@ -136,7 +139,7 @@ def _end(node: Node, found: Iterable[tuple[str, str, str]], cause: Cause) -> Non
 def compare(node: Node, runner: Runner) -> None:
     """Compare the node's rows with its executions, its ledger and its ports, both ways."""
     with guarded("repairing the ledger of", node.name):
-        for text in leftovers_mend(node, timezone.now()):
+        for text in repair_ledger(node, timezone.now()):
             logger.warning("%s", text)
     with guarded("giving up old results on", node.name):
         held_expire(node, timezone.now())
@@ -148,7 +151,7 @@ def compare(node: Node, runner: Runner) -> None:
             _remove_shared(executor, node)
         except ExecutorError as error:
             logger.warning("listing the executions of %s: %s", name, error.detail)
-    for deployment_id in deployments_changing(node.pk):
+    for deployment_id in list_deployments_with_layout(node.pk):
         with guarded("arranging the names of", deployment_id):
             arranged(deployment_id)
     if find_onboarded_resources(node) is None:
@@ -187,7 +190,7 @@ def _remove_orphans(executor: Executor, node: Node, listed: Iterable[Execution],
     unfinished = Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)
     wanted = set(unfinished.values_list("execution_id", flat=True))
     ended = [execution for execution in listed if execution.execution_id not in wanted]
-    kept = set(containers_kept().filter(node=node).values_list("pk", flat=True)) if ended else set()
+    kept = set(list_kept_containers().filter(node=node).values_list("pk", flat=True)) if ended else set()
     for execution in ended:
         with guarded("removing", execution.execution_id):
             _give_up(executor, execution, kept=execution.allocation_id in kept)
@@ -206,7 +209,9 @@ def _give_up(executor: Runtime, execution: Execution, *, kept: bool) -> None:
         executor.kill(execution.execution_id, Cause.STOPPED, "its attempt was given up")
     row = Allocation.objects.filter(pk=execution.allocation_id, execution_id=execution.execution_id)
     row = row.filter(deployment__delete_wanted=False)
-    if allocation := with_all(row if runs or not kept else row.filter(reason=Cause.UNCONFIRMED)).first():
+    if allocation := select_allocation_relations(
+        row if runs or not kept else row.filter(reason=Cause.UNCONFIRMED)
+    ).first():
         keep_logs(allocation)
     if not kept:
         logger.info("removing %s: no row wants it", execution.execution_id)
@@ -218,7 +223,7 @@ def _remove_shared(executor: Networking, node: Node) -> None:
     for deployment_id in executor.deployments(node.identity.did):
         if not Deployment.objects.filter(pk=deployment_id, status__in=states.UNFINISHED).exists():
             try:
-                executor.remove_deployment(deployment_id, kept_of([deployment_id])[deployment_id])
+                executor.remove_deployment(deployment_id, map_kept_containers([deployment_id])[deployment_id])
             except ExecutorError as error:
                 if error.cause is Cause.ENGINE_UNREACHABLE:
                     raise
@@ -231,10 +236,10 @@ def clean_up(node_did: str, deployment_ids: Collection[str]) -> None:
     instances = Allocation.objects.filter(deployment__in=deployment_ids).order_by()
     used = set(instances.values_list("deployment", "executor"))
     again = Deployment.objects.filter(pk__in=deployment_ids, status__in=states.UNFINISHED).order_by()
-    kept = kept_of(deployment_ids)
+    kept = map_kept_containers(deployment_ids)
     for key in set(deployment_ids).difference(again.values_list("pk", flat=True)):
         having = executors(node_did)
         # A deployment that is deleted already has no rows that tell.
         for name in [name for name in having if (key, name) in used] or having:
-            with bind_log_ids(deployment=key), following("clean_up", key), suppress(ExecutorError):
+            with bind_log_ids(deployment=key), trace_deployment("clean_up", key), suppress(ExecutorError):
                 having[name].remove_deployment(key, kept[key])

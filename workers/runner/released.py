@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from deployments.lifecycle.allocation.services.waking import wake_nodes
+from deployments.lifecycle.allocation.services.wakeups import wake_nodes
 from deployments.models import Allocation
 
 

@@ -8,16 +8,16 @@ from pathlib import Path
 
 from django.conf import settings
 
-from deployments.access.firewall.selectors import egress_of, environment_behind
-from deployments.lifecycle.allocation.rules.names import chosen_beside, naming_of
-from deployments.lifecycle.rights.rules import LACKS, Rights
-from deployments.lifecycle.rights.services import rights_on
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.access.firewall.selectors import adapt_environment_to_egress, compute_deployment_egress
+from deployments.lifecycle.allocation.rules.names import build_instance_names, list_subnet_attachments
+from deployments.lifecycle.rights.rules import RESTRICTIONS_TEXT, ContainerRights
+from deployments.lifecycle.rights.services import resolve_container_rights
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment
-from deployments.rules.confinement import violations
-from deployments.services.timeline import node_notice
+from deployments.rules.confinement import list_execution_violations
+from deployments.services.timeline import record_node_notice
 from deployments.spec.ensemble.model import NO_EGRESS, AllocationSpec
-from deployments.storage.image.kept import image_ran, image_to_run
+from deployments.storage.image.retention import record_instance_image, resolve_pinned_image
 from node.allowance.rules import DEFAULT_RIGHTS
 from node.allowance.services import build_allowance_hint, load_allowance_names
 from node.firewall.decline_reasons import WITH_NETWORK
@@ -58,7 +58,7 @@ def request_of(job: Job, *, make_folders: bool = True) -> ExecutionRequest:
         ExecutionRequest.of(order),
         demand_proof=partial(demand_proof, allocation.node),
         get_proxy_grant=partial(get_proxy_grant, allocation, order.network_of),
-        ran=partial(image_ran, allocation, order.image),
+        ran=partial(record_instance_image, allocation, order.image),
         too_large=partial(full_for, allocation.node, allocation.owner_id),
         progress=job.say,
         cancelled=job.cancelled,
@@ -67,10 +67,10 @@ def request_of(job: Job, *, make_folders: bool = True) -> ExecutionRequest:
 
 def order_for(allocation: Allocation, *, make_folders: bool = True) -> WorkOrder:
     """Return the work order for the present attempt of an instance, and make the folders of its volumes."""
-    spec = allocation.declared
+    spec = allocation.parsed_spec
     granted = allocation.resources
     most = most_of(allocation)
-    scripts = ensemble_in(allocation.version_id).scripts if spec.provision else {}
+    scripts = load_version_ensemble(allocation.version_id).scripts if spec.provision else {}
     allowances = load_allowance_names(allocation.node, allocation.owner)
     _refuse_forbidden(allocation, spec, allowances)
     joined = _joined(allocation, spec)
@@ -89,7 +89,7 @@ def order_for(allocation: Allocation, *, make_folders: bool = True) -> WorkOrder
     )
     if workload.environment:
         workload = replace(
-            workload, environment=tuple(environment_behind(egress, allocation, workload.environment))
+            workload, environment=tuple(adapt_environment_to_egress(egress, allocation, workload.environment))
         )
     return WorkOrder(
         execution_id=allocation.execution_id,
@@ -99,7 +99,7 @@ def order_for(allocation: Allocation, *, make_folders: bool = True) -> WorkOrder
         egress=egress,
         attempt=allocation.attempt,
         node_did=allocation.node.identity.did,
-        owner_did=allocation.keeper,
+        owner_did=allocation.storage_owner_key,
         type=allocation.type,
         workload=workload,
         cpu_centicores=granted.cpu_centicores,
@@ -111,10 +111,10 @@ def order_for(allocation: Allocation, *, make_folders: bool = True) -> WorkOrder
         gpus=tuple(gpu.document() for gpu in granted.gpus),
         ports=allocation.bindings,
         mounts=mounted,
-        image=image_to_run(allocation),
+        image=resolve_pinned_image(allocation),
         dns_name=allocation.dns_name,
-        naming=naming_of(spec, allocation.dns_name),
-        chosen=chosen_beside(ensemble_in(allocation.version_id), allocation.name),
+        naming=build_instance_names(spec, allocation.dns_name),
+        chosen=list_subnet_attachments(load_version_ensemble(allocation.version_id), allocation.name),
         scripts=tuple((name, scripts[name]) for name in spec.provision),
         work_dir=work_dir(allocation),
         allowances=allowances,
@@ -124,13 +124,18 @@ def order_for(allocation: Allocation, *, make_folders: bool = True) -> WorkOrder
     )
 
 
-def _rights_at_start(instance: Allocation) -> Rights:
+def _rights_at_start(instance: Allocation) -> ContainerRights:
     """Return the set for the next attempt of an instance, and record it if the allowance has been withdrawn."""
-    rights = Rights(instance.rights)
-    if rights == Rights.ALLOWED and not rights_on(instance.node, instance.owner).are_default:
-        Allocation.objects.filter(pk=instance.pk).update(rights=Rights.TIGHT)
-        node_notice(instance, f"the allowance {DEFAULT_RIGHTS} is withdrawn: it runs {LACKS}")
-        return Rights.TIGHT
+    rights = ContainerRights(instance.rights)
+    if (
+        rights == ContainerRights.ALLOWED
+        and not resolve_container_rights(instance.node, instance.owner).are_default
+    ):
+        Allocation.objects.filter(pk=instance.pk).update(rights=ContainerRights.TIGHT)
+        record_node_notice(
+            instance, f"the allowance {DEFAULT_RIGHTS} is withdrawn: it runs {RESTRICTIONS_TEXT}"
+        )
+        return ContainerRights.TIGHT
     return rights
 
 
@@ -151,8 +156,8 @@ def _egress(allocation: Allocation, joined: Deployment | None) -> Egress:
     """Return the firewall of the network in which the allocation runs."""
     if allocation.executor not in WITH_NETWORK:
         return Egress()
-    egress = egress_of(joined or allocation.deployment, allocation.node)
-    asked = ensemble_in(allocation.version_id).egress
+    egress = compute_deployment_egress(joined or allocation.deployment, allocation.node)
+    asked = load_version_ensemble(allocation.version_id).egress
     if asked and (not egress.guarded or (asked == NO_EGRESS and egress.reach is not Reach.NOTHING)):
         why = "the network that it joins has a way out" if settings.FIREWALL else "the firewall is off here"
         raise ExecutorError(Cause.CONFINEMENT, f"its ensemble has `egress: {asked}`, but {why}")
@@ -164,7 +169,12 @@ def _refuse_forbidden(allocation: Allocation, spec: AllocationSpec, allowances: 
     workload, volumes = spec.workload.document(), [item.document() for item in spec.volumes]
     own = str(owner_folder(settings.DMS_HOME.root, allocation.owner.did))
     asked = partial(
-        violations, workload, volumes, allowances, path=f"allocations.{allocation.name}", owner_folder=own
+        list_execution_violations,
+        workload,
+        volumes,
+        allowances,
+        path=f"allocations.{allocation.name}",
+        owner_folder=own,
     )
     if asked():
         reasons = asked(way=build_allowance_hint(allocation.node, allocation.owner))

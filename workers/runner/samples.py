@@ -13,10 +13,10 @@ from datetime import datetime
 
 from django.utils import timezone
 
-from deployments.lifecycle.allocation.rules.usage import GpuPortion, cpu_percent
-from deployments.lifecycle.allocation.services.samples import is_kept, samples_keep
+from deployments.lifecycle.allocation.rules.usage import GpuPortion, compute_cpu_percent
+from deployments.lifecycle.allocation.services.samples import is_first_in_step, store_allocation_samples
 from deployments.models import Allocation, AllocationSample
-from deployments.rules.limits import furthest_over, over, why_it_ends
+from deployments.rules.limits import choose_overusers_to_stop, compute_overuse, describe_overuse_stop
 from node.capability.rules.preferences import INTERRUPTIBLE
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.quantities import format_byte_size
@@ -85,7 +85,7 @@ class Sampler:
                 key: max(0, stats.ram_used_bytes - stats.ram_cache_bytes) for key, stats in readings.items()
             }
             pids |= {key: stats.processes for key, stats in readings.items()}
-            kept += samples_keep(self._samples(mine, readings, gpus))
+            kept += store_allocation_samples(self._samples(mine, readings, gpus))
         self._relieve({allocation.execution_id: allocation for allocation in running}, used)
         used_by_owner = _find_cards_used_by_owner(gpus, running, pids) if gpus and interruptible else []
         self._owner_watch.review(used_by_owner, timezone.now())
@@ -94,16 +94,16 @@ class Sampler:
     def _relieve(self, running: Mapping[str, Running], used: Mapping[str, int]) -> None:
         """End workloads if all together use more memory than the node offers, those furthest over first."""
         reserved = {key: running[key].reserved_ram_bytes for key in used}
-        beyond = over(used, reserved)
+        beyond = compute_overuse(used, reserved)
         self._note_over(sum(beyond.values()))
         if not beyond:
             return  # what is reserved always fits, so this needs no look at the offer
         offered = find_onboarded_resources(self._node)
         if offered is None:
             return
-        for key in furthest_over(used, reserved, offered.ram_bytes):
+        for key in choose_overusers_to_stop(used, reserved, offered.ram_bytes):
             together = f"used more than the {format_byte_size(offered.ram_bytes)} of memory"
-            detail = why_it_ends(together, used[key], reserved[key])
+            detail = describe_overuse_stop(together, used[key], reserved[key])
             try:
                 self._executors[running[key].executor].kill(key, Cause.OOM_KILLED, detail)
             except ExecutorError as error:
@@ -150,13 +150,15 @@ class Sampler:
             before, at = self._before.get(execution_id, (None, None))
             self._before[execution_id] = told, now
             percent = (
-                cpu_percent(told.cpu_ns, before.cpu_ns, told.read_ns - before.read_ns) if before else None
+                compute_cpu_percent(told.cpu_ns, before.cpu_ns, told.read_ns - before.read_ns)
+                if before
+                else None
             )
             yield AllocationSample(
                 allocation_id=allocation.allocation_id,
                 at=now,
                 attempt=allocation.attempt,
-                kept=is_kept(now, at),
+                kept=is_first_in_step(now, at),
                 cpu_percent=percent,
                 gpus=_gpus(allocation, told, gpus),
                 **{name: getattr(told, name) for name in COPIED},

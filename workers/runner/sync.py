@@ -16,15 +16,20 @@ from uuid import UUID
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.apply import CLEAN_UP
-from deployments.lifecycle.allocation.rules.assignments import Assignment, Ended, Progress, Receipt
-from deployments.lifecycle.allocation.services.assignments import assignments_on
-from deployments.lifecycle.allocation.services.lifecycle import with_all
-from deployments.lifecycle.allocation.services.reports import reports_store
-from deployments.lifecycle.allocation.services.waking import SYNC, wake_nodes
+from deployments.engine.apply import CLEAN_UP_TASK
+from deployments.lifecycle.allocation.rules.assignments import (
+    Assignment,
+    EndedReport,
+    ProgressReport,
+    ReportReceipt,
+)
+from deployments.lifecycle.allocation.services.assignments import list_node_assignments
+from deployments.lifecycle.allocation.services.lifecycle import select_allocation_relations
+from deployments.lifecycle.allocation.services.reports import store_instance_reports
+from deployments.lifecycle.allocation.services.wakeups import SYNC_TASK, wake_nodes
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.batches import together_or_apart
+from deployments.services.batches import run_batch_isolating_failures
 from node.logger.rules.context import get_request_id
 from node.selectors import get_local_node_ids
 from node.wake import enqueue_now, format_node_queue
@@ -73,7 +78,7 @@ class Runner:
 
     def assignments(self, ended: Collection[str], now: datetime) -> list[Assignment]:
         """Return what the site wants of the node."""
-        return assignments_on(self.node_id, ended, now)
+        return list_node_assignments(self.node_id, ended, now)
 
     def has_work(self) -> bool:
         """Say whether a pass may have something to do."""
@@ -99,7 +104,7 @@ class Runner:
     def wake(self) -> None:
         """Ask for a pass. That costs no message while a task makes passes."""
         if not self._ring():
-            enqueue_now(SYNC, queue=format_node_queue(self.node_id))
+            enqueue_now(SYNC_TASK, queue=format_node_queue(self.node_id))
 
     def wake_without_broker(self) -> None:
         """Have a pass made, although no task may come."""
@@ -123,7 +128,7 @@ class Runner:
         """Store the new reports, close the actions that are done, and begin those that are due."""
         done = [task for task in self._tasks if task.done]
         news = [task for task in self._tasks if task.report or task.job.progress != task.stored_progress]
-        for task in together_or_apart(self._store, news) if news else ():
+        for task in run_batch_isolating_failures(self._store, news) if news else ():
             task.give_up_report()
         self._close(done)
         self._next_at = None
@@ -157,16 +162,18 @@ class Runner:
             return
         if self._alarm_at is None or not timezone.now() < self._alarm_at <= next_at:
             self._alarm_at = next_at
-            enqueue_now(SYNC, queue=format_node_queue(self.node_id), after_s=after_s)
+            enqueue_now(SYNC_TASK, queue=format_node_queue(self.node_id), after_s=after_s)
 
     def _store(self, tasks: Sequence[Task]) -> None:
         """Store what these actions say, and let those go on that wait for it."""
         waiting = {task: task.report for task in tasks if task.report}
         saying = {task: task.job.progress for task in tasks if task not in waiting}
         for task, report in waiting.items():
-            task.removing = isinstance(report, Ended)
-        progress = [Progress(**attempt_of(task.job.allocation), text=text) for task, text in saying.items()]
-        receipts = reports_store([*waiting.values(), *progress])
+            task.removing = isinstance(report, EndedReport)
+        progress = [
+            ProgressReport(**attempt_of(task.job.allocation), text=text) for task, text in saying.items()
+        ]
+        receipts = store_instance_reports([*waiting.values(), *progress])
         for task, text in saying.items():
             task.stored_progress = text
         for task, receipt in zip(waiting, receipts, strict=False):
@@ -187,7 +194,7 @@ class Runner:
         if removed := {task.job.allocation.deployment_id for task in done if task.removing}:
             # Another process may have ended one, and its clean-up has then found the execution in its network.
             over = Deployment.objects.filter(pk__in=removed, status__in=states.TERMINAL).order_by()
-            wake_nodes(((self.node_id, key) for key in over.values_list("pk", flat=True)), CLEAN_UP)
+            wake_nodes(((self.node_id, key) for key in over.values_list("pk", flat=True)), CLEAN_UP_TASK)
         if news := [task.job.allocation.deployment_id for task in done if task.job.has_news or task.removing]:
             self._spawn(
                 partial(
@@ -225,7 +232,7 @@ class Runner:
         for task in tasks:
             self._spawn(partial(task.context.run, self._go_on, task, None))
 
-    def _go_on(self, task: Task, receipt: Receipt | None) -> None:
+    def _go_on(self, task: Task, receipt: ReportReceipt | None) -> None:
         task.go_on(receipt)
         self._ring()
 
@@ -235,7 +242,11 @@ def _tasks_for(
 ) -> list[Task]:
     """Return a task for each action whose instance is still in the same attempt."""
     unended = Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL).order_by()
-    rows = with_all(unended).in_bulk([action.assignment.key for action in actions]) if actions else {}
+    rows = (
+        select_allocation_relations(unended).in_bulk([action.assignment.key for action in actions])
+        if actions
+        else {}
+    )
     return [
         Task(action, Job(row, ring, progress=row.progress), requests.get(row.deployment_id, ""))
         for action in actions

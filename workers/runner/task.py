@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from contextvars import Context
 from typing import Final
 
-from deployments.lifecycle.allocation.rules.assignments import Receipt, Report
-from deployments.tracing import following
+from deployments.lifecycle.allocation.rules.assignments import InstanceReport, ReportReceipt
+from deployments.monitoring.tracing import trace_deployment
 from node.logger.rules.context import bind_log_ids
 from node.workers.stopping import Interrupted, raise_if_stopping
 from workers.runner import ending, readiness, starting
@@ -32,7 +32,7 @@ class Task:
     def __init__(self, action: Action, job: Job, request: str) -> None:
         self.action, self.job, self.request = action, job, request
         self.context = Context()  # its log ids and its span outlast the change of threads
-        self.report: Report | None = None
+        self.report: InstanceReport | None = None
         self.done = False
         self.stored_progress = job.progress
         self.removing = False  # its end is stored, and its execution is still there
@@ -41,7 +41,7 @@ class Task:
     def __str__(self) -> str:
         return f"{self.action.verb} of {self.action.subject}"
 
-    def go_on(self, receipt: Receipt | None) -> None:
+    def go_on(self, receipt: ReportReceipt | None) -> None:
         """Work until the next report, or to the end. After a fault, the sweep has the action repeated."""
         try:
             self.report = next(self._steps) if receipt is None else self._steps.send(receipt)
@@ -70,7 +70,7 @@ class Task:
             bind_log_ids(
                 request=self.request, allocation=allocation.public_id, deployment=allocation.deployment_id
             ),
-            following(f"allocation_{self.action.verb}", allocation.deployment_id),
+            trace_deployment(f"allocation_{self.action.verb}", allocation.deployment_id),
         ):
             raise_if_stopping()
             yield from ACTIONS[self.action.verb](self.job) or ()

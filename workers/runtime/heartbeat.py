@@ -22,7 +22,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import is_same_version
 from deployments.lifecycle.nodes.services import loss
-from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from node.hosts.rules.lease import read_boot_clock_s
 from node.models import Node
 from node.outside import OUTSIDE
@@ -70,13 +70,13 @@ def beat_once(node: Node, *, starting: bool = False) -> bool:
 
 def _alive(node: Node, *, starting: bool) -> None:
     if not is_fenced():
-        node_beat(node, timezone.now(), starting=starting)
+        handle_node_heartbeat(node, timezone.now(), starting=starting)
         return
     if starting or Node.objects.filter(pk=node.pk).exclude(lost_at=None).exists():
         reconciliation.unwanted_remove(node)
-    staying = loss.not_redeployed(node)
+    staying = loss.list_unfenced_instances(node)
     at = read_boot_clock_s()
-    back = node_beat(node, timezone.now(), starting=starting)
+    back = handle_node_heartbeat(node, timezone.now(), starting=starting)
     fencing.FENCE.heard(node.identity.did, at, staying)
     if back:
         reconciliation.unwanted_remove(node)
@@ -106,6 +106,6 @@ def _leave(node: Node) -> None:
         # The work of a node that stops on request is not redeployed, so its executions may continue without limit.
         fencing.FENCE.forget()
         if is_on_worker_node():
-            loss.review_work_on(node)
+            loss.wake_deployments_on_node(node)
     except DatabaseFault as fault:
         logger.warning("the stop of this worker could not be stored: %s", fault)

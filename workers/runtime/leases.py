@@ -18,9 +18,14 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
-from deployments.engine.due import jobs_left_alone
+from deployments.engine.sweeps import list_expired_jobs
 from deployments.models import Allocation, Job
-from deployments.remote.services.jobs import jobs_due, lease_end, leased_in, must_end_at
+from deployments.remote.services.jobs import (
+    compute_lease_end,
+    compute_stop_deadline,
+    list_jobs_due_to_report,
+    list_leased_instances,
+)
 from deployments.rules import states
 from deployments.rules.states import UNWANTED
 from node.hosts.rules.lease import read_boot_clock_s
@@ -60,7 +65,7 @@ class Leases:
 
     def turn(self) -> float:
         """Do what is late, and return the seconds until the next turn."""
-        leased = leased_in(OuterRef("pk"))
+        leased = list_leased_instances(OuterRef("pk"))
         rows = Job.objects.filter(deployment__status__in=states.UNFINISHED).only(
             "lease_s", "confirmed_at", "next_at"
         )
@@ -74,9 +79,9 @@ class Leases:
             else ()
         )
         self._ends = {
-            job.pk: self._ends.get(job.pk) or must_end_at(job)
+            job.pk: self._ends.get(job.pk) or compute_stop_deadline(job)
             for job in jobs
-            if job.pk in ending and (job.pk in self._ends or (job.lease_s and lease_end(job) < now))
+            if job.pk in ending and (job.pk in self._ends or (job.lease_s and compute_lease_end(job) < now))
         }
         if over := [pk for pk, at in self._ends.items() if at <= now]:
             self._end(over)
@@ -88,7 +93,7 @@ class Leases:
 
     def _deadlines_s(self, jobs: Collection[Job]) -> dict[str, float]:
         """Return by when the leased instances on this node must have ended, on the clock of the fence."""
-        ends = {job.pk: must_end_at(job) for job in jobs if job.lease_s}
+        ends = {job.pk: compute_stop_deadline(job) for job in jobs if job.lease_s}
         rows = Allocation.objects.filter(deployment__in=ends, node=self._node, leased=True)
         running = rows.filter(status=Allocation.Status.RUNNING).values_list("pk", "deployment")
         boot = timezone.now() - timedelta(seconds=read_boot_clock_s())
@@ -99,13 +104,13 @@ class Leases:
         """End the jobs whose lease was over before the last sweep should have run; return when the others follow."""
         sweep = timedelta(seconds=NUMBERS.sites_sweep_s + LOOK_S / 2)
         leased = [job for job in jobs if job.lease_s]
-        moments = [lease_end(job) + sweep for job in leased]
+        moments = [compute_lease_end(job) + sweep for job in leased]
         if any(at < timezone.now() for at in moments):
             # They do not wait for a batch of others.
-            for pk in jobs_left_alone(timezone.now() - sweep):
+            for pk in list_expired_jobs(timezone.now() - sweep):
                 with guarded("advancing", pk):
                     deployment_advance(pk)
-        return moments + [must_end_at(job) for job in leased]
+        return moments + [compute_stop_deadline(job) for job in leased]
 
     def _renew(self, jobs: Collection[Job], *, timeout_s: float) -> None:
         """Send the late reports. A job without a lease needs them too, or its orchestrator counts it as lost."""
@@ -117,7 +122,7 @@ class Leases:
             and (now - job.confirmed_at).total_seconds() > LATE * min(job.lease_s or usual_s, usual_s)
         }
         if late:
-            reports_send([pk for pk in jobs_due(now) if pk in late], timeout_s=timeout_s)
+            reports_send([pk for pk in list_jobs_due_to_report(now) if pk in late], timeout_s=timeout_s)
 
     def _end(self, jobs: Collection[str]) -> None:
         """Kill the leased instances of these jobs on this node. The runner then stores their ends."""

@@ -13,7 +13,7 @@ from capabilities.key import custody
 from capabilities.key.rules import agent, keystore
 from capabilities.key.rules.did import encode_did_key
 from capabilities.rules.refusal import Refusal
-from deployments.remote.services.conversation import part_claims_drop
+from deployments.remote.services.part_responses import release_abandoned_part_claims
 from node.hosts.rules.lease import read_boot_clock_s
 from node.machine.services.hardware import WORKER_STARTED, record_node_event
 from node.models import Node
@@ -112,7 +112,7 @@ def forget_claims(node: Node) -> bool:
 
     Return False if this worker must stop.
     """
-    part_claims_drop()
+    release_abandoned_part_claims()
     _hold_keys()
     if is_fenced():
         FENCE.remember()  # the first heartbeat may fail

@@ -69,7 +69,7 @@ def quit_gently(**_: Any) -> None:
 def _end_now() -> None:
     """End the process and its beat. The claims are freed first, so that the next worker need not look for them."""
     # Imported here, because Celery loads the class of its tasks before Django has its models.
-    from deployments.remote.services.conversation import part_claims_drop
+    from deployments.remote.services.part_responses import release_abandoned_part_claims
     from node.workers.claims import abandon_own_claims
 
     try:
@@ -80,6 +80,6 @@ def _end_now() -> None:
             "the worker ends now: some of its work did not leave within %g s", NUMBERS.worker_stop_s
         )
         abandon_own_claims()
-        part_claims_drop()
+        release_abandoned_part_claims()
     finally:
         os._exit(0)

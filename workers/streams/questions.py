@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final, get_args
 
 from deployments.access.logs.query import LogQuery
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +80,7 @@ class Exec:
     """A terminal in an allocation."""
 
     allocation: str
-    command: Command
+    command: ExecCommand
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ class VolumeFiles:
     """A terminal whose program works on the files of a volume."""
 
     volume: int
-    command: Command
+    command: ExecCommand
 
 
 @dataclass(frozen=True, slots=True)

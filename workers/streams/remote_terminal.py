@@ -18,12 +18,12 @@ from websockets.sync.client import ClientConnection
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
 from deployments.models import Allocation
-from deployments.outside import Command, Unopened
-from deployments.remote.services.routing import Routed, route_to_allocation, route_to_site
+from deployments.remote.services.routing import RoutedResponse, route_to_allocation, route_to_site
 from deployments.rules.browsing import BROWSE_SINCE, COPYING, FOR_SSH, SSH_SINCE, SYNC_SINCE, SYNCING
 from deployments.storage.volume.remote.messages import FILES
-from deployments.storage.volume.remote.selectors import only_listed
+from deployments.storage.volume.remote.selectors import explain_legacy_volume_site
 from node.models import Peer, Volume
 from node.workers.stopping import shut_down_socket_on_stop
 from workers.streams.channel import Broken, Closed
@@ -51,7 +51,7 @@ class Link(Protocol):
     def close(self) -> None: ...
 
 
-def open_remote(target: Allocation | Volume, command: Command) -> RemoteTerminal:
+def open_remote(target: Allocation | Volume, command: ExecCommand) -> RemoteTerminal:
     """Run `command` on the node or site of an allocation or a volume; Unopened says why that is not possible."""
     kind = TurnTerminal if command.files in COPYING else RemoteTerminal
     if command.ssh:
@@ -67,19 +67,19 @@ def open_remote(target: Allocation | Volume, command: Command) -> RemoteTerminal
             )
             terminal = kind(open_stream(target.node, question), f"the node {target.node.name}")
     except Refusal as refusal:
-        raise Unopened.of(refusal) from refusal
+        raise OpenFailedError.from_refusal(refusal) from refusal
     terminal.begin()
     return terminal
 
 
-def _socket_to(target: Allocation | Volume, command: Command) -> ClientConnection:
+def _socket_to(target: Allocation | Volume, command: ExecCommand) -> ClientConnection:
     """Ask a site for a ticket, and open its WebSocket."""
     answer = (
         _ask_allocation(target, command) if isinstance(target, Allocation) else _ask_volume(target, command)
     )
     path = str(answer.payload.get("Path", ""))
     if not path.startswith("/ws/site/exec/"):
-        raise Unopened("exec_failed", "the answer of the other site has no path to a terminal")
+        raise OpenFailedError("exec_failed", "the answer of the other site has no path to a terminal")
     most = 4 * NUMBERS.exec_window_bytes
     socket = SiteSocket(
         answer.places, path, timeout_s=NUMBERS.stream_open_timeout_s, alive_s=ALIVE_S, max_size=most
@@ -91,7 +91,7 @@ def _socket_to(target: Allocation | Volume, command: Command) -> ClientConnectio
     return socket
 
 
-def _ask_allocation(allocation: Allocation, command: Command) -> Routed:
+def _ask_allocation(allocation: Allocation, command: ExecCommand) -> RoutedResponse:
     asked = {
         "Command": list(command.argv),
         "TTY": command.tty,
@@ -109,16 +109,16 @@ def _ask_allocation(allocation: Allocation, command: Command) -> Routed:
 
 
 def demand_release(site: str, since: str, what: str) -> None:
-    """Raise Unopened if a site runs a release before `since`."""
+    """Raise OpenFailedError if a site runs a release before `since`."""
     peer = Peer.objects.filter(did=site).first()
     if peer is not None and not peer.has_min_release(since):
         text = f"{peer} runs release {peer.version or 'unknown'}, and this {what} needs {since}"
-        raise Unopened("older_release", text)
+        raise OpenFailedError("older_release", text)
 
 
-def _ask_volume(volume: Volume, command: Command) -> Routed:
-    if why := only_listed(volume.node):
-        raise Unopened("older_release", why)
+def _ask_volume(volume: Volume, command: ExecCommand) -> RoutedResponse:
+    if why := explain_legacy_volume_site(volume.node):
+        raise OpenFailedError("older_release", why)
     if command.files in SYNCING:
         demand_release(volume.node.site, SYNC_SINCE, "work on files")
     asked = {
@@ -152,10 +152,12 @@ class RemoteTerminal:
         except (*ENDED, TimeoutError, ValueError) as fault:
             self.close()
             code = "node_away" if isinstance(fault, Broken) else "exec_failed"
-            raise Unopened(code, f"{unopened}: {str(fault) or 'no answer'}") from None
+            raise OpenFailedError(code, f"{unopened}: {str(fault) or 'no answer'}") from None
         if "started" not in document:
             self.close()
-            raise Unopened.of(Refusal.from_problem(document.get("error"), "exec_failed", unopened))
+            raise OpenFailedError.from_refusal(
+                Refusal.from_problem(document.get("error"), "exec_failed", unopened)
+            )
         self._window = max(1, int(document["started"].get("window") or self._window))
         # With it, the node ends the command if this process dies.
         self.handle = str(document["started"].get("handle", ""))[:160]

@@ -14,9 +14,9 @@ from typing import Final, assert_never
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.cursor import Cursor, pack
+from deployments.access.logs.cursor import Cursor, pack_log_pieces
+from deployments.access.worker_interfaces import ExecCommand, OpenFailedError, Terminal
 from deployments.models import Allocation
-from deployments.outside import Command, Terminal, Unopened
 from workers.runtime.threads import in_thread
 from workers.storage.files.results import results_of
 from workers.storage.files.serving import chunks_for
@@ -70,7 +70,7 @@ def _answer(channel: Channel, question: questions.OneWay) -> Iterable[bytes]:
         case questions.LogPart(allocation, query, position, most_bytes, wait_s):
             cursor = Cursor.parse(position)
             part = logs.part(allocation, query, cursor, most_bytes=most_bytes, wait_s=wait_s)
-            return _json(asdict(questions.PartOfLog(pack(part.pieces), str(cursor), part.end)))
+            return _json(asdict(questions.PartOfLog(pack_log_pieces(part.pieces), str(cursor), part.end)))
         case questions.LogAttempts(allocation):
             return _json(logs.attempts(allocation))
         case questions.LogFolder(allocation):
@@ -128,7 +128,7 @@ def _chunks(channel: Channel, question: questions.Chunks) -> Iterator[bytes]:
         yield from chunks_for(_row(question.allocation), question.digest, question.chunks, channel.abandoned)
 
 
-def _carry_terminal(channel: Channel, terminal: Terminal, command: Command) -> None:
+def _carry_terminal(channel: Channel, terminal: Terminal, command: ExecCommand) -> None:
     """Speak the protocol of terminals (docs/terminal.md) until either side ends."""
     inputs: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
     with closing(terminal):
@@ -187,7 +187,7 @@ async def _carry_port(carrier: AsyncChannel, question: questions.Port) -> None:
         transport, _ = await AllocationConnections().open(
             question.allocation, question.port, lambda: service, question.host
         )
-    except Unopened as fault:
+    except OpenFailedError as fault:
         await carrier.send(json.dumps({"error": fault.to_problem()}))
         await carrier.close()
         return

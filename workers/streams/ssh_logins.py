@@ -10,11 +10,11 @@ from django.db import transaction
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.ssh_logins import forget_ended_ssh_logins
+from deployments.access.worker_interfaces import ExecCommand, TerminalSource
 from deployments.entry.checks import is_ssh_login_revoked
 from deployments.models import SshLogin
-from deployments.outside import Command, TerminalSource
 from deployments.rules.events import EventKind
-from deployments.services.timeline import announce, record
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from workers.executors.base import ExecutorError
 from workers.executors.commands import TookTooLong, finish
 from workers.executors.ssh_scripts import build_kill_argv
@@ -38,15 +38,15 @@ def end_revoked_ssh_logins(terminals: TerminalSource) -> None:
         allocation = login.allocation
         text = f"an ssh login of {login.owner} was revoked: anything it had left running in {allocation} was killed"
         with transaction.atomic():
-            record(allocation.deployment, EventKind.NOTICE, text, allocation=allocation)
-            announce(allocation.deployment)
+            record_timeline_event(allocation.deployment, EventKind.NOTICE, text, allocation=allocation)
+            broadcast_deployment_change(allocation.deployment)
             login.delete()
 
 
 def _kill_processes(terminals: TerminalSource, login: SshLogin) -> str:
     """Return why the processes could not be killed; empty if none is left."""
     # In a container, not even root may read the environment of another user's processes.
-    command = Command(argv=tuple(build_kill_argv(login.marker)), user=login.user)
+    command = ExecCommand(argv=tuple(build_kill_argv(login.marker)), user=login.user)
     try:
         terminal = terminals.open(login.allocation_id, command)
         code, output = finish(terminal, timeout_s=NUMBERS.docker_timeout_s, max_bytes=OUTPUT_MAX_BYTES)

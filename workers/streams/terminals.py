@@ -8,13 +8,13 @@ from functools import partial
 from django.conf import settings
 from django.utils import timezone
 
-from deployments.access.exec.services import exec_end, execs_forget, execs_lost
+from deployments.access.exec.services import close_exec_session, list_lost_exec_sessions, prune_exec_sessions
+from deployments.access.worker_interfaces import ExecCommand, OpenFailedError, Terminal
 from deployments.models import Allocation
-from deployments.outside import Command, Terminal, Unopened
-from deployments.remote.services.routing import site_of
+from deployments.remote.services.routing import load_allocation_site
 from deployments.rules import states
 from deployments.rules.browsing import COPYING, SEED, SYNCING
-from deployments.storage.files.services import results_left
+from deployments.storage.files.services import load_recorded_results
 from node.models import Volume
 from node.selectors import local_node
 from node.volume.services import rename_pending_volume_folders
@@ -40,8 +40,8 @@ NO_ANSWER = frozenset({Cause.GONE, Cause.ENGINE_UNREACHABLE})
 class AllocationTerminals:
     """The `TerminalSource` of this site."""
 
-    def open(self, allocation_id: str, command: Command) -> Terminal:
-        """Run `command` inside the allocation; see `deployments.outside.TerminalSource`."""
+    def open(self, allocation_id: str, command: ExecCommand) -> Terminal:
+        """Run `command` inside the allocation; see `deployments.access.worker_interfaces.TerminalSource`."""
         try:
             allocation = allocation_row(allocation_id)
             if command.files and allocation.status in states.ALLOCATION_TERMINAL:
@@ -55,18 +55,20 @@ class AllocationTerminals:
             return executor.open_terminal(execution_id, command)
         except ExecutorError as error:
             code = str(error.cause) if error.cause in NO_ANSWER else "exec_failed"
-            raise Unopened(code, error.detail) from error
+            raise OpenFailedError(code, error.detail) from error
 
-    def open_volume(self, volume_id: int, command: Command) -> Terminal:
-        """Work on the files of a volume; see `deployments.outside.TerminalSource`."""
+    def open_volume(self, volume_id: int, command: ExecCommand) -> Terminal:
+        """Work on the files of a volume; see `deployments.access.worker_interfaces.TerminalSource`."""
         volume = Volume.objects.select_related("node").filter(pk=volume_id, delete_wanted=False).first()
         if volume is None:
-            raise Unopened("not_found", "the volume no longer exists")
+            raise OpenFailedError("not_found", "the volume no longer exists")
         if volume.missing_at:
-            raise Unopened("gone", f"the files of the volume {volume.name} on {volume.node.name} are gone")
+            raise OpenFailedError(
+                "gone", f"the files of the volume {volume.name} on {volume.node.name} are gone"
+            )
         if bool(volume.incoming_at) != (command.files == "receive"):
             state = "a copy that is not whole yet" if volume.incoming_at else "whole, and receives no copy"
-            raise Unopened("half_made", f"the volume {volume.name} on {volume.node.name} is {state}")
+            raise OpenFailedError("half_made", f"the volume {volume.name} on {volume.node.name} is {state}")
         if elsewhere(volume.node):
             return open_remote(volume, command)
         if volume.copy_key or volume.renamed_from:  # its files may still be under another name
@@ -85,7 +87,7 @@ class AllocationTerminals:
                 mark_unclaimed(folder)
             return start_upload(UploadTarget(volume.node, volume_id=volume.pk), command, start)
         except ExecutorError as error:
-            raise Unopened("exec_failed", error.detail) from error
+            raise OpenFailedError("exec_failed", error.detail) from error
 
     def runs(self, allocation_id: str) -> bool:
         """Say whether the allocation's execution runs, as its executor sees it."""
@@ -101,7 +103,7 @@ class AllocationTerminals:
     def end(self, allocation_id: str, handle: str) -> None:
         """End the processes that a terminal left behind. Another site does so itself when the socket closes."""
         allocation = allocation_row(allocation_id)
-        if site_of(allocation):
+        if load_allocation_site(allocation):
             return
         try:
             executor, execution_id = execution_here(allocation)
@@ -110,20 +112,22 @@ class AllocationTerminals:
             logger.warning("ending a terminal in %s: %s", allocation_id, error.detail)
 
 
-def _adds_files(command: Command) -> bool:
+def _adds_files(command: ExecCommand) -> bool:
     return command.files in ("unpack", "upload") or (command.files == "receive" and command.argv != (SEED,))
 
 
-def _of_ended(allocation: Allocation, command: Command) -> Terminal:
+def _of_ended(allocation: Allocation, command: ExecCommand) -> Terminal:
     """Read the results of an ended allocation. A copy of a path that was not stored whole comes from where it ran."""
     path = command.argv[0] if command.argv else "/"
-    if command.files != "pack" or not (there := results_left(allocation).held_as(path)):
+    if command.files != "pack" or not (
+        there := load_recorded_results(allocation).resolve_retained_path(path)
+    ):
         return kept(allocation, command)
     try:
         if elsewhere(allocation.node):
             return open_remote(allocation, command)
         return Packing(*execution_here(allocation), there, name_of(path))
-    except (Unopened, ExecutorError) as fault:
+    except (OpenFailedError, ExecutorError) as fault:
         if results_of(allocation) is None:
             raise
         return kept(allocation, command, f"only the stored part has come: {fault.detail}")
@@ -146,15 +150,15 @@ def clear_up() -> None:
     """End the sessions and pauses whose process here has died, and delete old records. Safe to run twice."""
     now = timezone.now()
     source = AllocationTerminals()
-    for session in execs_lost(now, local_node().pk):
+    for session in list_lost_exec_sessions(now, local_node().pk):
         if session.handle and session.allocation_id and not session.files:
             source.end(session.allocation_id, session.handle)
-        exec_end(
+        close_exec_session(
             session,
             exit_code=None,
             reason="lost",
             bytes_in=session.bytes_in,
             bytes_out=session.bytes_out,
         )
-    execs_forget(now)
+    prune_exec_sessions(now)
     pauses_end(ENGINE, settings.DMS_HOME.root)

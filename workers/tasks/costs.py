@@ -5,12 +5,16 @@ from __future__ import annotations
 from celery import shared_task
 from django.utils import timezone
 
-from deployments.billing.cost.services.budgets import budgets_warn
-from deployments.billing.cost.services.contracts import contracts_settle
-from deployments.billing.cost.services.exchange import TELL, papers_tell, sites_to_tell
-from deployments.billing.cost.services.meter import meters_check
-from deployments.billing.cost.services.statements import statements_look
-from deployments.billing.cost.services.volumes import volumes_meter
+from deployments.billing.cost.services.budgets import send_budget_warnings
+from deployments.billing.cost.services.contracts import settle_contracts
+from deployments.billing.cost.services.exchange import (
+    DELIVER_TASK,
+    deliver_signed_documents,
+    list_sites_awaiting_delivery,
+)
+from deployments.billing.cost.services.meter import reconcile_meters
+from deployments.billing.cost.services.statements import issue_due_statements
+from deployments.billing.cost.services.volumes import meter_volumes
 from node.models import Peer
 from node.selectors import local_node
 from node.wake import NETWORK_QUEUE
@@ -24,24 +28,24 @@ from workers.tasks.peers import with_site
 @alone
 def look() -> None:
     """Meter volumes, draw up the statements that are due, watch budgets, and send what other sites lack."""
-    for step in (volumes_meter, statements_look, contracts_settle, budgets_warn):
+    for step in (meter_volumes, issue_due_statements, settle_contracts, send_budget_warnings):
         with guarded("costs:", step.__name__):
             step(timezone.now())
-    for did in sites_to_tell(timezone.now()):
-        send_once(TELL, did, queue=NETWORK_QUEUE)
+    for did in list_sites_awaiting_delivery(timezone.now()):
+        send_once(DELIVER_TASK, did, queue=NETWORK_QUEUE)
 
 
-@shared_task(name=TELL)
+@shared_task(name=DELIVER_TASK)
 @ASKS()
 @alone
 def tell(did: str) -> None:
     """Send a site the contracts and statements that have changed."""
     for peer in Peer.objects.filter(did=did):
-        with_site(peer, papers_tell)
+        with_site(peer, deliver_signed_documents)
 
 
 @shared_task
 @alone
 def meters() -> None:
     """Check the meters of what this node runs for other sites."""
-    meters_check(local_node(), timezone.now())
+    reconcile_meters(local_node(), timezone.now())

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from celery import shared_task
 
-from deployments.lifecycle.allocation.services.lifecycle import with_all
+from deployments.lifecycle.allocation.services.lifecycle import select_allocation_relations
 from deployments.models import Allocation
 from node.logger.rules.context import with_log_id
 from node.machine.services.hardware import record_hardware_facts, record_usage_sample
@@ -124,7 +124,9 @@ def disks() -> None:
     with reconciliation.guarded("deleting unused files on", node.name):
         clean_if_due()
         copies_clean(node)
-    running = list(with_all(Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING)))
+    running = list(
+        select_allocation_relations(Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING))
+    )
     charges = sum_charges_by_allocation(node) if running else {}
     used: dict[Allocation, int] = {}
     for allocation in running:

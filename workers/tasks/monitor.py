@@ -14,15 +14,15 @@ from capabilities.retention import apply_retention_rules
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.token.services import claim_expiry_warnings
-from deployments.access.subnet.clients.services import clients_review
+from deployments.access.subnet.clients.services import disconnect_stale_clients
 from deployments.engine.advance import deployment_advance
-from deployments.engine.due import on_lost_nodes
-from deployments.lifecycle.nodes.services.loss import note_lost_nodes
-from deployments.lifecycle.notice.health import unhealthy_tell
-from deployments.lifecycle.notice.limits import quotas_tell, times_tell
-from deployments.lifecycle.notice.lines import line_tell, lines_due
+from deployments.engine.sweeps import list_lost_node_deployments
+from deployments.lifecycle.nodes.services.loss import record_lost_nodes
+from deployments.lifecycle.notice.events import list_events_to_notify, notify_of_timeline_event
+from deployments.lifecycle.notice.health import notify_of_unhealthy_services
+from deployments.lifecycle.notice.limits import notify_of_quota_use, notify_of_runtime_limits
 from deployments.lifecycle.notice.offline import notify_of_offline_machines
-from deployments.remote.selectors import sites_with_lost_parts
+from deployments.remote.selectors import list_sites_with_lost_parts
 from node.actors.nonces import purge_expired_nonces
 from node.alarm import services as alarms
 from node.machine.rules.hardware import GpuUse
@@ -65,9 +65,9 @@ def expire_commitments() -> None:
 @alone
 def nodes() -> None:
     """Find the nodes that are lost, and advance the deployments that must redeploy because of them."""
-    for node in note_lost_nodes(timezone.now()):
+    for node in record_lost_nodes(timezone.now()):
         logger.warning("the node %s is lost", node)
-    for deployment_id in on_lost_nodes(timezone.now()):
+    for deployment_id in list_lost_node_deployments(timezone.now()):
         with guarded("advancing", deployment_id):
             deployment_advance(deployment_id)
 
@@ -110,9 +110,9 @@ def certificates() -> None:
 @alone
 def news() -> None:
     """Tell owners what has happened to their deployments while they did not look."""
-    for line in lines_due(timezone.now()):
+    for line in list_events_to_notify(timezone.now()):
         with guarded("telling of the timeline's line", str(line)):
-            line_tell(line)
+            notify_of_timeline_event(line)
 
 
 @shared_task
@@ -124,17 +124,17 @@ def troubles() -> None:
     alarms.notify_lost_nodes(now, awaited=awaited)
     alarms.notify_if_site_late()
     alarms.notify_failed_firewalls()
-    alarms.notify_lost_sites(now, with_lost_work=sites_with_lost_parts(), awaited=awaited)
-    unhealthy_tell(now)
-    times_tell(now)
-    quotas_tell(now)
+    alarms.notify_lost_sites(now, with_lost_work=list_sites_with_lost_parts(), awaited=awaited)
+    notify_of_unhealthy_services(now)
+    notify_of_runtime_limits(now)
+    notify_of_quota_use(now)
 
 
 @shared_task
 @alone
 def clients() -> None:
     """Take computers out of private networks when their time or the right of their person has ended."""
-    clients_review(timezone.now())
+    disconnect_stale_clients(timezone.now())
 
 
 @shared_task

@@ -8,20 +8,20 @@ from celery import shared_task
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.freed_resources import freed_elsewhere, resources_freed
-from deployments.lifecycle.array.feeding import array_feed
-from deployments.lifecycle.chain.releasing import waiter_follow
-from deployments.lifecycle.chain.selectors import waiters_due
-from deployments.lifecycle.hook.applying import hook_apply, hooks_due
-from deployments.lifecycle.hook.calls import APPLY
-from deployments.lifecycle.scaling.services import copies_follow
-from deployments.lifecycle.schedule.clock import schedule_advance, schedules_sweep
-from deployments.lifecycle.sleep.selectors import activities_of
-from deployments.lifecycle.sleep.services import idle_among, sleep_if_due
+from deployments.engine.freed_resources import handle_freed_remote_capacity, handle_freed_resources
+from deployments.lifecycle.chain.selectors import list_due_waiters
 from deployments.models import Array, Deployment, Hook
+from deployments.operations.array.feeder import advance_array
+from deployments.operations.chain_release import advance_waiting_work
+from deployments.operations.hook.calls import APPLY_TASK
+from deployments.operations.hook.redeploy import list_due_hooks, process_hook_calls
+from deployments.operations.scaling.services import autoscale_deployment
+from deployments.operations.schedule.clock import advance_schedule, wake_due_schedules
+from deployments.operations.sleep.selectors import load_instance_activities
+from deployments.operations.sleep.services import refresh_and_list_idle, sleep_if_due
 from deployments.rules.states import ArrayState, Desired
-from deployments.selectors import launched
-from deployments.services.series import FEED
+from deployments.selectors import build_launched_filter
+from deployments.services.series import FEED_TASK
 from node.models import Node
 from node.selectors import host_node
 from node.wake import NETWORK_QUEUE
@@ -48,9 +48,9 @@ def advance(*deployment_ids: str) -> None:
 def room(node_id: str) -> None:
     """Do what is possible now that resources of the node have become free. They are for the site's queue, too."""
     for node in Node.objects.select_related("identity").filter(pk=node_id):
-        resources_freed(node)
+        handle_freed_resources(node)
         if (host := host_node()) != node:
-            resources_freed(host)
+            handle_freed_resources(host)
 
 
 @shared_task
@@ -58,15 +58,15 @@ def room(node_id: str) -> None:
 @alone
 def room_elsewhere(node_id: str) -> None:
     """Let the queue of the node use the room that its work has left on another site."""
-    freed_elsewhere(UUID(node_id))
+    handle_freed_remote_capacity(UUID(node_id))
 
 
-@shared_task(name=FEED)
+@shared_task(name=FEED_TASK)
 @STEPS()
 @alone
 def feed(array_id: str) -> None:
     """Settle the tries of an array, and submit its next tasks."""
-    array_feed(array_id, awaited, timezone.now())
+    advance_array(array_id, awaited, timezone.now())
 
 
 @shared_task(name=FOLLOW)
@@ -74,7 +74,7 @@ def feed(array_id: str) -> None:
 @alone
 def follow(key: str) -> None:
     """Release a deployment or an array if what it waits for has ended. Large results take a while."""
-    waiter_follow(key, awaited, gather)
+    advance_waiting_work(key, awaited, gather)
 
 
 @shared_task
@@ -82,8 +82,8 @@ def follow(key: str) -> None:
 def arrays() -> None:
     """Feed every running array: a pause may be over, a machine lost, or a wake-up missing. Look at chains, too."""
     for key in Array.objects.filter(state=ArrayState.RUNNING).values_list("pk", flat=True):
-        send_once(FEED, key, queue="orchestrator")
-    for key in waiters_due():
+        send_once(FEED_TASK, key, queue="orchestrator")
+    for key in list_due_waiters():
         send_once(FOLLOW, key, queue=NETWORK_QUEUE)
 
 
@@ -92,29 +92,29 @@ def arrays() -> None:
 @alone
 def hook(hook_id: int) -> None:
     """Apply the deployment of a hook once for all calls that wait."""
-    hook_apply(hook_id)
+    process_hook_calls(hook_id)
 
 
 @shared_task
 @alone
 def hooks() -> None:
     """Send the hooks whose calls have waited for an update, for their next try, or for a lost message."""
-    for key in hooks_due(timezone.now()):
-        send_once(APPLY, key, queue=NETWORK_QUEUE)
+    for key in list_due_hooks(timezone.now()):
+        send_once(APPLY_TASK, key, queue=NETWORK_QUEUE)
 
 
 @shared_task
 @alone
 def schedules() -> None:
     """Wake a worker for each schedule that is due."""
-    schedules_sweep(timezone.now())
+    wake_due_schedules(timezone.now())
 
 
 @shared_task
 @ASKS()
 def schedule_step(schedule_id: str) -> None:
     """Store and start the due runs of a schedule. The price of a run may need the bids of other sites."""
-    schedule_advance(schedule_id, timezone.now())
+    advance_schedule(schedule_id, timezone.now())
 
 
 @shared_task
@@ -122,11 +122,11 @@ def schedule_step(schedule_id: str) -> None:
 def demand() -> None:
     """Let copies follow their load, and put idle deployments to sleep. Those that sleep cost no query."""
     now = timezone.now()
-    awake = list(Deployment.objects.filter(launched(), on_demand=True, desired=Desired.RUN))
-    activities = activities_of(awake, now)
-    for deployment in idle_among(awake, activities, now):
+    awake = list(Deployment.objects.filter(build_launched_filter(), on_demand=True, desired=Desired.RUN))
+    activities = load_instance_activities(awake, now)
+    for deployment in refresh_and_list_idle(awake, activities, now):
         with guarded("putting to sleep", deployment.pk):
             sleep_if_due(deployment, now)
     for deployment in awake:
         with guarded("scaling", deployment.pk):
-            copies_follow(deployment, activities, now)
+            autoscale_deployment(deployment, activities, now)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from celery import shared_task
 from django.utils import timezone
 
-from deployments.removal import take_away as rows_take_away
+from deployments.operations.cleanup.removal import purge_deleted_deployments
 from node.workers.rules import is_on_worker_node
 from workers.runtime.alone import alone, leftovers_remove
 from workers.streams.log.retention import folder_remove, sweep
@@ -15,7 +15,7 @@ from workers.streams.log.retention import folder_remove, sweep
 @alone
 def take_away() -> None:
     """Delete the rows and then the files of deleted deployments."""
-    rows_take_away(folder_remove)
+    purge_deleted_deployments(folder_remove)
 
 
 @shared_task
@@ -26,6 +26,6 @@ def kept() -> None:
     Only the host node deletes rows. Each node finds the files of deleted deployments itself.
     """
     if not is_on_worker_node():
-        rows_take_away(folder_remove)
+        purge_deleted_deployments(folder_remove)
     sweep(timezone.now())
     leftovers_remove()

@@ -10,18 +10,18 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.rules.did import decode_did_key
 from capabilities.rules.refusal import Refusal
-from deployments.engine import due
+from deployments.engine import sweeps
 from deployments.engine.advance import deployment_advance
 from deployments.models import BidRequest, Deployment, Part
+from deployments.monitoring.tracing import trace_deployment_task
 from deployments.placement.bids.services import rounds
 from deployments.placement.queue.services import queue
-from deployments.placement.services.edges import edges_measure
+from deployments.placement.services.edges import measure_round_edges
 from deployments.remote.messages import BidsMessage
-from deployments.remote.services import conversation, jobs, parts, received_requests, wanted
-from deployments.remote.services.grants import ensemble_grant
-from deployments.remote.services.received_requests import SEND_BIDS
-from deployments.services.timeline import REPORT
-from deployments.tracing import follows
+from deployments.remote.services import jobs, part_requests, part_responses, parts, received_requests
+from deployments.remote.services.grants import grant_ensemble_access
+from deployments.remote.services.received_requests import SEND_BIDS_TASK
+from deployments.services.timeline import REPORT_TASK
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import connections
@@ -47,28 +47,28 @@ REPORTS = Lane("reports", NUMBERS.reports_at_once, urgent=True)
 @shared_task(name=rounds.COLLECT)
 @ROUNDS(holder_in(BidRequest, "deployment__owner_id"))
 @alone
-@follows(BidRequest)
+@trace_deployment_task(BidRequest)
 def collect(request_id: int) -> None:
     """Ask all sites of a bidding round for bids at once, and close the round when every reachable site has answered."""
-    request = rounds.round_begin(request_id, timezone.now())
+    request = rounds.start_round_window(request_id, timezone.now())
     if request is None:
         return
     peers = list(Peer.objects.filter(did__in=request.asked))
     try:
         bids_ask(request, peers)
-        edges_measure(request)
+        measure_round_edges(request)
     except Interrupted:
-        rounds.round_let_go(request)
+        rounds.release_round(request)
         raise
-    rounds.round_close(request, timezone.now())
+    rounds.close_round(request, timezone.now())
     deployment_advance(str(request.deployment_id))
 
 
-@shared_task(name=SEND_BIDS)
+@shared_task(name=SEND_BIDS_TASK)
 @ASKS(lambda did, *_: (did,))
 def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
     """Send this site's bids to the site that asked by gossip, because gossip has no answers."""
-    bids = received_requests.answered(did, ensemble_id, nonce)
+    bids = received_requests.find_stored_bids(did, ensemble_id, nonce)
     if not bids:
         return
     try:
@@ -84,35 +84,35 @@ def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
         logger.info("the bids for %s of %s were not delivered: %s", ensemble_id[:8], did, refusal.detail)
 
 
-@shared_task(name=parts.STEP)
+@shared_task(name=parts.STEP_TASK)
 @PARTS(holder_in(Part, "site"))
-@follows(Part)
+@trace_deployment_task(Part)
 def step(part_id: int) -> None:
     """Send the due messages to a part's site until there are no more, or the site does not answer."""
-    while part := conversation.part_claim(part_id, timezone.now()):
+    while part := part_responses.claim_part(part_id, timezone.now()):
         try:
             answered = _send(part)
         finally:
             part.release()
         if answered is not None:
             deployment_advance(part.deployment_id)
-        if not answered and not conversation.part_moved_on(part):
+        if not answered and not part_responses.has_newer_generation(part):
             return
 
 
 def _send(part: Part) -> bool | None:
     """Send the next message. Return whether the site accepted it, or None when there was none to send."""
-    message = wanted.message_due(part, timezone.now())
+    message = part_requests.find_due_part_message(part, timezone.now())
     if message is None:
         return None
     peer = Peer.objects.filter(did=part.site).first()
     try:
         if peer is None:
             raise Unreachable("address", f"this site no longer knows {part.site}")
-        if part.state not in conversation.ENDING:
+        if part.state not in part_responses.ENDING:
             # Grant this first, because the site reports as soon as it has committed. The grant may also have expired
             # during a long interruption.
-            ensemble_grant(part.site, part.deployment_id)
+            grant_ensemble_access(part.site, part.deployment_id)
         if message.commits:
             # A volume that its owner has deleted must not come back with its files.
             for volume in to_delete(peer):
@@ -126,17 +126,17 @@ def _send(part: Part) -> bool | None:
             timeout_s=NUMBERS.part_ask_timeout_s,
             rounds=1,
         )
-        conversation.part_answered(part, message, answer.payload, timezone.now())
+        part_responses.record_part_response(part, message, answer.payload, timezone.now())
     except Unreachable as fault:
-        conversation.part_unreached(part, message, fault.detail, timezone.now())
+        part_responses.record_part_unreachable(part, message, fault.detail, timezone.now())
         return False
     except Refusal as refusal:
-        conversation.part_refused(part, message, refusal, timezone.now())
+        part_responses.record_part_refusal(part, message, refusal, timezone.now())
         return False
     return True
 
 
-@shared_task(name=REPORT)
+@shared_task(name=REPORT_TASK)
 @REPORTS(holder_in(Deployment, "site"))
 @alone
 def report(deployment_id: str) -> None:
@@ -150,12 +150,16 @@ def report(deployment_id: str) -> None:
 def sweep() -> None:
     """Do what a lost wake-up has left undone: open bidding rounds, due messages to parts, and due reports of jobs."""
     now = timezone.now()
-    for request_id in rounds.rounds_uncollected(now):
+    for request_id in rounds.list_uncollected_rounds(now):
         send_once(collect.name, request_id, queue=NETWORK_QUEUE)
-    for key in parts.parts_due(now):
+    for key in parts.list_due_parts(now):
         send_once(step.name, key, queue=NETWORK_QUEUE)
-    for deployment_id in (*due.jobs_left_alone(now), *due.with_silent_sites(now), *queue.ask_again(now)):
+    for deployment_id in (
+        *sweeps.list_expired_jobs(now),
+        *sweeps.list_silent_site_deployments(now),
+        *queue.list_due_for_rebid(now),
+    ):
         with guarded("advancing", deployment_id):
             deployment_advance(deployment_id)
-    for job in jobs.jobs_due(now):
+    for job in jobs.list_jobs_due_to_report(now):
         send_once(report.name, job, queue=NETWORK_QUEUE)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from celery import shared_task
 
-from deployments.lifecycle.allocation.selectors import holder_of
+from deployments.lifecycle.allocation.selectors import load_supply_holder
 from deployments.models import Allocation
 from node.storage.services import TEND
 from workers.remote.results import FETCH_STORED
@@ -26,7 +26,7 @@ def tend() -> None:
 
 
 @shared_task(name=FETCH_STORED)
-@FETCHING(holder_of)
+@FETCHING(load_supply_holder)
 @alone
 def fetch_results(allocation_id: str) -> None:
     """Bring results into the home that are too large for a request to wait for."""

@@ -11,11 +11,11 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.selectors import holder_of
+from deployments.lifecycle.allocation.selectors import load_supply_holder
 from deployments.lifecycle.allocation.services.checkpoints import list_due_checkpoints, store_checkpoint
 from deployments.models import Allocation
-from deployments.remote.services.received_reports import KEEP_LOG
-from deployments.services.series import series_wake
+from deployments.remote.services.received_reports import KEEP_LOG_TASK
+from deployments.services.series import wake_array
 from node.storage.selectors import find_current_storage, is_storage_in_use
 from node.storage.services import TEND
 from node.wake import NETWORK_QUEUE
@@ -35,8 +35,8 @@ KEEPING = Lane("logs from elsewhere", NUMBERS.remote_logs_at_once)
 COPYING = Lane("results from elsewhere", NUMBERS.remote_logs_at_once)
 
 
-@shared_task(name=KEEP_LOG)
-@KEEPING(holder_of)
+@shared_task(name=KEEP_LOG_TASK)
+@KEEPING(load_supply_holder)
 def keep_log(allocation_id: str) -> None:
     """Store the log of an allocation that has ended on another site."""
     send_once(KEEP_RESULTS, allocation_id, queue=NETWORK_QUEUE)
@@ -46,7 +46,7 @@ def keep_log(allocation_id: str) -> None:
 
 
 @shared_task(name=KEEP_RESULTS)
-@COPYING(holder_of)
+@COPYING(load_supply_holder)
 def keep_results(allocation_id: str) -> None:
     """Store the results of an allocation that has ended on another node or site, and fill the site's storage."""
     remote_results.fetch_if_due(allocation_id)
@@ -80,7 +80,7 @@ def _store(allocation_id: str) -> None:
 def _tell_array(allocation_id: str) -> None:
     """Wake the array that waits for the log and the results of this allocation, if any does."""
     for series in Allocation.objects.filter(pk=allocation_id).values_list("deployment__series", flat=True):
-        series_wake(series)
+        wake_array(series)
 
 
 @shared_task
@@ -89,7 +89,7 @@ def logs() -> None:
     """Store the logs and results whose wake-up was lost, or that were unavailable when the allocation ended."""
     now = timezone.now()
     for key in remote_logs.due(now):
-        send_once(KEEP_LOG, key, queue=NETWORK_QUEUE)
+        send_once(KEEP_LOG_TASK, key, queue=NETWORK_QUEUE)
     for key in (*remote_results.due(now), *list_due_checkpoints().values_list("pk", flat=True)):
         send_once(KEEP_RESULTS, key, queue=NETWORK_QUEUE)
     if is_storage_in_use():

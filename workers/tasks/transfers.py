@@ -10,8 +10,8 @@ from deployments.models import Transfer, VolumeBackup
 from deployments.rules.states import TransferState
 from deployments.storage.backup.services import SAVE
 from deployments.storage.dataset.services import TEND
-from deployments.storage.recovery.services import recoveries_tidy
-from deployments.storage.transfer.progress import transfers_due
+from deployments.storage.recovery.services import discard_orphaned_recoveries
+from deployments.storage.transfer.progress import collect_due_transfers
 from deployments.storage.transfer.services import COPY, FINISH
 from node.wake import NETWORK_QUEUE
 from workers.runtime.alone import alone
@@ -48,8 +48,8 @@ def finish(transfer_id: int) -> None:
 @alone
 def sweep() -> None:
     """Send the task of each transfer that is due, and of the datasets that need work."""
-    recoveries_tidy()
-    for transfer in transfers_due(timezone.now()):
+    discard_orphaned_recoveries()
+    for transfer in collect_due_transfers(timezone.now()):
         task = FINISH if transfer.state == TransferState.FINISHING else COPY
         send_once(task, transfer.pk, queue=NETWORK_QUEUE)
     for owner_id in owners_due():

@@ -18,7 +18,7 @@ from websockets.sync import client as blocking
 from websockets.typing import Origin
 
 from capabilities.rules.refusal import Refusal
-from deployments.outside import Unopened
+from deployments.access.worker_interfaces import OpenFailedError
 from node.peers.rules.addresses import PIN_MARK, validate_site_url
 from node.peers.rules.multiaddr import is_multiaddr
 from workers.p2p.control import SOCKET, Control
@@ -116,16 +116,16 @@ class SiteSocket:
             yield
         except (Refusal, InvalidHandshake, InvalidURI, OSError) as fault:
             if isinstance(fault, InvalidStatus) and fault.response.status_code in (401, 403):
-                raise Unopened("ticket_spent", f"{told} does not accept the ticket") from None
+                raise OpenFailedError("ticket_spent", f"{told} does not accept the ticket") from None
             _failed_at[place] = time.monotonic()
             self._failures.append(f"no connection to {told}: {fault}")
         else:
             _failed_at.pop(place, None)
 
-    def _unreachable(self) -> Unopened:
+    def _unreachable(self) -> OpenFailedError:
         advice = (
             []
             if all(map(is_multiaddr, self._places))
             else ["a proxy in between must pass WebSockets below /ws/"]
         )
-        return Unopened("unreachable", "; ".join([*self._failures, *advice]))
+        return OpenFailedError("unreachable", "; ".join([*self._failures, *advice]))

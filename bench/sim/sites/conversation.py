@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any
 from bench.sim.sites.provider import EXPIRED, NOT_FOUND, NOT_KEPT, Heard, Report, Request, accept
 from bench.sim.sites.world import BEGIN, Alarm, Site, seconds
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.subjects import Instance, Part
-from deployments.remote.rules.believing import Known, believed
-from deployments.remote.rules.leases import Lease, Leased
-from deployments.remote.rules.parts import state_when_confirmed
-from deployments.remote.rules.reports import InstanceReport, Observed
-from deployments.remote.rules.wishes import wish_sent
+from deployments.engine.subjects import Instance, PartFacts
+from deployments.remote.rules.desired_state import choose_desired_to_send
+from deployments.remote.rules.leases import LeasedInstance, PartLease
+from deployments.remote.rules.parts import derive_confirmed_part_state
+from deployments.remote.rules.report_interpretation import StoredInstance, interpret_instance_report
+from deployments.remote.rules.reports import ObservedState, RemoteInstanceReport
 from deployments.rules.failures import Cause
 from deployments.rules.states import TERMINAL, UNWANTED, WANTED, AllocationStatus, Desired, PartState
 
@@ -38,7 +38,7 @@ class Conversation:
         self._next_at = 0.0
 
     @property
-    def part(self) -> Part:
+    def part(self) -> PartFacts:
         """The facts of the part."""
         return self.deployment.rows.parts[self.site.name]
 
@@ -62,10 +62,10 @@ class Conversation:
     def _instances(self) -> list[Instance]:
         return [one for one in self.deployment.rows.instances if one.site == self.site.name]
 
-    def _lease(self) -> Lease:
+    def _lease(self) -> PartLease:
         live = (one for one in self._instances() if one.live and one.leased)
-        leased = [Leased(one.redeploy, one.desired in STARTED) for one in live]
-        return Lease(leased, self.site.whole, self.part.heard_at, NUMBERS.job_lease_s)
+        leased = [LeasedInstance(one.redeploy, one.desired in STARTED) for one in live]
+        return PartLease(leased, self.site.whole, self.part.heard_at, NUMBERS.job_lease_s)
 
     def _tell(self) -> None:
         part, home = self.part, self.deployment.site
@@ -78,12 +78,12 @@ class Conversation:
             return
         lease, now = self._lease(), self._world.now
         lease_s: float | None
-        if part.state in ENDING or (behind and not lease.given_up(now)):
+        if part.state in ENDING or (behind and not lease.is_given_up(now)):
             wishes, lease_s = self._wishes(), lease.seconds
         elif part.state in (PartState.WANTED, PartState.ALLOCATING):
             return
         else:
-            wishes, lease_s = None, lease.asked(now)
+            wishes, lease_s = None, lease.compute_poll_lease_s(now)
         nodes = {one.node for one in wishes or ()}
         asked = Request(
             deployment=self.deployment.rows.id,
@@ -105,7 +105,7 @@ class Conversation:
     def _wishes(self) -> tuple[Instance, ...]:
         wishes = []
         for one in (one for one in self._instances() if not one.retired):
-            desired = wish_sent(one.desired, one.status)
+            desired = choose_desired_to_send(one.desired, one.status)
             if self.site.whole and desired is Desired.STANDBY:
                 desired = Desired.HOLD
             if not self.site.whole or one.round == self.epoch:
@@ -118,7 +118,7 @@ class Conversation:
         held = {one.key for one in asked.wishes or () if one.desired is Desired.HOLD}
         if isinstance(answer, Report):
             if self.site.whole and asked.wishes is not None:
-                reached = state_when_confirmed(state) if self.part.state is state else self.part.state
+                reached = derive_confirmed_part_state(state) if self.part.state is state else self.part.state
                 self.store(observed_generation=asked.generation, state=reached)
                 self.deployment.wake()
             self._take(answer)
@@ -175,7 +175,9 @@ class Conversation:
             self._sequence, part = report.sequence, self.part
             if report.generation not in (None, part.observed_generation):
                 state = (
-                    state_when_confirmed(part.state) if report.generation == part.generation else part.state
+                    derive_confirmed_part_state(part.state)
+                    if report.generation == part.generation
+                    else part.state
                 )
                 self.store(observed_generation=report.generation, state=state)
                 self.deployment.wake()
@@ -185,7 +187,7 @@ class Conversation:
         self.store(heard_at=now, lost_at=None, tries=0)
         if part.lost_at is not None:
             self.deployment.wake()
-        self._later(0 if waits else seconds(self._lease().asked_next(now)) - self._world.loop.now)
+        self._later(0 if waits else seconds(self._lease().compute_next_poll_at(now)) - self._world.loop.now)
 
     def _take_instances(self, report: Report) -> None:
         there = {one.key: one for one in report.instances}
@@ -201,21 +203,21 @@ class Conversation:
         columns = ("status", "cause", "attempt", "begun", "prepared", "health", "up_at", "early_ends")
         if all(getattr(row, name) == getattr(one, name) for name in columns):
             return
-        known = Known(
+        known = StoredInstance(
             desired=row.desired,
             desired_attempt=row.desired_attempt,
-            confirmed=self.deployment.rows.confirmed(row),
+            confirmed=self.deployment.rows.is_confirmed(row),
             status=row.status,
             attempt=row.attempt,
             reason=row.cause,
             up_at=row.up_at,
             can_pause=row.can_pause and not row.leased,
         )
-        reported = InstanceReport(
+        reported = RemoteInstanceReport(
             name=one.name,
             node=one.node,
             round=None if self.site.whole else one.round,
-            observed=Observed(
+            observed=ObservedState(
                 status=one.status,
                 reason=one.cause,
                 attempt=one.attempt,
@@ -229,7 +231,7 @@ class Conversation:
             paused=one.paused,
             interruption=one.interruption,
         )
-        if (new := believed(known, reported, report.job, self._world.now)) is not None:
+        if (new := interpret_instance_report(known, reported, report.job, self._world.now)) is not None:
             self.deployment.change(
                 row.key,
                 status=AllocationStatus(new.status),

@@ -10,13 +10,13 @@ from typing import Any
 from bench.sim.sites.worker import Worker
 from bench.sim.sites.world import Alarm, Site, World
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.effects import after
-from deployments.engine.facts import Bidding, Facts, Waiting
-from deployments.engine.plan import Action, Plan, WriteOff
+from deployments.engine.effects import predict_facts_after
+from deployments.engine.facts import BiddingState, DeploymentFacts, RoundPending
+from deployments.engine.plan import Action, StepPlan, WriteOff
 from deployments.engine.reconcile import STEPS_MAX, reconcile
-from deployments.engine.rules.standby import lacking
+from deployments.engine.rules.standby import count_missing_standbys
 from deployments.engine.subjects import Instance, Predecessor
-from deployments.rules.failures import ENDED_THERE, Cause
+from deployments.rules.failures import ENDED_BY_PROVIDER, Cause
 from deployments.rules.states import Desired, Status
 
 WAKE_S = 0.05
@@ -25,7 +25,7 @@ WAKE_S = 0.05
 class Deployment:
     """What an orchestrator and a provider have in common. `rows` also has the instances that were replaced."""
 
-    def __init__(self, world: World, site: Site, rows: Facts) -> None:
+    def __init__(self, world: World, site: Site, rows: DeploymentFacts) -> None:
         self.world, self.site, self.rows = world, site, rows
         self.predecessors: list[Deployment] = []
         self.worker = Worker(self)
@@ -63,7 +63,7 @@ class Deployment:
 
     def do(self, action: Action) -> None:
         """Write what an action writes, for somebody other than the engine."""
-        self.rows = after(self.rows, action, self.world.now)
+        self.rows = predict_facts_after(self.rows, action, self.world.now)
         self.wake()
 
     def write_off(self, instances: Iterable[Instance], cause: Cause) -> None:
@@ -90,7 +90,7 @@ class Deployment:
         """Go on after a start of the site, which has lost all that was under way."""
         self.advance()
 
-    def observe(self, bidding: Bidding = None) -> Facts:
+    def observe(self, bidding: BiddingState = None) -> DeploymentFacts:
         """Return the facts, as `deployments.engine.observe` reads them."""
         rows, nodes = self.rows, self.world.nodes
         return replace(
@@ -101,7 +101,7 @@ class Deployment:
                 if one.current or one.live or not one.retired
             ),
             predecessors=tuple(one.as_predecessor() for one in self.predecessors if not one.rows.ended),
-            setbacks=len({one.round for one in rows.instances if one.cause in ENDED_THERE}),
+            setbacks=len({one.round for one in rows.instances if one.cause in ENDED_BY_PROVIDER}),
             bidding=bidding,
             job=rows.job
             and replace(rows.job, downtime_s=self.site.measure_downtime_s(rows.job.confirmed_at)),
@@ -111,8 +111,8 @@ class Deployment:
         """Return what a successor knows of it."""
         return Predecessor(id=self.rows.id, name=self.rows.id, stopping=self.rows.desired is Desired.STOP)
 
-    def advance(self, bidding: Bidding = None) -> None:
-        """Take all steps that are possible now. With `Waiting`, another step has to ask for bids."""
+    def advance(self, bidding: BiddingState = None) -> None:
+        """Take all steps that are possible now. With `RoundPending`, another step has to ask for bids."""
         self._unreconciled = False
         if bidding is not None:
             self.wake()
@@ -126,12 +126,12 @@ class Deployment:
             shown = {one.key for one in plan.facts.instances}
             replaced = tuple(one for one in self.rows.instances if one.key not in shown)
             self.rows = replace(plan.expected, instances=replaced + plan.expected.instances, bidding=None)
-            bidding = self.apply(plan) or (bidding if bidding == Waiting() else None)
+            bidding = self.apply(plan) or (bidding if bidding == RoundPending() else None)
         self.worker.wake()
         self.advanced()
         self._sweep()
 
-    def apply(self, plan: Plan) -> Bidding:
+    def apply(self, plan: StepPlan) -> BiddingState:
         """Do what a plan asks beyond the facts that it expects; return what has come of its bids."""
         raise NotImplementedError
 
@@ -144,12 +144,12 @@ class Deployment:
         raise NotImplementedError
 
     def _due_at(self) -> float:
-        """Return when the sweeps begin to find it, as `deployments.engine.due` does."""
+        """Return when the sweeps begin to find it, as `deployments.engine.sweeps` does."""
         if self.rows.ended:
             return math.inf
         calm = self.rows.status is Status.RUNNING and not any(node.lost_at for node in self.site.nodes)
         calm = calm and not any(one.notice for one in self.rows.instances)
-        calm = calm and not (lacking(self.rows) or any(one.live for one in self.rows.spares))
+        calm = calm and not (count_missing_standbys(self.rows) or any(one.live for one in self.rows.spares))
         return self.calm_until() if calm else 0.0
 
     def _sweep(self) -> None:

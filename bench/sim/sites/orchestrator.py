@@ -15,28 +15,28 @@ from bench.sim.sites.volume import Volume
 from bench.sim.sites.world import Node, Site, World, seconds
 from capabilities.config.numbers import NUMBERS
 from deployments.engine import facts
-from deployments.engine.effects import with_wish
-from deployments.engine.facts import Bidding, Facts, Open, Unplaced, Waiting
+from deployments.engine.effects import apply_desired_to_part
+from deployments.engine.facts import BiddingState, DeploymentFacts, RoundFailed, RoundOpen, RoundPending
 from deployments.engine.plan import (
     Action,
-    AskForBids,
-    BeginMove,
     Commit,
-    Conclude,
-    CopyRest,
     CopyVolumes,
-    GoBack,
-    Plan,
+    FinishUpdate,
+    FinishVolumeCopy,
+    RequestBids,
     Retire,
+    RollBack,
     RunBeside,
+    StartMove,
+    StepPlan,
     Stop,
     StopPredecessors,
     SwitchOver,
 )
-from deployments.engine.subjects import Instance, Move, Part, Predecessor, Update
-from deployments.remote.rules.leases import SILENT
+from deployments.engine.subjects import Instance, MoveFacts, PartFacts, Predecessor, UpdateFacts
+from deployments.remote.rules.leases import LOST_TIMEOUT
 from deployments.rules.states import AllocationStatus, Desired, PartState, UpdateState
-from deployments.rules.versions import Wanted
+from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import COMPLETED
 
 DEADLINE = timedelta(seconds=NUMBERS.deployment_deadline_s)
@@ -50,11 +50,13 @@ class Orchestrated(Deployment):
         world: World,
         site: Site,
         key: str,
-        version: Mapping[str, Wanted],
+        version: Mapping[str, DesiredAllocation],
         replaces: Sequence[Deployment] = (),
     ) -> None:
         now = world.now
-        rows = Facts(id=key, version=version, changed_at=now, begun_at=now, deadline_at=now + DEADLINE)
+        rows = DeploymentFacts(
+            id=key, version=version, changed_at=now, begun_at=now, deadline_at=now + DEADLINE
+        )
         super().__init__(world, site, rows)
         self.predecessors = list(replaces)
         self.conversations: dict[str, Conversation] = {}
@@ -68,16 +70,16 @@ class Orchestrated(Deployment):
     def stop_allocation(self, one: Instance) -> None:
         """Wish what `./dms stop` of an allocation does."""
         self.do(Stop("somebody asks for it", (one,)))
-        self.advance(Waiting())
+        self.advance(RoundPending())
 
     def start_allocation(self, one: Instance) -> None:
         """Wish the next attempt of an allocation, which runs or has ended."""
         self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
         if one.live and one.site:
             self.do(SwitchOver("somebody asks for it", (one,)))  # this tells its site
-        self.advance(Waiting())
+        self.advance(RoundPending())
 
-    def change_to(self, version: Mapping[str, Wanted], *, canary: int = 0) -> None:
+    def change_to(self, version: Mapping[str, DesiredAllocation], *, canary: int = 0) -> None:
         """Want another version, as `deployments.engine.update.changes` does."""
         rows = self.rows
         previous, since = rows.version, rows.round
@@ -91,7 +93,7 @@ class Orchestrated(Deployment):
             patience_s, now = DEADLINE.total_seconds(), self.world.now
             times: dict[str, Any] = {"patience_s": patience_s, "changed_at": now}
             self.store(
-                update=Update(
+                update=UpdateFacts(
                     number=2,
                     previous=1,
                     other=previous,
@@ -103,7 +105,7 @@ class Orchestrated(Deployment):
         if rows.ended:
             self.start(changed=True)
         else:
-            self.advance(Waiting())
+            self.advance(RoundPending())
 
     def move_to(self, target: Node | None) -> None:
         """Move all that runs elsewhere to a node, or everything to any other."""
@@ -117,27 +119,27 @@ class Orchestrated(Deployment):
             one.node for one in rows.current.values() if one.active and one.status is AllocationStatus.PENDING
         )
         if home and origin and home.id != origin.id and self.volume.node in starting:
-            return  # as `deployments.lifecycle.move.services.route_of`, which refuses this
+            return  # as `deployments.operations.move.services.plan_move`, which refuses this
         if origins:
-            self.do(BeginMove("somebody asks for it", origins))
+            self.do(StartMove("somebody asks for it", origins))
             assert self.rows.update is not None
-            self.store(update=replace(self.rows.update, move=Move(origins=origins), changed_at=now))
+            self.store(update=replace(self.rows.update, move=MoveFacts(origins=origins), changed_at=now))
             self._closes_at, self.target = None, target
-            self.advance(Waiting())
+            self.advance(RoundPending())
 
     def promote(self) -> None:
         """Let the update go on beyond its canaries."""
         assert self.rows.update is not None
         going_on = replace(self.rows.update, canary=0, state=UpdateState.ROLLING, changed_at=self.world.now)
         self.store(update=going_on)
-        self.advance(Waiting())
+        self.advance(RoundPending())
 
     def cancel(self) -> None:
         """Go back to the version before the update."""
         self._closes_at = None
         self.volume.go_back()
-        self.do(GoBack("somebody asks for it", UpdateState.CANCELLING))
-        self.advance(Waiting())
+        self.do(RollBack("somebody asks for it", UpdateState.CANCELLING))
+        self.advance(RoundPending())
 
     def start(self, chosen: Sequence[Instance] = (), *, changed: bool = False) -> None:
         """Start an ended deployment again, or only the `chosen` allocations. `changed`: it has a new version."""
@@ -152,11 +154,11 @@ class Orchestrated(Deployment):
             self.change(instance.key, interruption=None)
         for one in (one for one in starting if not one.retired):
             self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
-        self.advance(Waiting())
+        self.advance(RoundPending())
 
-    def observe(self, bidding: Bidding = None) -> Facts:
+    def observe(self, bidding: BiddingState = None) -> DeploymentFacts:
         """Return the facts, with the open round, the notices that have reached this site, and the copies of a move."""
-        facts = super().observe(bidding or (None if self._closes_at is None else Open()))
+        facts = super().observe(bidding or (None if self._closes_at is None else RoundOpen()))
         told = {node.id for node in self.world.nodes.values() if node.notice and node.site.reachable}
         if told or any(one.notice for one in facts.instances):
             noticed = (
@@ -170,9 +172,9 @@ class Orchestrated(Deployment):
         whole = any(part.whole and part.state is not PartState.ENDED for part in self.rows.parts.values())
         return replace(super().as_predecessor(), whole=whole)
 
-    def apply(self, plan: Plan) -> Bidding:
+    def apply(self, plan: StepPlan) -> BiddingState:
         """Stop predecessors, ask for bids, and commit."""
-        bidding: Bidding = None
+        bidding: BiddingState = None
         if plan.facts.queued and not plan.expected.queued:  # the time in the queue does not count
             self.store(deadline_at=self.world.now + DEADLINE)
         for action in plan.actions:
@@ -181,15 +183,15 @@ class Orchestrated(Deployment):
                 for old in (one for one in self.predecessors if not one.rows.ended):
                     old.stop()
                     old.do(Retire("it is replaced", old.rows.instances))
-            elif isinstance(action, GoBack | BeginMove):
+            elif isinstance(action, RollBack | StartMove):
                 self._closes_at = self.target = None  # the bids are for another version or place
-            elif isinstance(action, AskForBids):
+            elif isinstance(action, RequestBids):
                 bidding = self._ask(action, plan.facts.sought)
             elif isinstance(action, Commit):
                 bidding = self._commit(action)
         return bidding
 
-    def _follow_move(self, plan: Plan, action: Action) -> None:
+    def _follow_move(self, plan: StepPlan, action: Action) -> None:
         update = plan.facts.update
         if isinstance(action, SwitchOver | RunBeside):
             self.volume.ran |= action.keys
@@ -197,11 +199,11 @@ class Orchestrated(Deployment):
             return
         elif isinstance(action, CopyVolumes):
             self.volume.copy(update)
-        elif isinstance(action, CopyRest):
+        elif isinstance(action, FinishVolumeCopy):
             self.volume.copy_rest()
-        elif isinstance(action, GoBack):
+        elif isinstance(action, RollBack):
             self.volume.go_back()
-        elif isinstance(action, Conclude):
+        elif isinstance(action, FinishUpdate):
             self.volume.clear_up(update, action.state)
             self.store(moved_at=self.world.now)
 
@@ -219,9 +221,9 @@ class Orchestrated(Deployment):
     def calm_until(self) -> float:
         """Return when the first site with instances may count as lost."""
         heard = (self.rows.parts[one.site].heard_at for one in self.rows.live if one.site)
-        return min((seconds(at + SILENT) for at in heard), default=math.inf)
+        return min((seconds(at + LOST_TIMEOUT) for at in heard), default=math.inf)
 
-    def _ask(self, action: AskForBids, sought: str) -> Bidding:
+    def _ask(self, action: RequestBids, sought: str) -> BiddingState:
         loop = self.world.loop
         if self._closes_at is None or action.standby != sought:
             self.store(round=self.rows.round + 1, asked_at=self.world.now, sought=action.standby)
@@ -232,11 +234,13 @@ class Orchestrated(Deployment):
             self._closes_at = loop.now + takes_s
             loop.at(self._closes_at, self.wake)
         if self._closes_at > loop.now:
-            return Waiting()
+            return RoundPending()
         self._closes_at = None
         if not self._winners:
-            return Unplaced(self.rows.nodes_of(action.names), (), may_wait=self.rows.queue_wanted)
-        return facts.Won({name: node.seen_by(self.site) for name, node in self._winners.items()})
+            return RoundFailed(
+                self.rows.list_ensemble_nodes(action.names), (), may_wait=self.rows.queue_wanted
+            )
+        return facts.RoundWon({name: node.seen_by(self.site) for name, node in self._winners.items()})
 
     def _refusers(self) -> set[str]:
         lately = self.world.loop.now - NUMBERS.part_refused_s
@@ -254,14 +258,14 @@ class Orchestrated(Deployment):
             name for name, one in self.world.sites.items() if one.whole
         }
 
-    def _commit(self, action: Commit) -> Bidding:
+    def _commit(self, action: Commit) -> BiddingState:
         if paused := [self.rows.returning[name] for name in action.names if name in self.rows.returning]:
             for instance in paused:
                 self.change(instance.key, desired=Desired.RUN, desired_attempt=instance.attempt + 1)
             return None
         new = [self._instance(name, action) for name in action.names]
         if not keeps_bids(self.world, self.rows.id, [one for one in new if not one.site]):
-            return facts.Uncommitted("its node has no room", ())
+            return facts.CommitRefused("its node has no room", ())
         generations = {name: self._open(name) for name in dict.fromkeys(one.site for one in new) if name}
         self.add(replace(one, generation=generations.get(one.site, 0)) for one in new)
         return None
@@ -293,10 +297,10 @@ class Orchestrated(Deployment):
     def _open(self, name: str) -> int:
         """Ask a site to commit; return the generation of its part."""
         site, now = self.world.sites[name], self.world.now
-        part = self.rows.parts.get(name) or Part(
+        part = self.rows.parts.get(name) or PartFacts(
             site=name, name=name, whole=site.whole, heard_at=now, offline_limit_s=site.offline_limit_s
         )
-        self.store(parts={**self.rows.parts, name: with_wish(part, Desired.HOLD, now)})
+        self.store(parts={**self.rows.parts, name: apply_desired_to_part(part, Desired.HOLD, now)})
         if name not in self.conversations:
             self.conversations[name] = Conversation(self, site)
         if site.whole:

@@ -15,16 +15,20 @@ from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.world import Alarm, Site, World, seconds
 from capabilities.config.numbers import NUMBERS
 from deployments.engine import subjects
-from deployments.engine.facts import Facts
-from deployments.engine.plan import Fail, Plan, Prepare, Retire, RunBeside, Stop, SwitchOver
+from deployments.engine.facts import DeploymentFacts
+from deployments.engine.plan import Fail, Prepare, Retire, RunBeside, StepPlan, Stop, SwitchOver
 from deployments.engine.rules.phases import BESIDE
 from deployments.engine.subjects import Instance
-from deployments.remote.rules.believing import JobReport
+from deployments.remote.rules.desired_state import (
+    DESIRED_ORDER,
+    merge_received_desired,
+    needs_another_attempt,
+)
 from deployments.remote.rules.offline import resolve_offline_limit_s
-from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
+from deployments.remote.rules.report_interpretation import JobReport
 from deployments.rules.failures import Cause
 from deployments.rules.states import TERMINAL, WANTED, AllocationStatus, Desired, Status
-from deployments.rules.versions import Wanted
+from deployments.rules.versions import DesiredAllocation
 
 ACTIONS = {Desired.STANDBY: Prepare, Desired.RUN: RunBeside, Desired.STOP: Stop, Desired.RETIRE: Retire}
 # Refusals.
@@ -39,7 +43,7 @@ class Request:
     epoch: int
     generation: int
     wishes: tuple[Instance, ...] | None
-    version: Mapping[str, Wanted]
+    version: Mapping[str, DesiredAllocation]
     predecessors: tuple[str, ...]
     lease_s: float | None
 
@@ -70,9 +74,11 @@ class Job(Deployment):
         self, world: World, site: Site, key: str, home: Site, hear: Callable[[Report], Heard]
     ) -> None:
         now = world.now
-        job = subjects.Job(whole=site.whole, confirmed_at=now, offline_limit_s=site.offline_limit_s)
+        job = subjects.JobFacts(whole=site.whole, confirmed_at=now, offline_limit_s=site.offline_limit_s)
         times: dict[str, Any] = {"changed_at": now, "begun_at": now, "deadline_at": now}
-        super().__init__(world, site, Facts(id=key, version={}, job=job, status=Status.COMMITTING, **times))
+        super().__init__(
+            world, site, DeploymentFacts(id=key, version={}, job=job, status=Status.COMMITTING, **times)
+        )
         self.epoch = self.generation = self._sequence = self._tries = 0
         self._home, self._hear, self._reporting = home, hear, Alarm(world.loop, self._send)
         self._lapsed = self._sending = False
@@ -80,7 +86,7 @@ class Job(Deployment):
         self._next_at = 0.0
 
     @property
-    def terms(self) -> subjects.Job:
+    def terms(self) -> subjects.JobFacts:
         """Its lease and its commit."""
         assert self.rows.job is not None
         return self.rows.job
@@ -147,13 +153,13 @@ class Job(Deployment):
         again = []
         for one in self.rows.instances:
             wish = wishes.get(one.key)
-            if desired := wish_taken(one.desired, one.status, wish.desired if wish else None):
+            if desired := merge_received_desired(one.desired, one.status, wish.desired if wish else None):
                 changes.setdefault(desired, []).append(one)
-            elif wish and starts_again(one.desired, one.attempt, wish.desired, wish.desired_attempt):
+            elif wish and needs_another_attempt(one.desired, one.attempt, wish.desired, wish.desired_attempt):
                 again.append(one)
             if wish and not self.terms.whole:
                 self.change(one.key, leased=wish.leased, spare=one.spare and wish.spare)
-        for desired in (one for one in reversed(ORDER) if one in changes):
+        for desired in (one for one in reversed(DESIRED_ORDER) if one in changes):
             self.do(ACTIONS[desired]("its orchestrator asks for it", tuple(changes[desired])))
         serving = (one for one in self.rows.instances if one.key in wishes and wishes[one.key].current)
         if taking := tuple(one for one in serving if one.phase in BESIDE):
@@ -177,7 +183,7 @@ class Job(Deployment):
         else:
             self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
 
-    def apply(self, plan: Plan) -> None:
+    def apply(self, plan: StepPlan) -> None:
         """Note that the job is given back."""
         self._lapsed |= any(isinstance(action, Fail) and action.given_back for action in plan.actions)
 

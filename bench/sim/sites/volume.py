@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from bench.sim.sites.world import Node
-from deployments.engine.subjects import Update
+from deployments.engine.subjects import UpdateFacts
 from deployments.rules.states import TransferState, UpdateState
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ class Volume:
         self.ran: set[str] = set()  # the keys of the instances that were told to run
         self._transfers: list[Transfer] = []
 
-    def way(self, update: Update) -> tuple[Node, Node] | None:
+    def way(self, update: UpdateFacts) -> tuple[Node, Node] | None:
         """Return where the ensemble node ran last, and where its next instances stand by; None if it does not move."""
         if update.move is None or self.node not in update.move.origins:
             return None
@@ -52,7 +52,7 @@ class Volume:
                 destination = nodes[one.machine.id]
         return holder, destination
 
-    def observed(self, update: Update) -> Update:
+    def observed(self, update: UpdateFacts) -> UpdateFacts:
         """Return an update with how far its move is."""
         if update.move is None or (way := self.way(update)) is None:
             return update
@@ -68,7 +68,7 @@ class Volume:
         )
         return replace(update, move=move)
 
-    def copy(self, update: Update) -> None:
+    def copy(self, update: UpdateFacts) -> None:
         """Open the transfer that is needed, and end the others. A node that has the volume already refuses it."""
         way = self.way(update)
         assert way is not None
@@ -89,7 +89,7 @@ class Volume:
         for transfer in (one for one in self._transfers if one.state is not TransferState.DONE):
             transfer.state = TransferState.CANCELLED
 
-    def clear_up(self, update: Update, state: UpdateState) -> None:
+    def clear_up(self, update: UpdateFacts, state: UpdateState) -> None:
         """Delete the copies that an ended move has made superfluous."""
         self.go_back()
         done = [one for one in self._transfers if one.state is TransferState.DONE]

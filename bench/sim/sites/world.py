@@ -14,8 +14,8 @@ from uuid import UUID
 from bench.sim.links import WORLD
 from bench.sim.loop import Loop
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.plan import Plan
-from deployments.engine.subjects import Instance, Machine
+from deployments.engine.plan import StepPlan
+from deployments.engine.subjects import Instance, MachineFacts
 
 if TYPE_CHECKING:
     from bench.sim.sites.deployment import Deployment
@@ -45,11 +45,11 @@ class Node:
         """Whether its worker runs, and reaches the database."""
         return self.on and not self.cut and self.site.up
 
-    def seen_by(self, site: Site) -> Machine:
+    def seen_by(self, site: Site) -> MachineFacts:
         """Return what a site knows of it."""
         if site is not self.site:
-            return Machine(id=self.id, name=self.name, site=self.site.name)
-        return Machine(
+            return MachineFacts(id=self.id, name=self.name, site=self.site.name)
+        return MachineFacts(
             id=self.id, name=self.name, lost_at=self.lost_at, reclaimed=self.reclaimed, draining=self.drained
         )
 
@@ -136,7 +136,7 @@ class World:
         self,
         deployment: Deployment,
         names: Sequence[str],
-        homes: Mapping[str, Machine],
+        homes: Mapping[str, MachineFacts],
         without: Collection[str],
     ) -> tuple[float, Mapping[str, Node]]:
         """Return how long a round for these allocations takes, and the winner of each ensemble node, or none at all.
@@ -153,7 +153,7 @@ class World:
         """Return the allocations whose outdated instances hold what a new one needs of its node."""
         return ()
 
-    def stepped(self, deployment: Deployment, plan: Plan) -> None:
+    def stepped(self, deployment: Deployment, plan: StepPlan) -> None:
         """Note a plan that is about to be applied."""
 
     def started(self, deployment: Deployment, instance: Instance) -> None:

@@ -16,8 +16,8 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.browse.answers import download, shown
-from deployments.access.browse.services import Browsed
+from deployments.access.browse.responses import build_download_response, build_picture_response
+from deployments.access.browse.services import FileBrowser
 from deployments.rules.browsing import ENTRIES_MAX
 from node.actors.rules.shapes import build_annotation_schema
 
@@ -50,7 +50,7 @@ class Written(TypedDict, total=False):
     bytes: int
 
 
-class Bytes(BaseParser):
+class RawBodyParser(BaseParser):
     """A parser that leaves the body as it is."""
 
     media_type = "*/*"
@@ -65,7 +65,7 @@ class Bytes(BaseParser):
 class FilesMixin:
     """Adds `files/` and `files/content/` to the resource of something with files."""
 
-    def files_of(self, request: Request, pk: str) -> Browsed:
+    def get_file_browser(self, request: Request, pk: str) -> FileBrowser:
         """Return the files of a row. Raise Refusal if the caller may not work on them."""
         raise NotImplementedError
 
@@ -79,11 +79,17 @@ class FilesMixin:
         ],
         responses={200: build_annotation_schema(FileFacts)},
     )
-    @action(detail=True, filterset_fields=(), search_fields=(), parser_classes=[Bytes])
+    @action(detail=True, filterset_fields=(), search_fields=(), parser_classes=[RawBodyParser])
     def files(self, request: Request, pk: str = "") -> Response:
         """Describe a file, or a folder with its entries: name, type, size, mode, and when it changed."""
-        first, most = (_number(request, name, default) for name, default in (("offset", 0), ("limit", 1_000)))
-        return Response(self.files_of(request, pk).do("look", _path(request), first, min(most, ENTRIES_MAX)))
+        offset, limit = (
+            _read_int_param(request, name, default) for name, default in (("offset", 0), ("limit", 1_000))
+        )
+        return Response(
+            self.get_file_browser(request, pk).run_operation(
+                "look", _read_path_param(request), offset, min(limit, ENTRIES_MAX)
+            )
+        )
 
     @extend_schema(
         parameters=[PATH], request=OpenApiTypes.BINARY, responses={200: build_annotation_schema(Written)}
@@ -91,8 +97,8 @@ class FilesMixin:
     @files.mapping.put
     def file_write(self, request: Request, pk: str = "") -> Response:
         """Write a file of up to 1 MiB. `./dms cp` and the WebSocket of exec take files of any size."""
-        place = self.files_of(request, pk)
-        folder, _, name = _path(request).rpartition("/")
+        browser = self.get_file_browser(request, pk)
+        folder, _, name = _read_path_param(request).rpartition("/")
         if not name:
             raise Refusal("invalid_request", "`path` must end with the name of the file")
         data = request.data.get("Content", b"") if isinstance(request.data, dict) else b""
@@ -101,19 +107,19 @@ class FilesMixin:
         archive = io.BytesIO()
         with tarfile.open(fileobj=archive, mode="w", format=tarfile.GNU_FORMAT) as tar:
             tar.addfile(info, io.BytesIO(data))
-        return Response(place.do("unpack", f"{folder}/", data=archive.getvalue()))
+        return Response(browser.run_operation("unpack", f"{folder}/", data=archive.getvalue()))
 
     @extend_schema(parameters=[PATH], request=None, responses={200: build_annotation_schema(FileFacts)})
     @files.mapping.post
     def folder_make(self, request: Request, pk: str = "") -> Response:
         """Make a folder."""
-        return Response(self.files_of(request, pk).do("folder", _path(request)))
+        return Response(self.get_file_browser(request, pk).run_operation("folder", _read_path_param(request)))
 
     @extend_schema(parameters=[PATH], responses={200: build_annotation_schema(FileFacts)})
     @files.mapping.delete
     def file_delete(self, request: Request, pk: str = "") -> Response:
         """Delete a file, or a folder with its content."""
-        return Response(self.files_of(request, pk).do("delete", _path(request)))
+        return Response(self.get_file_browser(request, pk).run_operation("delete", _read_path_param(request)))
 
     @extend_schema(
         parameters=[
@@ -125,15 +131,17 @@ class FilesMixin:
     @action(detail=True, url_path="files/content", filterset_fields=(), search_fields=())
     def content(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Download a file, or a folder as a tar archive."""
-        answer = shown if request.query_params.get("show") else download
-        return answer(self.files_of(request, pk), _path(request))
+        build_response = (
+            build_picture_response if request.query_params.get("show") else build_download_response
+        )
+        return build_response(self.get_file_browser(request, pk), _read_path_param(request))
 
 
-def _path(request: Request) -> str:
+def _read_path_param(request: Request) -> str:
     return str(request.query_params.get("path") or "/")
 
 
-def _number(request: Request, name: str, default: int) -> int:
+def _read_int_param(request: Request, name: str, default: int) -> int:
     text = str(request.query_params.get(name) or default)
     if not text.isdecimal() or len(text) > 9:
         raise Refusal("invalid_request", f"{name} must be a number, not {text[:20]!r}")

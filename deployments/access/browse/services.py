@@ -16,12 +16,18 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.exec.services import EXEC, exec_ask, exec_begin, exec_end, exec_seen
-from deployments.access.sharing.checks import allocation_refused
+from deployments.access.exec.services import (
+    EXEC,
+    close_exec_session,
+    create_exec_session,
+    open_exec_session,
+    record_exec_progress,
+)
+from deployments.access.sharing.checks import find_allocation_refusal
+from deployments.access.worker_interfaces import WORKER_INTERFACES, ExecCommand, Terminal
 from deployments.models import Allocation, ExecSession
-from deployments.outside import OUTSIDE, Command, Terminal
-from deployments.rules.browsing import path_checked
-from deployments.storage.volume.selectors import volume_refused
+from deployments.rules.browsing import validate_file_path
+from deployments.storage.volume.selectors import find_volume_refusal
 from node.models import Volume
 
 Chunks = Generator[bytes, None, None]
@@ -31,7 +37,7 @@ SEEN_S = 5.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Browsed:
+class FileBrowser:
     """The files of an allocation or of a volume, and who works on them."""
 
     allocation: Allocation | None = None
@@ -40,39 +46,41 @@ class Browsed:
     source: str
     remote_addr: str = ""
 
-    def refused(self, identity: Identity) -> Refusal | None:
+    def find_refusal(self, identity: Identity) -> Refusal | None:
         """Return why the identity may not work on these files, or None."""
         if self.volume is not None:
-            return volume_refused(identity, self.volume.pk)
+            return find_volume_refusal(identity, self.volume.pk)
         assert self.allocation is not None
-        return allocation_refused(identity, self.allocation.pk, EXEC)
+        return find_allocation_refusal(identity, self.allocation.pk, EXEC)
 
-    def do(self, act: str, path: str, *numbers: int, data: bytes = b"") -> dict[str, Any]:
+    def run_operation(self, operation: str, path: str, *numbers: int, data: bytes = b"") -> dict[str, Any]:
         """Do work that has no content, and return the facts. `data` is its input. Raise Refusal if it fails."""
-        facts, chunks = self.begin(act, path, *numbers, data=data)
+        facts, chunks = self.start_operation(operation, path, *numbers, data=data)
         for _ in chunks:
             continue
         return facts
 
-    def begin(self, act: str, path: str, *numbers: int, data: bytes = b"") -> tuple[dict[str, Any], Chunks]:
+    def start_operation(
+        self, operation: str, path: str, *numbers: int, data: bytes = b""
+    ) -> tuple[dict[str, Any], Chunks]:
         """Begin work; return the facts and the content, which must be read or closed. Raise Refusal if it fails."""
-        words = (path_checked(path), *map(str, numbers))
-        session, ticket = exec_ask(
+        argv = (validate_file_path(path), *map(str, numbers))
+        session, ticket = create_exec_session(
             allocation=self.allocation,
             volume=self.volume,
             owner=self.identity,
-            command=Command(argv=words, files=act),
+            command=ExecCommand(argv=argv, files=operation),
             source=self.source,
             remote_addr=self.remote_addr,
             now=timezone.now(),
         )
-        exec_begin(ticket, self.identity)
+        open_exec_session(ticket, self.identity)
         try:
-            terminal = self._opened(Command(argv=words, files=act))
+            terminal = self._open_terminal(ExecCommand(argv=argv, files=operation))
         except Refusal as refusal:
-            exec_end(session, exit_code=None, reason=refusal.code)
+            close_exec_session(session, exit_code=None, reason=refusal.code)
             raise
-        chunks = _chunks(terminal, session)
+        chunks = _stream_output(terminal, session)
         terminal.write(data)
         terminal.close_input()
         line = b""
@@ -83,42 +91,44 @@ class Browsed:
                 raise Refusal("files_failed", "the work on the files ended without an answer", status=502)
             line += chunk
         line, _, rest = line.partition(b"\n")
-        facts = _exact(json.loads(line))
+        facts = _mark_non_utf8_names(json.loads(line))
         if error := facts.get("error"):
             chunks.close()
             raise Refusal(error["code"], error["detail"], status=STATUS.get(error["code"], 400))
-        return facts, _joined(rest, chunks)
+        return facts, _prepend_chunk(rest, chunks)
 
-    def _opened(self, command: Command) -> Terminal:
-        if OUTSIDE.terminals is None:
+    def _open_terminal(self, command: ExecCommand) -> Terminal:
+        if WORKER_INTERFACES.terminals is None:
             raise Refusal("exec_unavailable", "this process cannot reach files", status=503)
         if self.volume is not None:
-            return OUTSIDE.terminals.open_volume(self.volume.pk, command)
+            return WORKER_INTERFACES.terminals.open_volume(self.volume.pk, command)
         assert self.allocation is not None
-        return OUTSIDE.terminals.open(self.allocation.pk, command)
+        return WORKER_INTERFACES.terminals.open(self.allocation.pk, command)
 
 
-def _chunks(terminal: Terminal, session: ExecSession) -> Chunks:
+def _stream_output(terminal: Terminal, session: ExecSession) -> Chunks:
     """Yield the output, and record the end of the session, also if nobody reads on."""
-    code, count, seen, faults = None, 0, time.monotonic(), b""
+    code, count, seen, stderr = None, 0, time.monotonic(), b""
     try:
         while (piece := terminal.read()) is not None:
             name, chunk = piece
             if name == "stderr":
-                faults += chunk[: NUMBERS.exec_command_max_bytes - len(faults)]
+                stderr += chunk[: NUMBERS.exec_command_max_bytes - len(stderr)]
                 continue
             count += len(chunk)
             yield chunk
             if time.monotonic() - seen > SEEN_S:
                 seen = time.monotonic()
-                exec_seen(session, bytes_in=0, bytes_out=count, handle="")
+                record_exec_progress(session, bytes_in=0, bytes_out=count, handle="")
         code = terminal.wait()
     finally:
         terminal.close()
-        exec_end(session, exit_code=code, reason="" if code is not None else "closed", bytes_out=count)
+        close_exec_session(
+            session, exit_code=code, reason="" if code is not None else "closed", bytes_out=count
+        )
 
 
-def _joined(first: bytes, rest: Chunks) -> Chunks:
+def _prepend_chunk(first: bytes, rest: Chunks) -> Chunks:
     try:
         if first:
             yield first
@@ -127,12 +137,12 @@ def _joined(first: bytes, rest: Chunks) -> Chunks:
         rest.close()
 
 
-def _exact(facts: dict[str, Any]) -> dict[str, Any]:
+def _mark_non_utf8_names(facts: dict[str, Any]) -> dict[str, Any]:
     """Replace what is not UTF-8 in names, and mark these entries: no address can name them."""
-    for one in (facts, *facts.get("entries", ())):
-        for member in ("name", "to"):
-            text = one.get(member, "")
+    for entry in (facts, *facts.get("entries", ())):
+        for field_name in ("name", "to"):
+            text = entry.get(field_name, "")
             shown = text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
             if shown != text:
-                one |= {member: shown, "exact": False}
+                entry |= {field_name: shown, "exact": False}
     return facts

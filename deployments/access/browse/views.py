@@ -17,12 +17,18 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import get_caller_address, get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.browse.services import Browsed
-from deployments.rules.browsing import SHOWN_BYTES, path_checked, picture, table, text
-from deployments.storage.volume.selectors import FILES, demand_on_volume, volumes_visible_to
+from deployments.access.browse.services import FileBrowser
+from deployments.rules.browsing import (
+    SHOWN_BYTES,
+    decode_text_preview,
+    detect_image_type,
+    parse_table_preview,
+    validate_file_path,
+)
+from deployments.storage.volume.selectors import FILES, require_volume_permission, volumes_visible_to
 from node.pages.requests import flash_refusals, require_page_capabilities
 
-AT_ONCE = 500
+PAGE_ENTRIES = 500
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
@@ -33,11 +39,13 @@ def volume_files(request: HttpRequest, pk: int) -> HttpResponse:
     require_page_capabilities(request, FILES)
     identity = get_caller_identity(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
-    demand_on_volume(identity, volume, FILES)
-    place = Browsed(volume=volume, identity=identity, source="web", remote_addr=get_caller_address(request))
-    return files_page(
+    require_volume_permission(identity, volume, FILES)
+    browser = FileBrowser(
+        volume=volume, identity=identity, source="web", remote_addr=get_caller_address(request)
+    )
+    return render_files_page(
         request,
-        place,
+        browser,
         "deployments/volume_files.html",
         post_to=request.path,
         title=volume.name,
@@ -49,71 +57,75 @@ def volume_files(request: HttpRequest, pk: int) -> HttpResponse:
     )
 
 
-def files_page(request: HttpRequest, place: Browsed, template: str, **context: Any) -> HttpResponse:
+def render_files_page(
+    request: HttpRequest, browser: FileBrowser, template: str, **context: Any
+) -> HttpResponse:
     """Show the folder or file that the request names in a place. A POST changes the folder."""
-    path = "/" + path_checked(request.GET.get("path", "/")).strip("/")
+    path = "/" + validate_file_path(request.GET.get("path", "/")).strip("/")
     if request.method == "POST":
-        return _changed(request, place, path)
+        return _apply_folder_change(request, browser, path)
     page = int(number) if (number := request.GET.get("page", "1")).isdecimal() and len(number) < 7 else 1
     try:
-        found = place.do("look", path, max(0, page - 1) * AT_ONCE, AT_ONCE)
+        file_info = browser.run_operation("look", path, max(0, page - 1) * PAGE_ENTRIES, PAGE_ENTRIES)
     except Refusal as refusal:
-        status, found = refusal.status, {"type": "", "refusal": refusal}
+        status, file_info = refusal.status, {"type": "", "refusal": refusal}
     else:
         status = 200
     steps = [step for step in path.split("/") if step]
     context |= {
-        "found": found,
+        "found": file_info,
         "path": path,
         "name": steps[-1] if steps else "",
         "steps": [(step, "/" + "/".join(steps[: number + 1])) for number, step in enumerate(steps)],
-        "here": content_address(context["content"], path),
+        "here": build_content_url(context["content"], path),
     }
-    if found["type"] == "folder":
+    if file_info["type"] == "folder":
         base = "" if path == "/" else path
-        context["entries"] = [_entry(one, base, context["content"]) for one in found["entries"]]
-        context["page"] = Paginator(range(found["total"]), AT_ONCE).get_page(page)
-    elif found["type"] == "file":
-        context |= _preview(place, path, found["size"])
+        context["entries"] = [
+            _build_entry_context(entry, base, context["content"]) for entry in file_info["entries"]
+        ]
+        context["page"] = Paginator(range(file_info["total"]), PAGE_ENTRIES).get_page(page)
+    elif file_info["type"] == "file":
+        context |= _build_preview(browser, path, file_info["size"])
     response = render(request, template, context, status=status)
     response.headers["Cache-Control"] = "no-store"
     return response
 
 
-def content_address(content: str, path: str, **more: str) -> str:
+def build_content_url(content: str, path: str, **more: str) -> str:
     """Return the address from which a browser gets a file."""
     return f"{content}?{urlencode({'path': path} | more)}"
 
 
-def _entry(one: dict[str, Any], base: str, content: str) -> dict[str, Any]:
-    path = f"{base}/{one['name']}"
-    named = one.get("exact", True)
-    return one | {
+def _build_entry_context(entry: dict[str, Any], base: str, content: str) -> dict[str, Any]:
+    path = f"{base}/{entry['name']}"
+    named = entry.get("exact", True)
+    return entry | {
         "path": path if named else "",
-        "content": content_address(content, path) if named and one["type"] != "other" else "",
+        "content": build_content_url(content, path) if named and entry["type"] != "other" else "",
         # Images whose files have no time say that they are of 1970.
-        "at": datetime.fromtimestamp(one["changed"], UTC) if one["changed"] > 0 else None,
+        "at": datetime.fromtimestamp(entry["changed"], UTC) if entry["changed"] > 0 else None,
     }
 
 
-def _preview(place: Browsed, path: str, size: int) -> dict[str, Any]:
+def _build_preview(browser: FileBrowser, path: str, size: int) -> dict[str, Any]:
     """Return what a page shows of a file: a picture, a table or a text."""
-    _, chunks = place.begin("read", path, 0, SHOWN_BYTES)
-    begin = b"".join(chunks)
-    if picture(begin):
+    _, chunks = browser.start_operation("read", path, 0, SHOWN_BYTES)
+    head = b"".join(chunks)
+    if detect_image_type(head):
         return {"picture": True}
-    told = text(begin, whole=len(begin) == size)
-    if told is None:
+    decoded = decode_text_preview(head, whole=len(head) == size)
+    if decoded is None:
         return {}
-    return {"table": table(told, path), "text": told, "cut": len(begin) < size}
+    return {"table": parse_table_preview(decoded, path), "text": decoded, "cut": len(head) < size}
 
 
-def _changed(request: HttpRequest, place: Browsed, path: str) -> HttpResponse:
+def _apply_folder_change(request: HttpRequest, browser: FileBrowser, path: str) -> HttpResponse:
     """Delete an entry of the folder, or make a folder in it."""
     act, name = request.POST.get("act", ""), request.POST.get("name", "")
     with flash_refusals(request):
         if act not in ("delete", "folder") or name in ("", ".", "..") or "/" in name:
             raise Refusal("invalid_request", f"{name[:80]!r} cannot be the name of a file here")
-        place.do(act, f"{path}/{name}")
+        browser.run_operation(act, f"{path}/{name}")
         messages.info(request, f"{name} is deleted." if act == "delete" else f"The folder {name} is there.")
     return HttpResponseRedirect(f"{request.path}?{urlencode({'path': path})}")

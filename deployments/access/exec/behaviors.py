@@ -6,19 +6,19 @@ from pydantic import Field
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments import outside
+from deployments.access import worker_interfaces
 from deployments.access.exec.messages import ExecOptions
-from deployments.access.exec.services import EXEC, exec_ask
-from deployments.access.open.behaviors import OpenResponse, PortNamed, open_ticket
+from deployments.access.exec.services import EXEC, create_exec_session
+from deployments.access.open.behaviors import OpenResponse, PortNamed, issue_port_ticket
 from deployments.access.open.rules import HOST_PATTERN
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.lifecycle.nodes.selectors import require_online_machine
-from deployments.lifecycle.sleep.services import demand_awake
 from deployments.models import Allocation
-from deployments.outside import Command
+from deployments.operations.sleep.services import wake_and_require_running
 from deployments.rules import states
 from deployments.rules.browsing import CHANGING
 from deployments.rules.sharing import Level
-from deployments.selectors import allocation_get
+from deployments.selectors import get_allocation
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 
@@ -56,20 +56,20 @@ class ExecResponse(Message):
 def allocation_exec(call: Call, request: ExecRequest) -> ExecResponse:
     """Run a command inside a running allocation. The response contains a ticket for the WebSocket of its terminal."""
     command = request.run()
-    allocation = allocation_get(
+    allocation = get_allocation(
         call.invoker,
         request.ensemble_id,
         request.allocation_name,
         call.path,
         replaced=_only_reads_files(command),
     )
-    _demand_login(call)
+    _require_login(call)
     if allocation.current:
-        _wake(call, allocation)
-    return exec_ticket(call, allocation, command, "/ws/exec/")
+        _require_reachable(call, allocation)
+    return issue_exec_ticket(call, allocation, command, "/ws/exec/")
 
 
-def _only_reads_files(command: Command) -> bool:
+def _only_reads_files(command: ExecCommand) -> bool:
     return bool(command.files) and command.files not in CHANGING
 
 
@@ -94,19 +94,19 @@ class ConnectRequest(PortNamed):
 )
 def allocation_connect(call: Call, request: ConnectRequest) -> OpenResponse:
     """Connect to a TCP port from inside a container's network, as `ssh -L` does. The response is that of `open`."""
-    allocation = allocation_get(call.invoker, request.ensemble_id, request.allocation_name, call.path)
-    _demand_login(call)
-    _wake(call, allocation)
-    return open_ticket(call, allocation, request.port, "/ws/port/", host=request.host)
+    allocation = get_allocation(call.invoker, request.ensemble_id, request.allocation_name, call.path)
+    _require_login(call)
+    _require_reachable(call, allocation)
+    return issue_port_ticket(call, allocation, request.port, "/ws/port/", host=request.host)
 
 
-def _wake(call: Call, allocation: Allocation) -> None:
+def _require_reachable(call: Call, allocation: Allocation) -> None:
     if allocation.stopping or allocation.status != Allocation.Status.RUNNING:
-        demand_awake(allocation.deployment, call.invoker.name)
+        wake_and_require_running(allocation.deployment, call.invoker.name)
     require_online_machine(allocation)
 
 
-def _demand_login(call: Call) -> None:
+def _require_login(call: Call) -> None:
     if call.source == "peer":
         raise Refusal(
             "exec_needs_login",
@@ -116,22 +116,25 @@ def _demand_login(call: Call) -> None:
         )
 
 
-def exec_ticket(call: Call, allocation: Allocation, command: Command, door: str) -> ExecResponse:
-    """Issue the ticket for a command inside a running allocation. `door` is the path of the WebSocket."""
-    if outside.OUTSIDE.terminals is None:
+def issue_exec_ticket(
+    call: Call, allocation: Allocation, command: ExecCommand, socket_path: str
+) -> ExecResponse:
+    """Issue the ticket for a command inside a running allocation. `socket_path` is the path of the WebSocket."""
+    if worker_interfaces.WORKER_INTERFACES.terminals is None:
         raise Refusal("exec_unavailable", "this process cannot run commands inside allocations", status=503)
     reads = _only_reads_files(command)
     if allocation.status != Allocation.Status.RUNNING and not (
         reads and allocation.status in states.ALLOCATION_TERMINAL
     ):
-        why = allocation.deployment.waits_for_machine and allocation.deployment.reason
+        reason = allocation.deployment.waits_for_machine and allocation.deployment.reason
         raise Refusal(
             "allocation_not_running",
-            why or f"allocation {allocation} is {allocation.standing}: a command needs a running allocation",
+            reason
+            or f"allocation {allocation} is {allocation.standing}: a command needs a running allocation",
             status=409,
             hint=f"{DMS} show tells why it does not run, and {DMS} logs shows its log",
         )
-    session, ticket = exec_ask(
+    session, ticket = create_exec_session(
         allocation=allocation,
         owner=call.invoker,
         command=command,
@@ -141,7 +144,7 @@ def exec_ticket(call: Call, allocation: Allocation, command: Command, door: str)
     )
     return ExecResponse(
         ticket=ticket,
-        path=f"{door}{ticket}/",
+        path=f"{socket_path}{ticket}/",
         expires_at=session.expires_at.isoformat(),
         allocation_id=allocation.public_id,
         allocation_name=str(allocation),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pydantic import Field, field_validator
 
 from capabilities.config.numbers import NUMBERS
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.rules.browsing import Act
 from node.actors.rules.message import Message
 
@@ -37,7 +37,7 @@ class ExecOptions(Message):
 
     @field_validator("command")
     @classmethod
-    def _bounded(cls, words: list[str]) -> list[str]:
+    def _validate_command(cls, words: list[str]) -> list[str]:
         size = sum(len(word.encode()) + 1 for word in words)
         if size > NUMBERS.exec_command_max_bytes:
             raise ValueError(
@@ -47,9 +47,9 @@ class ExecOptions(Message):
             raise ValueError("the first word names the program and must not be empty")
         return words
 
-    def run(self) -> Command:
+    def run(self) -> ExecCommand:
         """Return the command for the executor."""
-        return Command(
+        return ExecCommand(
             argv=tuple(self.command),
             tty=self.tty,
             rows=self.rows,

@@ -65,7 +65,7 @@ def is_locale_variable(name: str) -> bool:
     return name == "LANG" or (name.startswith("LC_") and name.isidentifier())
 
 
-def printable(command: Sequence[str], limit: int = TIMELINE_CHARS) -> str:
+def format_command_line(command: Sequence[str], limit: int = TIMELINE_CHARS) -> str:
     """Return the command as one line, quoted for a shell, without characters that could control a terminal."""
     if not command:
         return SHELL_WORD
@@ -76,7 +76,7 @@ def printable(command: Sequence[str], limit: int = TIMELINE_CHARS) -> str:
     return text if len(text) <= limit else f"{text[: limit - 1]}…"
 
 
-def ending(exit_code: int | None, reason: str, duration_s: float) -> str:
+def describe_session_end(exit_code: int | None, reason: str, duration_s: float) -> str:
     """Return how a session ended and how long it took."""
     how = f"exit code {exit_code}" if exit_code is not None else "no exit code"
     if reason:

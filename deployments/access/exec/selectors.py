@@ -12,7 +12,7 @@ from deployments.models import Allocation, ExecSession
 from deployments.rules.events import EventKind
 
 
-class AllocationEnded(Refusal):
+class AllocationEndedError(Refusal):
     """The allocation has ended under an open session."""
 
     def __init__(self, reason: str = "") -> None:

@@ -20,13 +20,13 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.supplies import Supply
 from capabilities.services import record_audit_entry
-from deployments.access.exec.rules import AUDIT_CHARS, ending, printable
-from deployments.access.open.rules import secret_digest
+from deployments.access.exec.rules import AUDIT_CHARS, describe_session_end, format_command_line
+from deployments.access.open.rules import hash_access_secret
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.models import Allocation, ExecSession
-from deployments.outside import Command
-from deployments.rules.browsing import CHANGING, told
+from deployments.rules.browsing import CHANGING, describe_file_action
 from deployments.rules.events import EventKind
-from deployments.services.timeline import announce, record
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from node.machine.rules.instances import to_public_allocation_id
 from node.models import Volume
 
@@ -44,11 +44,11 @@ SESSIONS = Supply(
 )
 
 
-def exec_ask(
+def create_exec_session(
     *,
     allocation: Allocation | None,
     owner: Identity,
-    command: Command,
+    command: ExecCommand,
     source: str,
     remote_addr: str,
     now: datetime,
@@ -57,14 +57,14 @@ def exec_ask(
     """Create a session in an allocation or a volume, and return it with its ticket. Refusal if too many are open."""
     ticket = secrets.token_urlsafe(32)
     with transaction.atomic():
-        _limit_sessions(owner, allocation, now)
+        _require_session_capacity(owner, allocation, now)
         session = ExecSession.objects.create(
             allocation=allocation,
             volume=volume,
             owner=owner,
             execution_id=allocation.execution_id if allocation else "",
-            digest=secret_digest(ticket),
-            command=mask_env_values(command.argv, _sealed),
+            digest=hash_access_secret(ticket),
+            command=mask_env_values(command.argv, _seal_value),
             tty=command.tty,
             rows=command.rows,
             columns=command.columns,
@@ -78,39 +78,39 @@ def exec_ask(
             expires_at=now + timedelta(seconds=NUMBERS.exec_ticket_lifetime_s),
         )
         if allocation is not None and (not command.files or command.files in CHANGING):
-            record(
+            record_timeline_event(
                 allocation.deployment,
                 EventKind.EXEC,
-                _line(command, owner, allocation),
+                _format_timeline_entry(command, owner, allocation),
                 allocation=allocation,
                 actor=owner.did,
                 session=session.pk,
                 user=command.user,
             )
-            announce(allocation.deployment)
+            broadcast_deployment_change(allocation.deployment)
     return session, ticket
 
 
-def _sealed(value: str) -> str:
+def _seal_value(value: str) -> str:
     return SEALED + seal_secret(value.encode(), PURPOSE).hex()
 
 
-def _unsealed(value: str) -> str:
+def _unseal_value(value: str) -> str:
     if not value.startswith(SEALED):  # an earlier release has issued the ticket
         return value
     return unseal_secret(bytes.fromhex(value.removeprefix(SEALED)), PURPOSE).decode()
 
 
-def _line(command: Command, owner: Identity, allocation: Allocation) -> str:
+def _format_timeline_entry(command: ExecCommand, owner: Identity, allocation: Allocation) -> str:
     """Return the line of the timeline about a session."""
     if command.attach:
         return f"input by {owner} for {allocation}"
     if command.files:
-        return f"files by {owner} in {allocation}: {told(command.files, printable(command.argv[:1]))}"
-    return f"exec by {owner} in {allocation}: {printable(mask_env_values(command.argv))}"
+        return f"files by {owner} in {allocation}: {describe_file_action(command.files, format_command_line(command.argv[:1]))}"
+    return f"exec by {owner} in {allocation}: {format_command_line(mask_env_values(command.argv))}"
 
 
-def _limit_sessions(owner: Identity, allocation: Allocation | None, now: datetime) -> None:
+def _require_session_capacity(owner: Identity, allocation: Allocation | None, now: datetime) -> None:
     """Refuse another session if the person has the allowed number or their part already. Unused tickets count, too."""
     waiting = Q(opened_at=None, expires_at__gt=now)
     seen = Q(opened_at__isnull=False, seen_at__gt=now - timedelta(seconds=NUMBERS.exec_lost_s))
@@ -131,11 +131,11 @@ def _limit_sessions(owner: Identity, allocation: Allocation | None, now: datetim
     SESSIONS.require_capacity(own=own.count(), used=rows.count())
 
 
-def exec_begin(ticket: str, identity: Identity) -> ExecSession:
+def open_exec_session(ticket: str, identity: Identity) -> ExecSession:
     """Open the session of a ticket. A ticket works once, for a short time, and only for the person who requested it."""
     now = timezone.now()
     rows = ExecSession.objects.filter(
-        digest=secret_digest(ticket), owner=identity, opened_at=None, ended_at=None
+        digest=hash_access_secret(ticket), owner=identity, opened_at=None, ended_at=None
     )
     if rows.filter(expires_at__gt=now).update(opened_at=now, seen_at=now) != 1:
         raise Refusal(
@@ -144,30 +144,30 @@ def exec_begin(ticket: str, identity: Identity) -> ExecSession:
             status=403,
             hint=f"{EXEC} issues a new one, valid for {NUMBERS.exec_ticket_lifetime_s:g} s",
         )
-    session = _whole(ExecSession.objects.all()).get(digest=secret_digest(ticket))
-    # From now on only this process has the values, for `command_of`.
+    session = _with_relations(ExecSession.objects.all()).get(digest=hash_access_secret(ticket))
+    # From now on only this process has the values, for `build_session_command`.
     if (kept := mask_env_values(session.command)) != session.command:
         ExecSession.objects.filter(pk=session.pk).update(command=kept)
     return session
 
 
-def _whole(rows: QuerySet[ExecSession]) -> QuerySet[ExecSession]:
+def _with_relations(rows: QuerySet[ExecSession]) -> QuerySet[ExecSession]:
     return rows.select_related("owner", "allocation__deployment", "volume")
 
 
-def exec_site(ticket: str) -> Identity | None:
+def find_ticket_site(ticket: str) -> Identity | None:
     """Return the site to which an unused ticket was issued. Return None for a person's ticket or a used one."""
     rows = ExecSession.objects.select_related("owner").filter(
-        digest=secret_digest(ticket), source="peer", opened_at=None, ended_at=None
+        digest=hash_access_secret(ticket), source="peer", opened_at=None, ended_at=None
     )
-    found = rows.first()
-    return found.owner if found else None
+    session = rows.first()
+    return session.owner if session else None
 
 
-def command_of(session: ExecSession) -> Command:
-    """Return the command of a session that `exec_begin` has returned."""
-    return Command(
-        argv=tuple(mask_env_values(session.command, _unsealed)),
+def build_session_command(session: ExecSession) -> ExecCommand:
+    """Return the command of a session that `open_exec_session` has returned."""
+    return ExecCommand(
+        argv=tuple(mask_env_values(session.command, _unseal_value)),
         tty=session.tty,
         rows=session.rows,
         columns=session.columns,
@@ -178,14 +178,14 @@ def command_of(session: ExecSession) -> Command:
     )
 
 
-def exec_seen(session: ExecSession, *, bytes_in: int, bytes_out: int, handle: str) -> None:
+def record_exec_progress(session: ExecSession, *, bytes_in: int, bytes_out: int, handle: str) -> None:
     """Store the progress of the session and that it is alive."""
     ExecSession.objects.filter(pk=session.pk, ended_at=None).update(
         seen_at=timezone.now(), bytes_in=bytes_in, bytes_out=bytes_out, handle=handle
     )
 
 
-def exec_end(
+def close_exec_session(
     session: ExecSession, *, exit_code: int | None, reason: str = "", bytes_in: int = 0, bytes_out: int = 0
 ) -> bool:
     """Record the end of the session in its row and in the audit log. Return False if that was done already."""
@@ -208,7 +208,7 @@ def exec_end(
             actor=session.owner.did,
             path=EXEC,
             outcome=AuditEntry.Outcome.ALLOWED if ordinary else AuditEntry.Outcome.FAILED,
-            reason=f"{ENDED}{ending(exit_code, reason, duration_s)}",
+            reason=f"{ENDED}{describe_session_end(exit_code, reason, duration_s)}",
             source=session.source,
             remote_addr=session.remote_addr,
             request={
@@ -218,7 +218,7 @@ def exec_end(
                     if session.volume
                     else {"Allocation": to_public_allocation_id(session.allocation_id or "")}
                 ),
-                "Command": _words(session),
+                "Command": _format_audit_command(session),
                 "User": session.user,
                 "ExitCode": exit_code,
                 "Seconds": round(duration_s, 3),
@@ -227,19 +227,19 @@ def exec_end(
             },
         )
         if session.allocation is not None and not session.files:
-            announce(session.allocation.deployment)
+            broadcast_deployment_change(session.allocation.deployment)
     return True
 
 
-def _words(session: ExecSession) -> str:
+def _format_audit_command(session: ExecSession) -> str:
     if session.attach:
         return "(input)"
     if session.files:
-        return told(session.files, printable(session.command[:1], AUDIT_CHARS))
-    return printable(mask_env_values(session.command), AUDIT_CHARS)
+        return describe_file_action(session.files, format_command_line(session.command[:1], AUDIT_CHARS))
+    return format_command_line(mask_env_values(session.command), AUDIT_CHARS)
 
 
-def execs_lost(now: datetime, node_id: UUID) -> list[ExecSession]:
+def list_lost_exec_sessions(now: datetime, node_id: UUID) -> list[ExecSession]:
     """Return the open sessions whose process has died, in allocations and volumes of this node or on other sites."""
     elsewhere = Q(allocation__isnull=False) & ~Q(allocation__node__site="")
     elsewhere |= Q(volume__isnull=False) & ~Q(volume__node__site="")
@@ -249,10 +249,10 @@ def execs_lost(now: datetime, node_id: UUID) -> list[ExecSession]:
         ended_at=None,
         seen_at__lt=now - timedelta(seconds=NUMBERS.exec_lost_s),
     )
-    return list(_whole(rows))
+    return list(_with_relations(rows))
 
 
-def execs_forget(now: datetime) -> int:
+def prune_exec_sessions(now: datetime) -> int:
     """Delete tickets that were never used and sessions that ended long ago."""
     old = Q(ended_at__lt=now - timedelta(seconds=NUMBERS.event_retention_s))
     unused = Q(opened_at=None, expires_at__lt=now - timedelta(seconds=NUMBERS.exec_lost_s))

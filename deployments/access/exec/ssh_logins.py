@@ -11,8 +11,8 @@ from django.db.models import F, Q
 from capabilities.models import Identity
 from capabilities.services import get_api_scope
 from deployments.access.exec.rules import SshCommand
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.models import Allocation, ExecSession, SshLogin
-from deployments.outside import Command
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
 
 END_REVOKED: Final = "workers.tasks.streams.ssh_logins"
@@ -36,7 +36,7 @@ def remember_ssh_login(session: ExecSession, caller: Identity) -> SshLogin | Non
     return SshLogin.objects.filter(**fields).first() or SshLogin.objects.create(**fields)
 
 
-def mark_command(command: Command, login: SshLogin) -> Command:
+def mark_command(command: ExecCommand, login: SshLogin) -> ExecCommand:
     """Return an ssh command with the variable by which the processes of its login are found."""
     ssh = command.ssh
     assert ssh is not None

@@ -20,7 +20,7 @@ from dataclasses import astuple, dataclass, fields
 from datetime import UTC, datetime, timedelta
 from typing import Self
 
-from deployments.access.logs.text import NOTICE, Piece, lost
+from deployments.access.logs.text import NOTICE, LogPiece, build_lost_notice
 
 SECOND_NS = 1_000_000_000
 MICROSECOND_NS = 1_000
@@ -70,12 +70,12 @@ class Cursor:
         """The time from which to read again, or None for the start of the query."""
         return EPOCH + timedelta(microseconds=self.since_ns // MICROSECOND_NS) if self.since_ns else None
 
-    def go_to(self, other: Cursor) -> None:
+    def copy_from(self, other: Cursor) -> None:
         """Take the position of another cursor."""
         for member in fields(self):
             setattr(self, member.name, getattr(other, member.name))
 
-    def enter(self, attempt: int) -> None:
+    def switch_attempt(self, attempt: int) -> None:
         """Move to the beginning of another attempt."""
         if attempt == self.attempt:
             return
@@ -94,7 +94,7 @@ class Cursor:
         # Text from the same tenth of a second belongs to the part before the position.
         self.last_ns = since_ns + MARK_NS - 1 if since_ns else 0
 
-    def passed(self, piece: Piece) -> None:
+    def advance(self, piece: LogPiece) -> None:
         """Advance over a piece that has been read."""
         at_ns, stream, payload = piece
         if stream == NOTICE or not payload:
@@ -123,54 +123,56 @@ class Cursor:
             self.next_ns = self.next_out = self.next_err = 0
 
 
-class Unread:
+class UnreadFilter:
     """Omits the part that has been read before, when a log is read again from `cursor.since`."""
 
     def __init__(self, cursor: Cursor) -> None:
         self._left = {1: cursor.seen_out, 2: cursor.seen_err}
         self._last_ns = cursor.last_ns
 
-    def of(self, pieces: Iterable[Piece]) -> list[Piece]:
+    def drop_seen(self, pieces: Iterable[LogPiece]) -> list[LogPiece]:
         """Return the unread part of the next pieces."""
-        found: list[Piece] = []
+        unread: list[LogPiece] = []
         for at_ns, stream, payload in pieces:
             if self._last_ns and at_ns > self._last_ns and self._left.get(stream):
                 # The log has deleted the part that was read, and perhaps more: this piece is newer.
                 self._left[stream] = 0
-                found.append(lost("some lines before this one are"))
+                unread.append(build_lost_notice("some lines before this one are"))
             skip = min(self._left.get(stream, 0), len(payload))
             if skip:
                 self._left[stream] -= skip
             if skip < len(payload) or not payload:
-                found.append((at_ns, stream, payload[skip:]))
-        return found
+                unread.append((at_ns, stream, payload[skip:]))
+        return unread
 
 
-def place_of_tail(last: Callable[[int], Iterable[list[Piece]]], count: int) -> tuple[int, int, int] | None:
+def find_tail_position(
+    read_tail: Callable[[int], Iterable[list[LogPiece]]], count: int
+) -> tuple[int, int, int] | None:
     """Return the position before the last `count` lines of a log, or None if its lines have no times.
 
-    The position is a time, and the bytes of stdout and stderr since then; time 0 is the beginning of the log. `last`
+    The position is a time, and the bytes of stdout and stderr since then; time 0 is the beginning of the log. `read_tail`
     returns so many lines from the end.
     """
-    asked = count + TAIL_MORE
+    requested = count + TAIL_MORE
     while True:
-        lines, given = Lines(), 0
-        for batch in last(asked):
+        lines, received = LineIndex(), 0
+        for batch in read_tail(requested):
             for piece in batch:
                 if piece[1] != NOTICE and not piece[0]:
                     return None
-                given += lines.take(piece)
+                received += lines.add_piece(piece)
         if not lines.times:
             return 0, 0, 0
         first = max(len(lines.times) - count, 0)
         at_ns = lines.times[min(first, len(lines.times) - 1)]
         since_ns = at_ns - at_ns % MARK_NS
-        if lines.times[0] < since_ns or given < asked:
-            return since_ns, *lines.between(since_ns, first)
-        asked *= 4
+        if lines.times[0] < since_ns or received < requested:
+            return since_ns, *lines.count_bytes_between(since_ns, first)
+        requested *= 4
 
 
-class Lines:
+class LineIndex:
     """The time and size of each line. Sizes of lines on stderr are negative."""
 
     def __init__(self) -> None:
@@ -178,7 +180,7 @@ class Lines:
         self.sizes = array("q")
         self._open = 0
 
-    def take(self, piece: Piece) -> int:
+    def add_piece(self, piece: LogPiece) -> int:
         """Add the lines of a piece, and return how many lines or parts of lines it holds."""
         at_ns, stream, payload = piece
         if stream == NOTICE or not payload:
@@ -196,15 +198,15 @@ class Lines:
         self._open = 0 if payload.endswith(b"\n") else stream
         return max(parts - 1, 1)
 
-    def between(self, since_ns: int, line: int) -> tuple[int, int]:
+    def count_bytes_between(self, since_ns: int, line: int) -> tuple[int, int]:
         """Return the number of bytes of stdout and of stderr between a time and a line."""
-        found = [
+        sizes = [
             size for at, size in zip(self.times[:line], self.sizes[:line], strict=True) if at >= since_ns
         ]
-        return sum(size for size in found if size > 0), -sum(size for size in found if size < 0)
+        return sum(size for size in sizes if size > 0), -sum(size for size in sizes if size < 0)
 
 
-def pack(pieces: Iterable[Piece]) -> str:
+def pack_log_pieces(pieces: Iterable[LogPiece]) -> str:
     """Return the pieces as compressed, base64-encoded text."""
     packer = zlib.compressobj(level=1)
     parts = []
@@ -214,21 +216,21 @@ def pack(pieces: Iterable[Piece]) -> str:
     return base64.b64encode(b"".join(parts)).decode()
 
 
-def unpack(text: str, most_bytes: int) -> list[Piece]:
-    """Return the pieces in a text from `pack`. Raises ValueError if it is invalid or has more than `most_bytes`."""
+def unpack_log_pieces(text: str, max_bytes: int) -> list[LogPiece]:
+    """Return the pieces in a text from `pack`. Raises ValueError if it is invalid or has more than `max_bytes`."""
     try:
         opener = zlib.decompressobj()
-        data = opener.decompress(base64.b64decode(text, validate=True), most_bytes)
+        data = opener.decompress(base64.b64decode(text, validate=True), max_bytes)
         if opener.unconsumed_tail or not opener.eof:
-            raise ValueError(f"a part of a log is longer than {most_bytes} bytes or incomplete")
-        found, position = [], 0
+            raise ValueError(f"a part of a log is longer than {max_bytes} bytes or incomplete")
+        pieces, position = [], 0
         while position < len(data):
             at_ns, stream, size = _HEAD.unpack_from(data, position)
             position += _HEAD.size
             if stream > 2 or position + size > len(data):
                 raise ValueError("a part of a log is incomplete")
-            found.append((at_ns, stream, data[position : position + size]))
+            pieces.append((at_ns, stream, data[position : position + size]))
             position += size
-    except (zlib.error, binascii.Error, struct.error) as fault:
-        raise ValueError(f"not a part of a log: {fault}") from None
-    return found
+    except (zlib.error, binascii.Error, struct.error) as error:
+        raise ValueError(f"not a part of a log: {error}") from None
+    return pieces

@@ -17,32 +17,32 @@ HEAD_BYTES = 5
 Frame = tuple[bytes, bytes]
 
 
-def packed(kind: bytes, payload: bytes = b"") -> bytes:
+def pack_log_frame(kind: bytes, payload: bytes = b"") -> bytes:
     """Return one frame."""
     return kind + len(payload).to_bytes(4, "big") + payload
 
 
-def framed(chunks: Iterable[bytes], told: deque[bytes]) -> Iterator[bytes]:
-    """Yield the chunks as frames, each after the notices in `told` that came before it.
+def encode_log_frames(chunks: Iterable[bytes], notices: deque[bytes]) -> Iterator[bytes]:
+    """Yield the chunks as frames, each after the notices in `notices` that came before it.
 
     The last frame says whether the log is complete or broke off.
     """
     try:
         for chunk in chunks:
-            while told:
-                yield packed(NOTICE, told.popleft())
+            while notices:
+                yield pack_log_frame(NOTICE, notices.popleft())
             if chunk:
-                yield packed(TEXT, chunk)
-        while told:
-            yield packed(NOTICE, told.popleft())
-        yield packed(END)
+                yield pack_log_frame(TEXT, chunk)
+        while notices:
+            yield pack_log_frame(NOTICE, notices.popleft())
+        yield pack_log_frame(END)
     except Refusal as refusal:
-        yield packed(BROKEN, refusal.detail.encode())
-    except Exception as fault:  # noqa: BLE001 - the reader must learn that the log is incomplete
-        yield packed(BROKEN, f"the log cannot be read: {fault}".encode())
+        yield pack_log_frame(BROKEN, refusal.detail.encode())
+    except Exception as error:  # noqa: BLE001 - the reader must learn that the log is incomplete
+        yield pack_log_frame(BROKEN, f"the log cannot be read: {error}".encode())
 
 
-def unpacked(chunks: Iterable[bytes]) -> Iterator[Frame]:
+def decode_log_frames(chunks: Iterable[bytes]) -> Iterator[Frame]:
     """Yield the frames of a stream whose chunks may end anywhere. Omit an incomplete frame at the end."""
     buffer = bytearray()
     for chunk in chunks:

@@ -42,16 +42,16 @@ class LogQuery:
     @property
     def since_ns(self) -> int | None:
         """The start of the requested time, in nanoseconds since the epoch."""
-        return None if self.since is None else nanoseconds(self.since)
+        return None if self.since is None else to_epoch_ns(self.since)
 
     @property
     def until_ns(self) -> int | None:
         """The end of the requested time, in nanoseconds since the epoch."""
-        return None if self.until is None else nanoseconds(self.until)
+        return None if self.until is None else to_epoch_ns(self.until)
 
 
 @dataclass(frozen=True, slots=True)
-class Download:
+class LogResponseFormat:
     """The form of the response: text, a file, a compressed file, or the frames of `rules.frames`."""
 
     as_file: bool = False
@@ -59,91 +59,93 @@ class Download:
     frames: bool = False
 
 
-def nanoseconds(moment: datetime) -> int:
+def to_epoch_ns(moment: datetime) -> int:
     """Return the moment in nanoseconds since the epoch, exactly."""
     whole = int(moment.replace(microsecond=0).timestamp())
     return whole * 1_000_000_000 + moment.microsecond * 1_000
 
 
-def from_params(params: Mapping[str, str], now: datetime) -> LogQuery:
+def parse_log_query(params: Mapping[str, str], now: datetime) -> LogQuery:
     """Return the query that URL parameters describe. Raises Refusal, which lists all invalid parameters."""
-    reading = _Reading(params, now)
+    parser = _ParamParser(params, now)
     query = LogQuery(
-        stream=reading.stream(),
-        tail=reading.number("tail", most=10**9),
-        follow=reading.flag("follow"),
-        since=reading.point("since"),
-        until=reading.point("until"),
+        stream=parser.parse_stream(),
+        tail=parser.parse_number("tail", maximum=10**9),
+        follow=parser.parse_flag("follow"),
+        since=parser.parse_time("since"),
+        until=parser.parse_time("until"),
         search=params.get("search", "")[: SEARCH_MAX + 1],
-        ignore_case=reading.flag("ignore_case"),
-        context=reading.number("context", most=CONTEXT_MAX) or 0,
-        timestamps=reading.flag("timestamps"),
-        attempt=reading.attempt(),
-        exact=reading.flag("exact"),
+        ignore_case=parser.parse_flag("ignore_case"),
+        context=parser.parse_number("context", maximum=CONTEXT_MAX) or 0,
+        timestamps=parser.parse_flag("timestamps"),
+        attempt=parser.parse_attempt(),
+        exact=parser.parse_flag("exact"),
     )
     if len(query.search) > SEARCH_MAX:
-        reading.wrong(
+        parser.add_error(
             "length", "search", f"search: longer than {SEARCH_MAX} characters", "search for a shorter text"
         )
-    reading.refuse()
+    parser.raise_if_invalid()
     return query
 
 
-def download(params: Mapping[str, str]) -> Download:
+def parse_log_format(params: Mapping[str, str]) -> LogResponseFormat:
     """Return the form of the response that URL parameters ask for. Raises Refusal."""
-    reading = _Reading(params, datetime.now(UTC))
-    found = Download(reading.flag("download"), reading.flag("gzip"), reading.flag("frames"))
-    if found.frames and found.gzip:
-        reading.wrong("choice", "frames", "frames: not possible together with gzip", "omit one of them")
-    reading.refuse()
-    return found
+    parser = _ParamParser(params, datetime.now(UTC))
+    response_format = LogResponseFormat(
+        parser.parse_flag("download"), parser.parse_flag("gzip"), parser.parse_flag("frames")
+    )
+    if response_format.frames and response_format.gzip:
+        parser.add_error("choice", "frames", "frames: not possible together with gzip", "omit one of them")
+    parser.raise_if_invalid()
+    return response_format
 
 
-class _Reading:
+class _ParamParser:
     """Reads parameters, and collects a reason for each invalid one."""
 
     def __init__(self, params: Mapping[str, str], now: datetime) -> None:
         self.params, self.now = params, now
         self.reasons: list[Reason] = []
 
-    def wrong(self, check: str, name: str, message: str, hint: str) -> None:
+    def add_error(self, check: str, name: str, message: str, hint: str) -> None:
         self.reasons.append(Reason(check, message, name, hint=hint))
 
-    def refuse(self) -> None:
+    def raise_if_invalid(self) -> None:
         if self.reasons:
             text = "; ".join(reason.message for reason in self.reasons)
             raise Refusal("invalid_request", text, reasons=tuple(self.reasons))
 
-    def stream(self) -> str:
-        found = self.params.get("stream", "") or "both"
-        if found not in STREAMS:
-            self.wrong("choice", "stream", "stream: unknown", " or ".join(STREAMS))
-        return found
+    def parse_stream(self) -> str:
+        stream = self.params.get("stream", "") or "both"
+        if stream not in STREAMS:
+            self.add_error("choice", "stream", "stream: unknown", " or ".join(STREAMS))
+        return stream
 
-    def number(self, name: str, *, most: int) -> int | None:
+    def parse_number(self, name: str, *, maximum: int) -> int | None:
         text = self.params.get(name, "")
-        found = int(text) if text.isascii() and text.isdigit() and len(text) < 10 else None
-        if text and (found is None or found > most):
-            self.wrong("number", name, f"{name}: not a number of lines", f"{name}=10, at most {most}")
-        return found
+        number = int(text) if text.isascii() and text.isdigit() and len(text) < 10 else None
+        if text and (number is None or number > maximum):
+            self.add_error("number", name, f"{name}: not a number of lines", f"{name}=10, at most {maximum}")
+        return number
 
-    def flag(self, name: str) -> bool:
+    def parse_flag(self, name: str) -> bool:
         word = self.params.get(name, "").lower()
         if word not in TRUE | FALSE:
-            self.wrong("boolean", name, f"{name}: neither true nor false", f"{name}=true")
+            self.add_error("boolean", name, f"{name}: neither true nor false", f"{name}=true")
         return word in TRUE
 
-    def point(self, name: str) -> datetime | None:
+    def parse_time(self, name: str) -> datetime | None:
         text = self.params.get(name, "")
         if not text:
             return None
         try:
             return parse_time_or_span(name, text, self.now)
         except Refusal as refusal:
-            self.wrong("time", name, refusal.detail, refusal.hint)
+            self.add_error("time", name, refusal.detail, refusal.hint)
             return None
 
-    def attempt(self) -> int:
+    def parse_attempt(self) -> int:
         text = self.params.get("attempt", "")
         if text in ("", "newest"):
             return 0
@@ -151,7 +153,7 @@ class _Reading:
             return PREVIOUS
         if text.isascii() and text.isdigit() and 0 < len(text) < 10:
             return int(text)
-        self.wrong(
+        self.add_error(
             "number", "attempt", "attempt: not the number of an attempt", "attempt=2, or attempt=previous"
         )
         return 0

@@ -14,9 +14,9 @@ from datetime import UTC, datetime
 
 from deployments.access.logs.query import LogQuery
 
-Piece = tuple[int, int, bytes]
+LogPiece = tuple[int, int, bytes]
 NOTICE = 0
-NUMBERS_OF = {"stdout": (1,), "stderr": (2,), "both": (1, 2)}
+STREAM_NUMBERS = {"stdout": (1,), "stderr": (2,), "both": (1, 2)}
 LINE_MAX_BYTES = 65_536
 SECOND_NS = 1_000_000_000
 
@@ -25,43 +25,45 @@ SECOND_NS = 1_000_000_000
 MISSING = (b" skipped: ", b" not kept: ", b"... the log ends here: ")
 
 
-def notice(text: str) -> Piece:
+def build_log_notice(text: str) -> LogPiece:
     """Return a notice: a line that begins with dots."""
     return 0, NOTICE, f"... {text}\n".encode()
 
 
-def skipped(what: str) -> Piece:
+def build_skipped_notice(what: str) -> LogPiece:
     """Return the notice that a follower did not get `what`, because the log grows too fast."""
-    return notice(f"{what} skipped: the log grows faster than it is read")
+    return build_log_notice(f"{what} skipped: the log grows faster than it is read")
 
 
-def lost(what: str) -> Piece:
+def build_lost_notice(what: str) -> LogPiece:
     """Return the notice that `what` is no longer stored."""
-    return notice(f"{what} not kept: the log is longer than what is kept of it")
+    return build_log_notice(f"{what} not kept: the log is longer than what is kept of it")
 
 
-def broken(why: str) -> Piece:
+def build_broken_notice(reason: str) -> LogPiece:
     """Return the notice that the rest of the log cannot be read."""
-    return notice(f"the log ends here: {why}")
+    return build_log_notice(f"the log ends here: {reason}")
 
 
-def is_lost(text: bytes) -> bool:
+def is_lost_lines_notice(text: bytes) -> bool:
     """Return whether a notice is about lines that are no longer stored. Such a notice is the first line of a log."""
     return MISSING[1] in text
 
 
-def is_missing(text: bytes) -> bool:
+def is_gap_notice(text: bytes) -> bool:
     """Return whether a notice says that a part of the log is missing."""
     return any(words in text for words in MISSING)
 
 
-def apart(batches: Iterable[list[Piece]], tell: Callable[[bytes], None]) -> Iterator[list[Piece]]:
-    """Yield only the text. Pass each notice to `tell` before the text that follows it."""
+def split_off_notices(
+    batches: Iterable[list[LogPiece]], on_notice: Callable[[bytes], None]
+) -> Iterator[list[LogPiece]]:
+    """Yield only the text. Pass each notice to `on_notice` before the text that follows it."""
     for batch in batches:
         if all(piece[1] for piece in batch):
             yield batch
             continue
-        text: list[Piece] = []
+        text: list[LogPiece] = []
         for piece in batch:
             if piece[1] != NOTICE:
                 text.append(piece)
@@ -69,11 +71,11 @@ def apart(batches: Iterable[list[Piece]], tell: Callable[[bytes], None]) -> Iter
             if text:
                 yield text
                 text = []
-            tell(piece[2])
+            on_notice(piece[2])
         yield text
 
 
-def stamp(at_ns: int) -> bytes:
+def format_log_timestamp(at_ns: int) -> bytes:
     """Return the time in RFC 3339 with microseconds and a space after it, or nothing if it is unknown."""
     if not at_ns:
         return b""
@@ -82,8 +84,8 @@ def stamp(at_ns: int) -> bytes:
     return f"{moment}.{rest // 1000:06d}Z ".encode()
 
 
-def rendered(
-    batches: Iterable[list[Piece]],
+def render_log(
+    batches: Iterable[list[LogPiece]],
     query: LogQuery,
     *,
     matches_max: int = 10_000,
@@ -97,32 +99,32 @@ def rendered(
     Notices go to `tell`, or without it into the text.
     """
     if tell is not None:
-        batches = apart(batches, tell)
+        batches = split_off_notices(batches, tell)
     if query.search:
-        yield from Search(query, matches_max, search_max_s, clock, tell).run(batches)
+        yield from LogSearch(query, matches_max, search_max_s, clock, tell).run(batches)
     elif query.timestamps:
-        stamped = Stamped()
+        timestamp_formatter = TimestampLogFormatter()
         for batch in batches:
-            yield b"".join(map(stamped.piece, batch))
+            yield b"".join(map(timestamp_formatter.format_piece, batch))
     else:
-        mended = Mended()
+        plain_formatter = PlainLogFormatter()
         for batch in batches:
-            yield b"".join(mended.piece(piece) for piece in batch)
+            yield b"".join(plain_formatter.format_piece(piece) for piece in batch)
 
 
-def plain(batches: Iterable[list[Piece]]) -> Iterator[bytes]:
+def iter_raw_log_text(batches: Iterable[list[LogPiece]]) -> Iterator[bytes]:
     """Yield the text unchanged."""
     for batch in batches:
         yield b"".join(payload for _, _, payload in batch)
 
 
-class Mended:
+class PlainLogFormatter:
     """Passes text through, and starts each notice on a new line."""
 
     def __init__(self) -> None:
         self._open = False
 
-    def piece(self, piece: Piece) -> bytes:
+    def format_piece(self, piece: LogPiece) -> bytes:
         """Return the piece's text."""
         _, stream, payload = piece
         if not payload:
@@ -132,19 +134,19 @@ class Mended:
         return before + payload
 
 
-class Stamped:
+class TimestampLogFormatter:
     """Puts the time before each line, even if a line is split between pieces."""
 
     def __init__(self) -> None:
         self._open = 0
         self._any = False
 
-    def piece(self, piece: Piece) -> bytes:
+    def format_piece(self, piece: LogPiece) -> bytes:
         """Return the text of the piece with times."""
         at_ns, stream, payload = piece
         if not payload:
             return payload
-        mark = stamp(at_ns)
+        mark = format_log_timestamp(at_ns)
         continued = self._any and self._open == stream
         before = b"" if continued or not self._any else b"\n"
         self._any = not payload.endswith(b"\n")
@@ -156,7 +158,7 @@ class Stamped:
         return before + (text if continued else mark + text)
 
 
-class Search:
+class LogSearch:
     """Selects the lines that contain a text, with lines around them.
 
     It keeps only the context and one line of each stream in memory.
@@ -168,10 +170,10 @@ class Search:
         matches_max: int,
         search_max_s: float,
         clock: Callable[[], float],
-        tell: Callable[[bytes], None] | None = None,
+        on_notice: Callable[[bytes], None] | None = None,
     ) -> None:
         self.query = query
-        self._tell = tell
+        self._on_notice = on_notice
         self._needle = query.search.casefold() if query.ignore_case else query.search
         self._bytes = query.search.encode("utf-8", "surrogateescape")
         self._left = matches_max
@@ -183,52 +185,52 @@ class Search:
         self._parts: dict[int, bytes] = {}
         self._times: dict[int, int] = {}
 
-    def run(self, batches: Iterable[list[Piece]]) -> Iterator[bytes]:
+    def run(self, batches: Iterable[list[LogPiece]]) -> Iterator[bytes]:
         """Yield the matching lines of each batch as one chunk."""
         begun = self._clock()
         for batch in batches:
             out: list[bytes] = []
             for piece in batch:
-                self._take(piece, out)
+                self._scan_piece(piece, out)
             if out:
                 yield b"".join(out)
             if self.query.follow:
                 continue
-            why = ""
+            reason = ""
             if self._left <= 0:
-                why = f"more than {self._matches_max} lines match: search for a longer text or in a shorter time"
+                reason = f"more than {self._matches_max} lines match: search for a longer text or in a shorter time"
             elif self._clock() - begun > self._search_max_s:
-                why = f"the search ends here after {self._search_max_s:g} s: search in a shorter time"
-            if why:
-                if self._tell is None:
-                    yield notice(why)[2]
+                reason = f"the search ends here after {self._search_max_s:g} s: search in a shorter time"
+            if reason:
+                if self._on_notice is None:
+                    yield build_log_notice(reason)[2]
                 else:
-                    self._tell(notice(why)[2])
+                    self._on_notice(build_log_notice(reason)[2])
                 return
         out = []
         for stream, rest in self._parts.items():
             if rest:
-                self._line(self._times[stream], rest + b"\n", out)
+                self._scan_line(self._times[stream], rest + b"\n", out)
         if out:
             yield b"".join(out)
 
-    def _take(self, piece: Piece, out: list[bytes]) -> None:
+    def _scan_piece(self, piece: LogPiece, out: list[bytes]) -> None:
         at_ns, stream, payload = piece
         rest = self._parts.get(stream, b"")
         if not rest:
             self._times[stream] = at_ns
         lines = payload.split(b"\n")
         if len(lines) > 1:
-            self._line(self._times[stream], rest + lines[0] + b"\n", out)
+            self._scan_line(self._times[stream], rest + lines[0] + b"\n", out)
             for line in lines[1:-1]:
-                self._line(at_ns, line + b"\n", out)
+                self._scan_line(at_ns, line + b"\n", out)
             rest = lines[-1]
             self._times[stream] = at_ns
         else:
             rest += payload
         while len(rest) > LINE_MAX_BYTES:
             # A very long line is searched in overlapping parts, so that a match across a cut is found.
-            self._line(self._times[stream], rest[:LINE_MAX_BYTES] + b"\n", out)
+            self._scan_line(self._times[stream], rest[:LINE_MAX_BYTES] + b"\n", out)
             rest = rest[LINE_MAX_BYTES - len(self._bytes) + 1 :]
         self._parts[stream] = rest
 
@@ -237,8 +239,8 @@ class Search:
             return self._bytes in line
         return self._needle in line.decode("utf-8", "replace").casefold()
 
-    def _line(self, at_ns: int, line: bytes, out: list[bytes]) -> None:
-        shown = (stamp(at_ns) if self.query.timestamps else b"") + line
+    def _scan_line(self, at_ns: int, line: bytes, out: list[bytes]) -> None:
+        shown = (format_log_timestamp(at_ns) if self.query.timestamps else b"") + line
         if self._left > 0 and self._matches(line):
             if self.query.context and self._shown_any and self._skipped > len(self._before):
                 out.append(b"--\n")

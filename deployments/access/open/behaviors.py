@@ -11,17 +11,17 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import can_see_all_deployments
-from deployments.access.open.publishing import domain_set, publish
-from deployments.access.open.routes import allocation_meant, route_of
+from deployments.access.open.publishing import publish_address, set_custom_domain
+from deployments.access.open.routes import resolve_route_target, resolve_service_route
 from deployments.access.open.rules import PUBLISH, VISITORS_COST
-from deployments.access.open.selectors import access_at
-from deployments.access.open.services import OPEN, Ticket, not_running
-from deployments.access.open.visits import address_of
+from deployments.access.open.selectors import resolve_address_access
+from deployments.access.open.services import OPEN, PortTicket, build_not_running_refusal
+from deployments.access.open.visits import ensure_web_address
 from deployments.models import Access, Allocation
 from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
-from deployments.services.timeline import record
+from deployments.services.timeline import record_timeline_event
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.site.selectors import get_apps_domain
@@ -74,7 +74,7 @@ class OpenResponse(Message):
 def deployment_open(call: Call, request: OpenRequest) -> OpenResponse:
     """Connect to a TCP port of a running allocation. The response contains a ticket for WebSockets that carry bytes."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
-    allocation, name = allocation_meant(deployment, request.allocation_name)
+    allocation, name = resolve_route_target(deployment, request.allocation_name)
     if call.source == "peer":
         raise Refusal(
             "open_needs_login",
@@ -82,24 +82,24 @@ def deployment_open(call: Call, request: OpenRequest) -> OpenResponse:
             status=409,
             hint=f"{DMS} forward --url URL --token TOKEN",
         )
-    answer = open_ticket(call, allocation, request.port, "/ws/port/", name)
+    response = issue_port_ticket(call, allocation, request.port, "/ws/port/", name)
     if request.web:
-        answer.web_name = address_of(allocation, request.port).name
-        answer.web_domain = get_apps_domain()
-    return answer
+        response.web_name = ensure_web_address(allocation, request.port).name
+        response.web_domain = get_apps_domain()
+    return response
 
 
-def open_ticket(
-    call: Call, allocation: Allocation, port: int, door: str, service: str = "", host: str = ""
+def issue_port_ticket(
+    call: Call, allocation: Allocation, port: int, socket_path: str, service: str = "", host: str = ""
 ) -> OpenResponse:
-    """Issue a ticket for a port of an allocation that runs or is being replaced. `door` is the socket's path."""
+    """Issue a ticket for a port of an allocation that runs or is being replaced. `socket_path` is the socket's path."""
     runs = allocation.status == Allocation.Status.RUNNING
-    if not (runs or (service and route_of(allocation.deployment_id, service).changing)):
-        raise not_running(allocation)
-    ticket = Ticket(call.invoker.pk, allocation.pk, port, call.source == "peer", service, host).text()
+    if not (runs or (service and resolve_service_route(allocation.deployment_id, service).changing)):
+        raise build_not_running_refusal(allocation)
+    ticket = PortTicket(call.invoker.pk, allocation.pk, port, call.source == "peer", service, host).text()
     return OpenResponse(
         ticket=ticket,
-        path=f"{door}{ticket}/" if call.source != "peer" else door,
+        path=f"{socket_path}{ticket}/" if call.source != "peer" else socket_path,
         lifetime_s=NUMBERS.open_ticket_lifetime_s,
         allocation_id=allocation.public_id,
         allocation_name=f"{allocation.ensemble_node}.{service or allocation.name}",
@@ -147,7 +147,7 @@ class PublishResponse(Message):
 def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
     """Choose who may open a port in a browser, and give it a domain. Only operators set domains."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
-    allocation, _ = allocation_meant(deployment, request.allocation_name)
+    allocation, _ = resolve_route_target(deployment, request.allocation_name)
     if request.domain is not None and not can_see_all_deployments(call.invoker):
         raise Refusal(
             "not_authorized",
@@ -155,22 +155,22 @@ def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
             status=403,
             hint=f"ask an operator for: {DMS} publish {deployment.pk[:8]} {request.port} --domain NAME",
         )
-    address = address_of(allocation, request.port)
+    address = ensure_web_address(allocation, request.port)
     path = "/"
     if request.domain is not None:
-        domain_set(address, request.domain)
+        set_custom_domain(address, request.domain)
     if request.access is not None:
         ends_at = call.now + timedelta(seconds=request.link_for_s)
-        link = publish(address, deployment, request.access, by=call.invoker, link_ends_at=ends_at)
+        link = publish_address(address, deployment, request.access, by=call.invoker, link_ends_at=ends_at)
         path = f"/.dms/enter?link={link}" if link else path
-        record(
+        record_timeline_event(
             deployment,
             EventKind.PUBLISH,
             f"{call.invoker} lets {address.get_access_display()} open port {request.port} of {address.allocation}",
             allocation=allocation,
             actor=call.invoker.did,
         )
-    access = access_at(address, deployment.pk)
+    access = resolve_address_access(address, deployment.pk)
     return PublishResponse(
         access=access,
         link_ends_at=address.link_ends_at.isoformat()

@@ -17,22 +17,22 @@ from django.core.cache import cache
 from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
 from capabilities.rules.times import DAY_S
+from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedError
 from deployments.models import Allocation
-from deployments.outside import OUTSIDE, Unopened
 from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.formats.answers import NEVER_HTTP
 from node.pages.live import publish_live_update
 
-ASK = b"HEAD / HTTP/1.1\r\nHost: localhost\r\nUser-Agent: dms-probe\r\nConnection: close\r\n\r\n"
-SAYS = b"HTTP/"
+PROBE_REQUEST = b"HEAD / HTTP/1.1\r\nHost: localhost\r\nUser-Agent: dms-probe\r\nConnection: close\r\n\r\n"
+HTTP_PREFIX = b"HTTP/"
 # Reasons for a failed connection that say nothing about the port: a service may still start, a site may come back.
 TRANSIENT = frozenset(("port_closed", "only_loopback", "no_answer", "unreachable", "node_away"))
-KNOWN_S = 7 * DAY_S
+RESULT_TTL_S = 7 * DAY_S
 # One process asks a port. If it is killed, another may begin after so long.
 ASKING, ASKING_S = "asking", 30
 
 
-class Answer(asyncio.Protocol):
+class HttpProbeProtocol(asyncio.Protocol):
     """Sends the question, and keeps the beginning of the answer."""
 
     def __init__(self) -> None:
@@ -41,11 +41,11 @@ class Answer(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = transport
-        transport.write(ASK)  # type: ignore[attr-defined]
+        transport.write(PROBE_REQUEST)  # type: ignore[attr-defined]
 
     def data_received(self, data: bytes) -> None:
         self._data += data
-        if len(self._data) >= len(SAYS):
+        if len(self._data) >= len(HTTP_PREFIX):
             self._finish()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -57,14 +57,16 @@ class Answer(asyncio.Protocol):
         self._transport.close()
 
 
-class Probes:
+class HttpPortProber:
     """The loop in which this process probes. The results are in the cache, so that all processes show the same."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
 
-    def http_ports(self, allocations: Iterable[Allocation], *, asleep: bool = False) -> dict[str, list[int]]:
+    def list_http_ports(
+        self, allocations: Iterable[Allocation], *, asleep: bool = False
+    ) -> dict[str, list[int]]:
         """Return the ports of each running allocation that are known to speak HTTP, and begin to ask the others.
 
         Nobody can ask allocations that are `asleep`, so all their ports count that may speak it.
@@ -80,16 +82,16 @@ class Probes:
             for port in map(int, row.exposed.split())
             if port not in NEVER_HTTP
         }
-        known = cache.get_many(ports) if ports else {}
-        found: dict[str, list[int]] = {row.pk: [] for row in rows}
+        cached = cache.get_many(ports) if ports else {}
+        http_ports: dict[str, list[int]] = {row.pk: [] for row in rows}
         for key, (row, port) in ports.items():
-            if asleep or known.get(key) is True:
-                found[row.pk].append(port)
-            elif key not in known and cache.add(key, ASKING, ASKING_S):
-                asyncio.run_coroutine_threadsafe(_ask(key, row, port), self._running_loop())
-        return found
+            if asleep or cached.get(key) is True:
+                http_ports[row.pk].append(port)
+            elif key not in cached and cache.add(key, ASKING, ASKING_S):
+                asyncio.run_coroutine_threadsafe(_probe_port(key, row, port), self._ensure_loop())
+        return http_ports
 
-    def _running_loop(self) -> asyncio.AbstractEventLoop:
+    def _ensure_loop(self) -> asyncio.AbstractEventLoop:
         with self._lock:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
@@ -97,7 +99,7 @@ class Probes:
             return self._loop
 
 
-async def _ask(key: str, row: Allocation, port: int) -> None:
+async def _probe_port(key: str, row: Allocation, port: int) -> None:
     pause_s = 0.5
     try:
         async with asyncio.timeout(NUMBERS.probe_s):
@@ -108,7 +110,7 @@ async def _ask(key: str, row: Allocation, port: int) -> None:
     except TimeoutError:
         await asyncio.to_thread(cache.delete, key)
         return
-    await asyncio.to_thread(cache.set, key, speaks, KNOWN_S)
+    await asyncio.to_thread(cache.set, key, speaks, RESULT_TTL_S)
     if speaks:
         await asyncio.to_thread(_announce, row.deployment_id)
 
@@ -120,17 +122,17 @@ def _announce(deployment: str) -> None:
 
 async def _speaks_http(allocation: str, port: int) -> bool | None:
     """Say whether the port speaks HTTP; None if it gave no answer. Many servers listen while they still load."""
-    if OUTSIDE.connections is None:
+    if WORKER_INTERFACES.connections is None:
         return False
     try:
-        transport, answer = await OUTSIDE.connections.open(allocation, port, Answer)
-    except Unopened as fault:
-        return None if fault.code in TRANSIENT else False
-    assert isinstance(answer, Answer)
+        transport, protocol = await WORKER_INTERFACES.connections.open(allocation, port, HttpProbeProtocol)
+    except OpenFailedError as error:
+        return None if error.code in TRANSIENT else False
+    assert isinstance(protocol, HttpProbeProtocol)
     with closing(transport), suppress(TimeoutError):
         async with asyncio.timeout(NUMBERS.probe_answer_s):
-            return (await answer.begins).startswith(SAYS)
+            return (await protocol.begins).startswith(HTTP_PREFIX)
     return None
 
 
-PROBES = Probes()
+PROBES = HttpPortProber()

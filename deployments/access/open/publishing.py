@@ -18,43 +18,50 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.hosts import is_loopback_host
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.rules import PUBLISH, domain_named, public_words, secret_digest
-from deployments.access.open.selectors import Publication, addresses, is_public
-from deployments.access.open.token.services import tokens_revoke
-from deployments.access.sharing.teams import rights_changed
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.access.open.rules import (
+    PUBLISH,
+    describe_publication,
+    hash_access_secret,
+    parse_custom_domain,
+)
+from deployments.access.open.selectors import Publication, is_address_public, query_web_addresses
+from deployments.access.open.token.services import revoke_service_tokens
+from deployments.access.sharing.teams import broadcast_rights_change
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Access, Deployment, ServiceToken, Version, WebAddress
 from deployments.rules.events import EventKind
-from deployments.selectors import lacks_on
-from deployments.services.timeline import announce, record
-from deployments.spec.ensemble import parse
-from deployments.spec.ensemble.manifest import manifest_key
+from deployments.selectors import describe_access_denial
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.manifest import format_manifest_key
 from deployments.spec.ensemble.model import Ensemble
 from node.site.selectors import get_apps_domain, list_own_hostnames
 
 
-def publish(
+def publish_address(
     address: WebAddress, deployment: Deployment, access: str, *, by: Identity, link_ends_at: datetime | None
 ) -> str:
     """Set who may open the deployment at the address. For `link`, return the secret of a new link; former links end."""
     link = secrets.token_urlsafe(32) if access == Access.LINK else ""
-    address.access, address.link_digest = access, secret_digest(link) if link else ""
+    address.access, address.link_digest = access, hash_access_secret(link) if link else ""
     address.link_ends_at = link_ends_at if link else None
     address.deployment, address.published_by = (None, None) if access == Access.LOGIN else (deployment, by)
     address.save(update_fields=["access", "link_digest", "link_ends_at", "deployment", "published_by"])
-    rights_changed(Identity.objects.filter(pk=address.owner_id))
-    announce(deployment)
+    broadcast_rights_change(Identity.objects.filter(pk=address.owner_id))
+    broadcast_deployment_change(deployment)
     return link
 
 
-def open_to_all(address: WebAddress, deployment_id: str | None, link: str, now: datetime) -> bool:
+def allows_anonymous_visit(address: WebAddress, deployment_id: str | None, link: str, now: datetime) -> bool:
     """Say whether a visitor without a login may open the deployment, perhaps with the secret of a link."""
-    if address.deployment_id != deployment_id or not is_public(address, now):
+    if address.deployment_id != deployment_id or not is_address_public(address, now):
         return False
-    return address.access == Access.EVERYBODY or hmac.compare_digest(secret_digest(link), address.link_digest)
+    return address.access == Access.EVERYBODY or hmac.compare_digest(
+        hash_access_secret(link), address.link_digest
+    )
 
 
-def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool, now: datetime) -> None:
+def transfer_publications(new: Deployment, ensemble: Ensemble, *, replaces: bool, now: datetime) -> None:
     """Move the publications and service tokens of the former version to a new deployment, and say so on its timeline.
 
     The former version is a deployment of the same owner and name that the new one replaces, or that has just ended.
@@ -72,86 +79,100 @@ def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool,
     tokens = ServiceToken.objects.filter(
         address__owner=new.owner, address__deployment_name=new.name, address__only="", expires_at__gt=now
     )
-    names = labels_of(ensemble)
+    names = build_service_labels(ensemble)
     former = tokens.exclude(deployment=new).select_related("address", "deployment")
-    if moved := [one.pk for one in former if one.address.service in names and succeeds(one.deployment)]:
+    if moved := [
+        token.pk for token in former if token.address.service in names and succeeds(token.deployment)
+    ]:
         ServiceToken.objects.filter(pk__in=moved).update(deployment=new)
-        record(new, EventKind.NOTICE, "the service tokens of the former version now open this one")
-    for address, old, publisher in _of_former_versions(new, ensemble, now):
+        record_timeline_event(
+            new, EventKind.NOTICE, "the service tokens of the former version now open this one"
+        )
+    for address, old, publisher in _iter_former_publications(new, ensemble, now):
         private = f"port {address.port} of {address.allocation} is not public"
         if not succeeds(old):
-            record(new, EventKind.NOTICE, f"{private}; that of {old} is")
-        elif lacks_on(publisher, new, PUBLISH):
-            record(
+            record_timeline_event(new, EventKind.NOTICE, f"{private}; that of {old} is")
+        elif describe_access_denial(publisher, new, PUBLISH):
+            record_timeline_event(
                 new,
                 EventKind.NOTICE,
                 f"{private}: {publisher} published the former version, and may not publish this one",
             )
         else:
             WebAddress.objects.filter(pk=address.pk).update(deployment=new)
-            words = public_words(
+            description = describe_publication(
                 address.allocation, address.port, address.link_ends_at, on_demand=ensemble.on_demand
             )
-            record(new, EventKind.NOTICE, f"public, as the former version was: {words}", public=True)
+            record_timeline_event(
+                new, EventKind.NOTICE, f"public, as the former version was: {description}", public=True
+            )
 
 
-def publications_coming(new: Deployment, ensemble: Ensemble, now: datetime) -> list[Publication]:
+def list_inherited_publications(new: Deployment, ensemble: Ensemble, now: datetime) -> list[Publication]:
     """Return the publications that will move to a deployment when its predecessors have ended."""
-    inherited = _of_former_versions(new, ensemble, now) if new.predecessors else ()
-    return [Publication.at(address) for address, _, by in inherited if not lacks_on(by, new, PUBLISH)]
+    inherited = _iter_former_publications(new, ensemble, now) if new.predecessors else ()
+    return [
+        Publication.from_address(address)
+        for address, _, by in inherited
+        if not describe_access_denial(by, new, PUBLISH)
+    ]
 
 
-def _of_former_versions(
+def _iter_former_publications(
     new: Deployment, ensemble: Ensemble, now: datetime
 ) -> Iterator[tuple[WebAddress, Deployment, Identity]]:
     """Yield the public addresses of its name that fit the ensemble, each with its deployment and its publisher."""
-    names = labels_of(ensemble)
-    rows = addresses().filter(owner=new.owner, deployment_name=new.name, only="", deployment__isnull=False)
+    names = build_service_labels(ensemble)
+    rows = query_web_addresses().filter(
+        owner=new.owner, deployment_name=new.name, only="", deployment__isnull=False
+    )
     for address in rows.exclude(deployment=new):
         old, publisher = address.deployment, address.published_by
-        if old and publisher and address.service in names and is_public(address, now):
+        if old and publisher and address.service in names and is_address_public(address, now):
             yield address, old, publisher
 
 
-def labels_of(ensemble: Ensemble) -> dict[str, str]:
+def build_service_labels(ensemble: Ensemble) -> dict[str, str]:
     """Return `node.name` for the names of all allocations and services. A service is where its first copy is."""
-    found: dict[str, str] = {}
+    labels: dict[str, str] = {}
     for node in ensemble.nodes.values():
         for name in node.allocations:
-            for called in (name, ensemble.allocations[name].service):
-                found.setdefault(called, manifest_key(node.name, called))
-    return found
+            for alias in (name, ensemble.allocations[name].service):
+                labels.setdefault(alias, format_manifest_key(node.name, alias))
+    return labels
 
 
-def publications_follow(deployment: Deployment) -> None:
+def sync_publications(deployment: Deployment) -> None:
     """End the publications and tokens of the services that a deployment has dropped; one with 0 replicas keeps them.
 
     Otherwise a later service of the same name would be open at once.
     """
-    labels = labels_of(ensemble_in(deployment.version_id))
+    labels = build_service_labels(load_version_ensemble(deployment.version_id))
     tokens = ServiceToken.objects.filter(deployment=deployment)
-    for address in addresses().filter(Q(deployment=deployment) | Q(pk__in=tokens.values("address"))):
+    for address in query_web_addresses().filter(
+        Q(deployment=deployment) | Q(pk__in=tokens.values("address"))
+    ):
         if label := labels.get(address.service):
             if label != address.allocation:
                 with suppress(IntegrityError), transaction.atomic():  # it may have had that name before
                     WebAddress.objects.filter(pk=address.pk).update(allocation=label)
             continue
-        written = parse(
+        written = parse_ensemble(
             Version.objects.values_list("source", flat=True).get(pk=deployment.version_id)
         ).written
         if written is not None and address.service in written.allocations:
             continue
-        tokens_revoke(tokens.filter(address=address))
+        revoke_service_tokens(tokens.filter(address=address))
         if address.deployment_id == deployment.pk:
-            publish(address, deployment, Access.LOGIN, by=address.owner, link_ends_at=None)
+            publish_address(address, deployment, Access.LOGIN, by=address.owner, link_ends_at=None)
             text = f"port {address.port} of {address.allocation} is no longer public: the service is gone"
-            record(deployment, EventKind.PUBLISH, text)
+            record_timeline_event(deployment, EventKind.PUBLISH, text)
 
 
-def publications_end(deleted: Iterable[Deployment]) -> None:
+def delete_publications(deleted: Iterable[Deployment]) -> None:
     """End the publications and tokens of deleted deployments. A domain goes with the last one of its name."""
     rows = list(deleted)
-    tokens_revoke(ServiceToken.objects.filter(deployment__in=rows))
+    revoke_service_tokens(ServiceToken.objects.filter(deployment__in=rows))
     WebAddress.objects.filter(deployment__in=rows).update(
         access=Access.LOGIN, link_digest="", link_ends_at=None, deployment=None, published_by=None
     )
@@ -162,9 +183,9 @@ def publications_end(deleted: Iterable[Deployment]) -> None:
     named.filter(Q(only__in=[row.pk for row in rows]) | ~Exists(left)).update(domain=None)
 
 
-def domain_set(address: WebAddress, domain: str) -> None:
+def set_custom_domain(address: WebAddress, domain: str) -> None:
     """Give the address a host name of its own, or take it away; Refusal if the name is not free."""
-    name = domain_named(domain) if domain else None
+    name = parse_custom_domain(domain) if domain else None
     below = (f".{get_apps_domain() or 'localhost'}", ".localhost")
     if name is not None and (
         name in list_own_hostnames() or is_loopback_host(name) or f".{name}".endswith(below)
@@ -183,7 +204,7 @@ def domain_set(address: WebAddress, domain: str) -> None:
         raise Refusal("domain_taken", f"{name} is the domain of another service", status=409) from None
 
 
-def domains() -> dict[str, str]:
+def list_custom_domains() -> dict[str, str]:
     """Return the names of the addresses that have a domain, by domain."""
     rows = WebAddress.objects.exclude(domain=None).values_list("domain", "name")
     return {domain: name for domain, name in rows if domain}

@@ -42,38 +42,43 @@ class WebPort(NamedTuple):
     port: int
 
 
-class Claim(NamedTuple):
+class AddressClaim(NamedTuple):
     """The name of a web address, and the address as a browser has it."""
 
     name: str
     url: str
 
 
-def claims_written(claims: Mapping[WebPort, Claim]) -> dict[str, str]:
+def format_address_claims(claims: Mapping[WebPort, AddressClaim]) -> dict[str, str]:
     """Return the `metadata` of an ensemble that relies on these addresses."""
-    words = (f"{claim.name}={service}:{port}" for (service, port), claim in claims.items())
-    return {CLAIMS: " ".join(words)} if claims else {}
+    entries = (f"{claim.name}={service}:{port}" for (service, port), claim in claims.items())
+    return {CLAIMS: " ".join(entries)} if claims else {}
 
 
-def claims_in(metadata: Mapping[str, str]) -> dict[WebPort, str]:
+def parse_address_claims(metadata: Mapping[str, str]) -> dict[WebPort, str]:
     """Return the names of the addresses on which an ensemble relies. `metadata` is free text: others do not count."""
-    words = filter(None, map(_CLAIM.fullmatch, metadata.get(CLAIMS, "").split()[:CLAIMS_MAX]))
-    return {WebPort(word[2], int(word[3])): word[1] for word in words}
+    matches = filter(None, map(_CLAIM.fullmatch, metadata.get(CLAIMS, "").split()[:CLAIMS_MAX]))
+    return {WebPort(match[2], int(match[3])): match[1] for match in matches}
 
 
-def names_for(deployment: str, allocation: str, port: int) -> list[str]:
+def suggest_web_names(deployment: str, allocation: str, port: int) -> list[str]:
     """Return names for a port in web addresses, the shortest first."""
-    first, second = _label(deployment) or _label(allocation) or "service", _label(allocation) or "port"
+    first, second = (
+        _to_dns_label(deployment) or _to_dns_label(allocation) or "service",
+        _to_dns_label(allocation) or "port",
+    )
     return list(dict.fromkeys([first, f"{first}-{second}"[:LABEL_MAX].strip("-"), f"{first}-{port}"]))
 
 
-def _label(text: str) -> str:
+def _to_dns_label(text: str) -> str:
     """Return the text as a part of a host name."""
     plain = unicodedata.normalize("NFKD", text).encode("ascii", "ignore").decode().lower()
     return re.sub(r"[^a-z0-9]+", "-", plain).strip("-")[:LABEL_MAX].strip("-")
 
 
-def public_words(allocation: str, port: int, link_ends_at: datetime | None, *, on_demand: bool) -> str:
+def describe_publication(
+    allocation: str, port: int, link_ends_at: datetime | None, *, on_demand: bool
+) -> str:
     """Return the sentence about a published port. Only a publication by link has an end."""
     who, until = (
         ("anybody with the link", f" until {link_ends_at:%Y-%m-%d %H:%M} UTC")
@@ -85,12 +90,12 @@ def public_words(allocation: str, port: int, link_ends_at: datetime | None, *, o
     )
 
 
-def secret_digest(secret: str) -> str:
+def hash_access_secret(secret: str) -> str:
     """Return what the database keeps of a ticket, cookie, link or token, so that a copy of it opens nothing."""
     return hashlib.sha256(secret.encode()).hexdigest()
 
 
-def domain_named(text: str) -> str:
+def parse_custom_domain(text: str) -> str:
     """Return a domain as browsers send it, in ASCII; Refusal if it is none."""
     try:
         name = text.strip().strip(".").encode("idna").decode().lower()

@@ -14,9 +14,9 @@ from django.utils import timezone
 
 from capabilities.paging import prefix_related_fields
 from capabilities.services import authorize
-from deployments.access.open.rules import PUBLISH, public_words
-from deployments.models import DOCUMENTS, Access, WebAddress
-from deployments.selectors import lacks_on
+from deployments.access.open.rules import PUBLISH, describe_publication
+from deployments.models import RELATED_DEFERRED_FIELDS, Access, WebAddress
+from deployments.selectors import describe_access_denial
 from deployments.spec.formats.answers import PublicPort
 
 
@@ -33,7 +33,7 @@ class Publication:
     on_demand: bool
 
     @classmethod
-    def at(cls, row: WebAddress) -> Publication:
+    def from_address(cls, row: WebAddress) -> Publication:
         """Return the publication at an address."""
         return cls(
             row.allocation,
@@ -48,7 +48,7 @@ class Publication:
     @property
     def words(self) -> str:
         """The sentence that people see about it."""
-        return public_words(self.allocation, self.port, self.link_ends_at, on_demand=self.on_demand)
+        return describe_publication(self.allocation, self.port, self.link_ends_at, on_demand=self.on_demand)
 
     def document(self) -> PublicPort:
         """Return it as a JSON object."""
@@ -63,37 +63,39 @@ class Publication:
         }
 
 
-def addresses() -> QuerySet[WebAddress]:
-    """Return the web addresses with the rows that `access_at` reads."""
+def query_web_addresses() -> QuerySet[WebAddress]:
+    """Return the web addresses with the rows that `resolve_address_access` reads."""
     rows = WebAddress.objects.select_related("owner", "published_by", "deployment")
-    return rows.defer(*prefix_related_fields("deployment", DOCUMENTS))
+    return rows.defer(*prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS))
 
 
-def access_at(address: WebAddress, deployment_id: str | None) -> str:
+def resolve_address_access(address: WebAddress, deployment_id: str | None) -> str:
     """Return who may open this deployment at the address."""
     published, publisher = address.deployment, address.published_by
     if published is None or publisher is None or published.pk != deployment_id or published.delete_wanted:
         return Access.LOGIN
-    may = authorize(publisher, PUBLISH).allowed and not lacks_on(publisher, published, PUBLISH)
+    may = authorize(publisher, PUBLISH).allowed and not describe_access_denial(publisher, published, PUBLISH)
     return address.access if may else Access.LOGIN
 
 
-def is_public(address: WebAddress, now: datetime) -> bool:
+def is_address_public(address: WebAddress, now: datetime) -> bool:
     """Say whether somebody without a login can open the deployment that was published at the address."""
     expired = address.link_ends_at is not None and address.link_ends_at <= now
-    return not expired and access_at(address, address.deployment_id) != Access.LOGIN
+    return not expired and resolve_address_access(address, address.deployment_id) != Access.LOGIN
 
 
-def publications(deployment_ids: Iterable[str]) -> dict[str, list[Publication]]:
+def group_publications(deployment_ids: Iterable[str]) -> dict[str, list[Publication]]:
     """Return the publications of those deployments that have any."""
-    found: dict[str, list[Publication]] = {}
+    by_deployment: dict[str, list[Publication]] = {}
     now = timezone.now()
-    for row in addresses().filter(deployment__in=list(deployment_ids)).order_by("allocation", "port"):
-        if is_public(row, now):
-            found.setdefault(str(row.deployment_id), []).append(Publication.at(row))
-    return found
+    for row in (
+        query_web_addresses().filter(deployment__in=list(deployment_ids)).order_by("allocation", "port")
+    ):
+        if is_address_public(row, now):
+            by_deployment.setdefault(str(row.deployment_id), []).append(Publication.from_address(row))
+    return by_deployment
 
 
-def publications_of(deployment_id: str) -> list[Publication]:
+def list_publications(deployment_id: str) -> list[Publication]:
     """Return the publications of one deployment."""
-    return publications([deployment_id]).get(deployment_id, [])
+    return group_publications([deployment_id]).get(deployment_id, [])

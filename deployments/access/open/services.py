@@ -16,9 +16,9 @@ from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
-from deployments.access.sharing.checks import allocation_refused
+from deployments.access.sharing.checks import find_allocation_refusal
 from deployments.models import Allocation
-from deployments.rules.paths import path_at
+from deployments.rules.paths import build_allocation_path
 
 OPEN = "/dms/node/deployment/open"
 SALT = "dms.open"
@@ -28,7 +28,7 @@ CONNECTIONS = SharedSupply(
 
 
 @dataclass(frozen=True, slots=True)
-class Ticket:
+class PortTicket:
     """The right to connect to a port. `site`: the holder is another site, which needs no login.
 
     A person's ticket outlasts its instance. It leads to the allocation of the same name while that is ready, and else
@@ -48,11 +48,11 @@ class Ticket:
         return signing.dumps(astuple(self), salt=SALT, compress=True)
 
 
-def ticket_read(text: str) -> Ticket:
+def parse_port_ticket(text: str) -> PortTicket:
     """Return the ticket that this site signed; Refusal if it did not, or too long ago."""
     try:
         lifetime = timedelta(seconds=NUMBERS.open_ticket_lifetime_s)
-        members = signing.loads(text, salt=SALT, max_age=lifetime)
+        fields = signing.loads(text, salt=SALT, max_age=lifetime)
     except (signing.BadSignature, ValueError):
         raise Refusal(
             "ticket_spent",
@@ -60,19 +60,19 @@ def ticket_read(text: str) -> Ticket:
             status=403,
             hint=f"{OPEN} issues a new one",
         ) from None
-    return Ticket(*members)
+    return PortTicket(*fields)
 
 
-def open_refused(identity: Identity, ticket: Ticket) -> Refusal | None:
+def find_port_refusal(identity: Identity, ticket: PortTicket) -> Refusal | None:
     """Return why the holder may not connect with the ticket, or None. Whether it runs is another question."""
     allocation = Allocation.objects.defer("spec").filter(pk=ticket.allocation).first()
     if allocation is None or identity.pk != ticket.identity:
         return Refusal("not_found", "the allocation no longer exists", status=404)
-    verb, of_people = ("exec", EXEC) if ticket.host else ("open", OPEN)
-    path = path_at(allocation.deployment_id, verb) if ticket.site else of_people
-    return allocation_refused(identity, allocation.pk, path)
+    command, user_path = ("exec", EXEC) if ticket.host else ("open", OPEN)
+    path = build_allocation_path(allocation.deployment_id, command) if ticket.site else user_path
+    return find_allocation_refusal(identity, allocation.pk, path)
 
 
-def not_running(allocation: Allocation) -> Refusal:
+def build_not_running_refusal(allocation: Allocation) -> Refusal:
     """Return the refusal for an allocation that does not run."""
     return Refusal("allocation_not_running", f"allocation {allocation} is {allocation.status}", status=409)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pydantic import Field
 
 from capabilities.people.naming import format_qualified_name
-from deployments.access.sharing.selectors import parties
-from deployments.access.sharing.services import leave, share
+from deployments.access.sharing.selectors import list_sharing_parties
+from deployments.access.sharing.services import leave_shared_deployment, share_deployment
 from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from node.actors.registry import Call, behavior
@@ -65,10 +65,13 @@ def deployment_share(call: Call, request: ShareRequest) -> ShareResponse:
     """Share a deployment with a person or a team, or end that, and return with whom it is shared."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     if request.name:
-        share(deployment, request.name, request.level, actor=call.invoker, path=call.path)
+        share_deployment(deployment, request.name, request.level, actor=call.invoker, path=call.path)
     return ShareResponse(
         id=deployment.pk,
-        shared=[PartyEntry(name=one.name, level=one.level, team=one.team) for one in parties(deployment)],
+        shared=[
+            PartyEntry(name=party.name, level=party.level, team=party.team)
+            for party in list_sharing_parties(deployment)
+        ],
     )
 
 
@@ -95,5 +98,5 @@ class LeaveResponse(Message):
 def deployment_leave(call: Call, request: LeaveRequest) -> LeaveResponse:
     """Give up what somebody shares with the caller, at any level. The deployment itself does not change."""
     deployment = deployment_get(call.invoker, request.id)
-    leave(deployment, call.invoker)
+    leave_shared_deployment(deployment, call.invoker)
     return LeaveResponse(id=deployment.pk, name=format_qualified_name(deployment.owner, deployment.name))

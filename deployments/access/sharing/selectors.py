@@ -11,7 +11,7 @@ from deployments.rules.sharing import Level
 
 
 @dataclass(frozen=True, slots=True)
-class Party:
+class SharingParty:
     """A person or a team with whom a deployment is shared."""
 
     name: str
@@ -19,14 +19,18 @@ class Party:
     team: bool = False
 
 
-def parties(deployment: Deployment) -> list[Party]:
+def list_sharing_parties(deployment: Deployment) -> list[SharingParty]:
     """Return with whom the deployment is shared, the team first."""
-    team = [Party(str(deployment.team), Level(deployment.team_level), team=True)] if deployment.team else []
+    team = (
+        [SharingParty(str(deployment.team), Level(deployment.team_level), team=True)]
+        if deployment.team
+        else []
+    )
     people = deployment.sharings.select_related("identity").order_by("identity__name")
-    return team + [Party(row.identity.name, Level(row.level)) for row in people]
+    return team + [SharingParty(row.identity.name, Level(row.level)) for row in people]
 
 
-def colleagues(identity: Identity) -> list[str]:
+def list_colleague_names(identity: Identity) -> list[str]:
     """Return the names of the people in the identity's organisations."""
     own = Membership.objects.filter(identity=identity).values("organisation")
     rows = Identity.objects.filter(memberships__organisation__in=own).exclude(pk=identity.pk)

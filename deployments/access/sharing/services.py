@@ -7,45 +7,55 @@ from django.db import transaction
 from capabilities.models import Identity
 from capabilities.people.services import list_team_ids, resolve_identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.sharing.teams import demand_owner, own_team, rights_changed, shared_tell, team_set
+from deployments.access.sharing.teams import (
+    broadcast_rights_change,
+    notify_of_sharing,
+    require_deployment_owner,
+    require_permitted_team,
+    set_deployment_team,
+)
 from deployments.models import Deployment, Sharing
 from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
-from deployments.services.timeline import announce, record
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from node.pages.live import publish_live_update
 
 
-def share(deployment: Deployment, name: str, level: Level | None, *, actor: Identity, path: str) -> None:
+def share_deployment(
+    deployment: Deployment, name: str, level: Level | None, *, actor: Identity, path: str
+) -> None:
     """Share the deployment with a person or a team at a level; None ends it. A new team replaces the previous one."""
     if "/" in name:
         if level is None and name != str(deployment.team or ""):
-            raise _not_shared(deployment, name)
-        team = own_team(actor, name, path) if level else None
-        team_set(deployment, team, actor=actor, level=level or Level.MANAGE)
+            raise _build_not_shared_refusal(deployment, name)
+        team = require_permitted_team(actor, name, path) if level else None
+        set_deployment_team(deployment, team, actor=actor, level=level or Level.MANAGE)
         return
-    demand_owner(deployment, actor)
+    require_deployment_owner(deployment, actor)
     person = resolve_identity(name, "give the name of an account, or ORGANISATION/TEAM")
     if person.pk == deployment.owner_id or person.kind != Identity.Kind.USER or person.is_disabled:
-        why = "owns it" if person.pk == deployment.owner_id else "cannot log in here"
+        reason = "owns it" if person.pk == deployment.owner_id else "cannot log in here"
         raise Refusal(
-            "invalid_request", f"{deployment.name} cannot be shared with {person}, who {why}", status=422
+            "invalid_request", f"{deployment.name} cannot be shared with {person}, who {reason}", status=422
         )
-    _person_set(deployment, person, level, actor=actor)
+    _set_person_level(deployment, person, level, actor=actor)
 
 
-def leave(deployment: Deployment, person: Identity) -> None:
+def leave_shared_deployment(deployment: Deployment, person: Identity) -> None:
     """End the sharing of a deployment with a person at their own request."""
     if not deployment.sharings.filter(identity=person).exists():
-        refusal = _not_shared(deployment, str(person))
+        refusal = _build_not_shared_refusal(deployment, str(person))
         if deployment.owner_id == person.pk:
             refusal.hint = "this one is your own; name that of another person as OWNER/NAME"
         elif deployment.team_id in list_team_ids(person):
             refusal.hint = f"it is shared with the team {deployment.team}; ask {deployment.owner} to end that"
         raise refusal
-    _person_set(deployment, person, None, actor=person)
+    _set_person_level(deployment, person, None, actor=person)
 
 
-def _person_set(deployment: Deployment, person: Identity, level: Level | None, *, actor: Identity) -> None:
+def _set_person_level(
+    deployment: Deployment, person: Identity, level: Level | None, *, actor: Identity
+) -> None:
     with transaction.atomic():
         Deployment.objects.select_for_update().get(pk=deployment.pk)
         if level is None:
@@ -53,20 +63,20 @@ def _person_set(deployment: Deployment, person: Identity, level: Level | None, *
                 f"identity.{person.pk}"
             )  # `announce` no longer reaches the pages of this person
             if not deployment.sharings.filter(identity=person).delete()[0]:
-                raise _not_shared(deployment, str(person))
+                raise _build_not_shared_refusal(deployment, str(person))
             text = f"no longer shared with {person}"
         else:
             Sharing.objects.update_or_create(
                 deployment=deployment, identity=person, defaults={"level": level}
             )
             text = f"shared with {person}, who may {level} it"
-            shared_tell(deployment, person, level, actor=actor)
-        rights_changed(Identity.objects.filter(pk=person.pk))
+            notify_of_sharing(deployment, person, level, actor=actor)
+        broadcast_rights_change(Identity.objects.filter(pk=person.pk))
         deployment.with_people = deployment.sharings.exists()
         Deployment.objects.filter(pk=deployment.pk).update(with_people=deployment.with_people)
-        record(deployment, EventKind.NOTICE, f"{text}, by {actor}", actor=actor.did)
-        announce(deployment)
+        record_timeline_event(deployment, EventKind.NOTICE, f"{text}, by {actor}", actor=actor.did)
+        broadcast_deployment_change(deployment)
 
 
-def _not_shared(deployment: Deployment, name: str) -> Refusal:
+def _build_not_shared_refusal(deployment: Deployment, name: str) -> Refusal:
     return Refusal("not_found", f"{deployment.name} is not shared with {name[:130]}", status=404)

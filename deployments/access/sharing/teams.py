@@ -16,7 +16,11 @@ from deployments.access.exec.ssh_logins import recheck_ssh_logins
 from deployments.models import Deployment
 from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
-from deployments.services.timeline import announce, page_of, record
+from deployments.services.timeline import (
+    broadcast_deployment_change,
+    build_deployment_path,
+    record_timeline_event,
+)
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_person
 from node.pages.live import format_account_group, publish_live_update
@@ -24,20 +28,20 @@ from node.pages.live import format_account_group, publish_live_update
 START: Final = "/dms/node/deployment/start"
 
 
-def own_teams(identity: Identity, path: str) -> list[str]:
+def list_permitted_teams(identity: Identity, path: str) -> list[str]:
     """Return the teams in which the identity's role includes `path`."""
     rows = TeamMembership.objects.filter(identity=identity).select_related("role", "team__organisation")
     return sorted(str(row.team) for row in rows if covered(tuple(row.role.capabilities), [path]))
 
 
-def own_team(identity: Identity, name: str, path: str) -> Team:
+def require_permitted_team(identity: Identity, name: str, path: str) -> Team:
     """Return the team with this name; raise Refusal if the identity's role in it does not include `path`."""
     team = get_visible_team(identity, name)
-    _demand_role(identity, team, path)
+    _require_team_role(identity, team, path)
     return team
 
 
-def demand_rights(owner: Identity, team: Team | None, path: str) -> None:
+def require_owner_permission(owner: Identity, team: Team | None, path: str) -> None:
     """Raise Refusal unless the owner of work that starts by itself may invoke `path` now, also for its team."""
     if owner.user is not None and not owner.user.is_active:
         hint = "an admin can open the account again"
@@ -46,27 +50,27 @@ def demand_rights(owner: Identity, team: Team | None, path: str) -> None:
         text = f"{owner} may no longer invoke {path}: {decision.why}"
         raise Refusal("not_authorized", text, status=403, hint="ask an admin for a role that deploys")
     if team is not None:
-        _demand_role(owner, team, path)
+        _require_team_role(owner, team, path)
 
 
 def require_start_permission(deployment: Deployment) -> None:
     """Raise Refusal unless its owner could run `start` now. A role in its team limits only other people."""
-    demand_rights(deployment.owner, None, START)
+    require_owner_permission(deployment.owner, None, START)
 
 
-def _demand_role(identity: Identity, team: Team, path: str) -> None:
-    why = "" if is_root(identity) else describe_team_denial(identity, team.pk, path)
-    if why:
+def _require_team_role(identity: Identity, team: Team, path: str) -> None:
+    reason = "" if is_root(identity) else describe_team_denial(identity, team.pk, path)
+    if reason:
         raise Refusal(
             "not_authorized",
-            f"{identity} may not invoke {path} for {team}: {why}",
+            f"{identity} may not invoke {path} for {team}: {reason}",
             status=403,
             hint=f"ask an admin of {team.organisation} for a role in the team that includes {path}",
             capability=path,
         )
 
 
-def demand_owner(deployment: Deployment, actor: Identity) -> None:
+def require_deployment_owner(deployment: Deployment, actor: Identity) -> None:
     """Raise Refusal `not_authorized` unless `actor` may share the deployment."""
     if deployment.owner_id != actor.pk and not is_root(actor):
         raise Refusal(
@@ -77,14 +81,16 @@ def demand_owner(deployment: Deployment, actor: Identity) -> None:
         )
 
 
-def rights_changed(people: QuerySet[Identity]) -> None:
+def broadcast_rights_change(people: QuerySet[Identity]) -> None:
     """Let the open connections of these people check their rights after the commit."""
     user_ids = [user for user in people.values_list("user", flat=True) if user]
     publish_live_update(*map(format_account_group, user_ids))
     recheck_ssh_logins(user_ids)
 
 
-def shared_tell(deployment: Deployment, person: Identity, level: Level | None, *, actor: Identity) -> None:
+def notify_of_sharing(
+    deployment: Deployment, person: Identity, level: Level | None, *, actor: Identity
+) -> None:
     """Tell a person that a deployment is shared with them at `level`, or with their team.
 
     They are told once, so that nobody can fill their mail by sharing again and again.
@@ -96,28 +102,28 @@ def shared_tell(deployment: Deployment, person: Identity, level: Level | None, *
             key=deployment.pk,
             title=f"{actor} has shared {deployment.name} with you",
             text=f"You may {level.words}." if level else f"It is shared with the team {deployment.team}.",
-            path=page_of(deployment.pk),
+            path=build_deployment_path(deployment.pk),
         )
 
 
-def team_set(
+def set_deployment_team(
     deployment: Deployment,
     team: Team | None,
     *,
     actor: Identity,
     level: Level = Level.MANAGE,
-    tell: bool = True,
+    notify_members: bool = True,
 ) -> None:
-    """Share the deployment with a team instead of the previous one, or with no team. `tell`: its members hear of it."""
-    demand_owner(deployment, actor)
+    """Share the deployment with a team instead of the previous one, or with no team. `notify_members`: its members hear of it."""
+    require_deployment_owner(deployment, actor)
     with transaction.atomic():
         # Announce before the change as well, to update the pages of the previous team's members.
-        announce(deployment)
-        rights_changed(Identity.objects.filter(team_memberships__team=deployment.team_id or 0))
+        broadcast_deployment_change(deployment)
+        broadcast_rights_change(Identity.objects.filter(team_memberships__team=deployment.team_id or 0))
         Deployment.objects.filter(pk=deployment.pk).update(team=team, team_level=level)
         deployment.team, deployment.team_level = team, level
         text = f"shared with the team {team}" if team else "no longer shared with a team"
-        record(deployment, EventKind.NOTICE, f"{text}, by {actor}", actor=actor.did)
-        announce(deployment)
-        for member in Identity.objects.filter(team_memberships__team=team) if team and tell else ():
-            shared_tell(deployment, member, None, actor=actor)
+        record_timeline_event(deployment, EventKind.NOTICE, f"{text}, by {actor}", actor=actor.did)
+        broadcast_deployment_change(deployment)
+        for member in Identity.objects.filter(team_memberships__team=team) if team and notify_members else ():
+            notify_of_sharing(deployment, member, None, actor=actor)

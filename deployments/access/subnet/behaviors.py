@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from deployments.access.subnet.clients.behaviors import ClientsRequest
 from deployments.access.subnet.clients.rules import NETWORK
-from deployments.access.subnet.overview import NetworkOverview, overview_of
+from deployments.access.subnet.overview import NetworkOverview, build_network_overview
 from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
 from node.actors.registry import Call, behavior
@@ -13,4 +13,4 @@ from node.actors.registry import Call, behavior
 @behavior(NETWORK, request=ClientsRequest, response=NetworkOverview, share=Level.SEE)
 def deployment_network(call: Call, request: ClientsRequest) -> NetworkOverview:
     """Describe the private network of a deployment: its names, its machines, and the ways between them."""
-    return overview_of(deployment_get(call.invoker, request.id, to=call.path))
+    return build_network_overview(deployment_get(call.invoker, request.id, to=call.path))

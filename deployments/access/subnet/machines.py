@@ -8,9 +8,9 @@ from ipaddress import IPv4Address
 from typing import Final
 from uuid import UUID
 
-from deployments.access.subnet.rules.needs import Candidate, needs_of, summed
-from deployments.access.subnet.rules.parties import Need, Party
-from deployments.lifecycle.version.selectors import readable
+from deployments.access.subnet.rules.needs import MemberCandidate, iter_segment_needs, merge_segment_needs
+from deployments.access.subnet.rules.parties import NetworkParty, SegmentNeed
+from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 
@@ -22,14 +22,14 @@ COLUMNS: Final = (
 
 
 @dataclass(slots=True)
-class Machine:
+class SubnetMachine:
     """A node with the instances that need a network there."""
 
     node_id: UUID
     site: str
-    candidate: Candidate
+    candidate: MemberCandidate
     away: bool = False
-    needs: list[Need] = field(default_factory=list)
+    needs: list[SegmentNeed] = field(default_factory=list)
     ensemble_nodes: set[str] = field(default_factory=set)
     live: bool = False
     resuming: bool = False  # an instance has ended, and somebody has asked to start it again
@@ -38,12 +38,12 @@ class Machine:
     holds_since: datetime | None = None
 
     @property
-    def party(self) -> Party:
+    def party(self) -> NetworkParty:
         """The machine as a plan sees it."""
-        return Party(
+        return NetworkParty(
             id=self.candidate.id,
             name=self.candidate.name,
-            needs=summed(self.needs),
+            needs=merge_segment_needs(self.needs),
             begun=self.begun,
             idle=not self.live,
             away=self.away,
@@ -51,23 +51,23 @@ class Machine:
         )
 
 
-def machines_of(deployment: Deployment) -> dict[str, Machine]:
+def load_subnet_machines(deployment: Deployment) -> dict[str, SubnetMachine]:
     """Return the machines by their peer ids, also those whose instances have ended and may start again."""
     rows = deployment.instances.exclude(desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL)
-    found: dict[str, Machine] = {}
+    machines: dict[str, SubnetMachine] = {}
     claimed: set[IPv4Address] = set()
-    listed = rows.order_by("round", "pk").values_list(*COLUMNS, named=True)
+    instances = rows.order_by("round", "pk").values_list(*COLUMNS, named=True)
     # A fixed address stays with the instance that has it until that has ended.
-    for row in sorted(listed, key=lambda row: row.status in ALLOCATION_TERMINAL):
-        ensemble = readable(row.version_id)
+    for row in sorted(instances, key=lambda row: row.status in ALLOCATION_TERMINAL):
+        ensemble = find_readable_ensemble(row.version_id)
         spec = ensemble.allocations.get(row.name) if ensemble else None
-        if not (needs := list(needs_of(spec, row.dns_name)) if spec else []):
+        if not (needs := list(iter_segment_needs(spec, row.dns_name)) if spec else []):
             continue
-        candidate = Candidate(row.node__peer_id, row.node__name, row.node__router_engine)
-        new = Machine(row.node_id, row.node__site, candidate, away=row.node__lost_at is not None)
-        machine = found.setdefault(candidate.id, new)
-        machine.needs += [replace(one, fixed=one.fixed - claimed) for one in needs]
-        claimed.update(*(one.fixed for one in needs))
+        candidate = MemberCandidate(row.node__peer_id, row.node__name, row.node__router_engine)
+        new = SubnetMachine(row.node_id, row.node__site, candidate, away=row.node__lost_at is not None)
+        machine = machines.setdefault(candidate.id, new)
+        machine.needs += [replace(need, fixed=need.fixed - claimed) for need in needs]
+        claimed.update(*(need.fixed for need in needs))
         machine.ensemble_nodes.add(row.ensemble_node)
         live = row.status not in ALLOCATION_TERMINAL
         machine.live |= live
@@ -75,4 +75,4 @@ def machines_of(deployment: Deployment) -> dict[str, Machine]:
         machine.begun |= bool(row.execution_id) or (live and row.desired != Desired.HOLD)
         if live and row.desired == Desired.HOLD:
             machine.holds_since = row.created_at
-    return found
+    return machines

@@ -9,7 +9,7 @@ from typing import Literal
 
 from pydantic import Field
 
-from deployments.access.subnet.rules.wire import Member, Plan, Way
+from deployments.access.subnet.rules.wire import NetworkMember, NetworkPlan, Way
 from deployments.models import Deployment, Subnet
 from deployments.rules import states
 from node.actors.rules.message import Message
@@ -64,98 +64,105 @@ class NetworkOverview(Message):
     links: list[NetworkLink] = Field(default_factory=list, alias="Links")
 
 
-def overview_of(deployment: Deployment) -> NetworkOverview:
+def build_network_overview(deployment: Deployment) -> NetworkOverview:
     """Return the network of a deployment; an empty one after its end."""
     if deployment.status in states.TERMINAL:
         return NetworkOverview()
     subnet = Subnet.objects.filter(pk=deployment.pk).first()
-    plan = subnet.planned if subnet else None
-    members = [one for one in plan.members if not one.via] if plan else []
-    troubles: Mapping[str, str] = subnet.troubles if subnet else {}
+    plan = subnet.parsed_plan if subnet else None
+    members = [member for member in plan.members if not member.via] if plan else []
+    problems: Mapping[str, str] = subnet.troubles if subnet else {}
     rows = deployment.allocations.exclude(status__in=states.ALLOCATION_TERMINAL).exclude(priv_addr="")
     running = list(rows.order_by("name").values_list("dns_name", "priv_addr", "node__peer_id"))
-    called = _machine_names({*(one.id for one in members), *troubles, *(peer for _, _, peer in running)})
-    planned = list(_names(plan, called)) if plan else []
-    known = {(one.name, one.address) for one in planned}
+    machine_names = _load_machine_names(
+        {*(member.id for member in members), *problems, *(peer for _, _, peer in running)}
+    )
+    planned = list(_iter_names(plan, machine_names)) if plan else []
+    planned_pairs = {(entry.name, entry.address) for entry in planned}
     # The plan lacks the names of a machine without a router.
     local = [
-        NetworkName(name=name, network="", address=address, machine=called[peer])
+        NetworkName(name=name, network="", address=address, machine=machine_names[peer])
         for name, address, peer in running
-        if (name, address) not in known
+        if (name, address) not in planned_pairs
     ]
-    machines = [_machine(one, called[one.id], troubles.get(one.id, "")) for one in members]
-    apart = sorted(troubles.keys() - {one.id for one in members})
+    machines = [
+        _build_machine(member, machine_names[member.id], problems.get(member.id, "")) for member in members
+    ]
+    apart = sorted(problems.keys() - {member.id for member in members})
     return NetworkOverview(
         segments=[
-            NetworkSegment(network=_network(one.key), subnet=str(one.subnet))
-            for one in (plan.segments if plan else ())
+            NetworkSegment(network=_format_network_name(segment.key), subnet=str(segment.subnet))
+            for segment in (plan.segments if plan else ())
         ],
-        names=sorted(planned + local, key=lambda one: (one.name, one.network, one.address)),
-        machines=machines + [_machine(Member(id=key), called[key], troubles[key]) for key in apart],
-        links=list(_links(subnet, members, called)) if subnet else [],
+        names=sorted(planned + local, key=lambda entry: (entry.name, entry.network, entry.address)),
+        machines=machines
+        + [_build_machine(NetworkMember(id=key), machine_names[key], problems[key]) for key in apart],
+        links=list(_iter_links(subnet, members, machine_names)) if subnet else [],
     )
 
 
-def _network(key: str) -> str:
+def _format_network_name(key: str) -> str:
     return key or "default"
 
 
-def _machine_names(peer_ids: set[str]) -> dict[str, str]:
+def _load_machine_names(peer_ids: set[str]) -> dict[str, str]:
     """Return the name of each machine, with its site if that is another one and has a different name."""
-    found, sites = {key: key for key in peer_ids}, SiteNames()
+    names, sites = {key: key for key in peer_ids}, SiteNames()
     for key, name, did in Node.known.filter(peer_id__in=peer_ids).values_list("peer_id", "name", "site"):
         site = sites.name(did)
-        found[key] = name if site in ("", name) else f"{name} of {site}"
-    return found
+        names[key] = name if site in ("", name) else f"{name} of {site}"
+    return names
 
 
-def _machine(member: Member, name: str, problem: str) -> NetworkMachine:
+def _build_machine(member: NetworkMember, name: str, problem: str) -> NetworkMachine:
     return NetworkMachine(
         id=member.id,
         name=name,
         routers=[str(share.router) for share in member.shares],
-        endpoint=next((f"{one.host}:{one.port}" for one in member.endpoints), ""),
+        endpoint=next((f"{endpoint.host}:{endpoint.port}" for endpoint in member.endpoints), ""),
         joined=member.host,
         problem=problem,
     )
 
 
-def _names(plan: Plan, called: Mapping[str, str]) -> Iterator[NetworkName]:
+def _iter_names(plan: NetworkPlan, machine_names: Mapping[str, str]) -> Iterator[NetworkName]:
     holders: dict[IPv4Address, str] = {
-        address: called.get(member.id, "")
+        address: machine_names.get(member.id, "")
         for member in plan.members
         for share in member.shares
         for block in share.ranges
         for address in block
     }
-    for one in plan.names:
+    for record in plan.names:
         yield NetworkName(
-            name=one.name,
-            network=_network(one.segment),
-            address=str(one.address),
-            machine=holders.get(one.address, ""),
+            name=record.name,
+            network=_format_network_name(record.segment),
+            address=str(record.address),
+            machine=holders.get(record.address, ""),
         )
 
 
-def _links(subnet: Subnet, members: list[Member], called: Mapping[str, str]) -> Iterator[NetworkLink]:
+def _iter_links(
+    subnet: Subnet, members: list[NetworkMember], machine_names: Mapping[str, str]
+) -> Iterator[NetworkLink]:
     """Yield the way of each two machines that share a network. An outage outweighs a report, which may be old."""
-    seen = {(key, link.to): link for key, report in subnet.reported.items() for link in report.links}
-    down = {frozenset((one.left, one.right)): one.since for one in subnet.outages}
-    relays = {frozenset((one.left, one.right)): one.by for one in subnet.planned.relays}
+    seen = {(key, link.to): link for key, report in subnet.parsed_reports.items() for link in report.links}
+    down = {frozenset((outage.left, outage.right)): outage.since for outage in subnet.outages}
+    relays = {frozenset((relay.left, relay.right)): relay.by for relay in subnet.parsed_plan.relays}
     for left, right in combinations(members, 2):
         pair = frozenset((left.id, right.id))
-        if pair not in down and {one.segment for one in left.shares}.isdisjoint(
-            one.segment for one in right.shares
+        if pair not in down and {share.segment for share in left.shares}.isdisjoint(
+            share.segment for share in right.shares
         ):
             continue
         both = (seen.get((left.id, right.id)), seen.get((right.id, left.id)))
         up = [link for link in both if link and link.way is not Way.NONE and pair not in down]
         relayed = any(link.way is Way.RELAYED for link in up)
         yield NetworkLink(
-            left=called[left.id],
-            right=called[right.id],
+            left=machine_names[left.id],
+            right=machine_names[right.id],
             way="none" if pair in down else "relayed" if relayed else "direct" if up else "connecting",
-            relay=called.get(relays.get(pair, ""), "") if relayed else "",
+            relay=machine_names.get(relays.get(pair, ""), "") if relayed else "",
             round_trip_ms=next((link.round_trip_ms for link in up if link.round_trip_ms is not None), None),
             since=down[pair].isoformat() if pair in down else "",
         )

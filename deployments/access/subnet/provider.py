@@ -8,45 +8,51 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from deployments.access.subnet.machines import machines_of
-from deployments.access.subnet.rules.checks import fault_of
-from deployments.access.subnet.rules.segments import networks_of
-from deployments.access.subnet.rules.wire import Plan, Report
-from deployments.access.subnet.services import mark, routers_set
+from deployments.access.subnet.machines import load_subnet_machines
+from deployments.access.subnet.rules.checks import find_network_plan_error
+from deployments.access.subnet.rules.segments import collect_party_networks
+from deployments.access.subnet.rules.wire import NetworkPlan, Report
+from deployments.access.subnet.services import distribute_network_plan, set_subnet_flag
 from deployments.models import Deployment, Job
 
 
-def plan_accept(deployment: Deployment, document: Mapping[str, Any] | None, now: datetime) -> None:
+def accept_network_plan(deployment: Deployment, document: Mapping[str, Any] | None, now: datetime) -> None:
     """Give the nodes of a job the plan of its orchestrator; None ends their membership.
 
     After a wrong plan they keep the one before, and the reports say what is wrong.
     """
     if document is None and not deployment.has_subnet:
         return
-    machines = {key: one for key, one in machines_of(deployment).items() if one.live or one.resuming}
-    plan, fault = None, ""
+    machines = {
+        key: machine
+        for key, machine in load_subnet_machines(deployment).items()
+        if machine.live or machine.resuming
+    }
+    plan, problem = None, ""
     if document is not None and machines:
-        networks = networks_of(one.party for one in machines.values())
+        networks = collect_party_networks(machine.party for machine in machines.values())
         try:
-            plan = Plan.model_validate(document)
-            fault = fault_of(plan, networks)
+            plan = NetworkPlan.model_validate(document)
+            problem = find_network_plan_error(plan, networks)
         except ValidationError as error:
             first = error.errors()[0]
-            fault = f"{'.'.join(map(str, first['loc']))}: {first['msg']}"
-    said = fault and f"the plan of the network is refused: {fault}".replace("\x00", "")[:500]
-    Job.objects.filter(pk=deployment.pk).update(plan_fault=said)
-    if not fault:
-        nodes = [one.node_id for key, one in machines.items() if plan and plan.member(key)]
-        routers_set(deployment, plan, nodes, now)
-    mark(deployment, has_subnet=bool(plan or fault))
+            problem = f"{'.'.join(map(str, first['loc']))}: {first['msg']}"
+    message = problem and f"the plan of the network is refused: {problem}".replace("\x00", "")[:500]
+    Job.objects.filter(pk=deployment.pk).update(plan_fault=message)
+    if not problem:
+        nodes = [machine.node_id for key, machine in machines.items() if plan and plan.find_member(key)]
+        distribute_network_plan(deployment, plan, nodes, now)
+    set_subnet_flag(deployment, has_subnet=bool(plan or problem))
 
 
-def reports_of(deployment: Deployment, job: Job) -> list[dict[str, Any]] | None:
+def collect_router_reports(deployment: Deployment, job: Job) -> list[dict[str, Any]] | None:
     """Return the reports of a job's nodes, as they travel; None if it is in no network."""
     if not deployment.has_subnet or job.whole:
         return None
     rows = deployment.routers.exclude(report=None).order_by("pk")
-    found: dict[str, Any] = dict(rows.values_list("node__peer_id", "report"))
-    for key in machines_of(deployment) if job.plan_fault else ():
-        found[key] = found.get(key, Report(member=key).model_dump(mode="json")) | {"problem": job.plan_fault}
-    return list(found.values())
+    reports: dict[str, Any] = dict(rows.values_list("node__peer_id", "report"))
+    for key in load_subnet_machines(deployment) if job.plan_fault else ():
+        reports[key] = reports.get(key, Report(member=key).model_dump(mode="json")) | {
+            "problem": job.plan_fault
+        }
+    return list(reports.values())

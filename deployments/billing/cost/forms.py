@@ -9,11 +9,11 @@ from django import forms
 
 from capabilities.rules.refusal import Reason
 from capabilities.rules.times import parse_span_seconds
-from deployments.billing.cost.rules.asking import TITLES, Asked
-from deployments.billing.cost.rules.papers import YEARS
+from deployments.billing.cost.rules.draft import TITLES, ContractDraft
+from deployments.billing.cost.rules.signed_documents import YEARS
 from deployments.billing.cost.rules.terms import (
     FEE_PATTERN,
-    MEMBERS,
+    MODEL_FIELDS,
     NOTICE_MAX_S,
     RESOURCE_FEES,
     TERMS_MAX,
@@ -29,7 +29,7 @@ from node.peers.selectors.names import SiteNames
 FEES: Final = dict(zip(("core_fee", "memory_fee", "disk_fee", "gpu_fee"), RESOURCE_FEES, strict=True))
 
 
-def _fee(label: str) -> forms.RegexField:
+def _build_fee_field(label: str) -> forms.RegexField:
     return forms.RegexField(
         FEE_PATTERN,
         label=label,
@@ -40,12 +40,12 @@ def _fee(label: str) -> forms.RegexField:
     )
 
 
-def _day(label: str, help_text: str, *, required: bool) -> forms.DateField:
+def _build_date_field(label: str, help_text: str, *, required: bool) -> forms.DateField:
     widget = forms.DateInput(attrs={"type": "date"})
     return forms.DateField(label=label, help_text=help_text, required=required, widget=widget)
 
 
-def _words(*words: str) -> list[tuple[str, str]]:
+def _build_choices(*words: str) -> list[tuple[str, str]]:
     return [(word, word) for word in words]
 
 
@@ -57,7 +57,7 @@ class ContractForm(BehaviorForm):
         label="Whose machines", choices=[("requestor", "Theirs: we pay"), ("provider", "Ours: they pay")]
     )
     model = forms.ChoiceField(
-        label="Way to pay", choices=[(one.value, title) for one, title in TITLES.items()]
+        label="Way to pay", choices=[(payment_model.value, title) for payment_model, title in TITLES.items()]
     )
     currency = forms.RegexField(
         f"(?i)^{CURRENCY_PATTERN}$",
@@ -66,24 +66,26 @@ class ContractForm(BehaviorForm):
         strip=True,
         error_messages={"invalid": "Write 2 to 10 letters, such as EUR."},
     )
-    fee = _fee("Amount")
-    core_fee = _fee("For a core")
-    memory_fee = _fee("For a GiB of memory")
-    disk_fee = _fee("For a GiB of disk")
-    gpu_fee = _fee("For a GPU")
-    unit = forms.ChoiceField(label="For each", choices=_words("hour", "minute", "second"), required=False)
+    fee = _build_fee_field("Amount")
+    core_fee = _build_fee_field("For a core")
+    memory_fee = _build_fee_field("For a GiB of memory")
+    disk_fee = _build_fee_field("For a GiB of disk")
+    gpu_fee = _build_fee_field("For a GPU")
+    unit = forms.ChoiceField(
+        label="For each", choices=_build_choices("hour", "minute", "second"), required=False
+    )
     periods = forms.IntegerField(label="Due every", initial=1, min_value=1, max_value=1_000, required=False)
     period = forms.ChoiceField(
         label="Period",
-        choices=[("month", "month of 30 days"), *_words("week", "day", "hour", "minute")],
+        choices=[("month", "month of 30 days"), *_build_choices("week", "day", "hour", "minute")],
         required=False,
     )
     cores = forms.CharField(label="Cores", required=False, max_length=20)
     memory = forms.CharField(label="Memory", required=False, max_length=20, help_text="Such as 64GiB")
     disk = forms.CharField(label="Disk", required=False, max_length=20, help_text="Such as 1TiB")
     gpus = forms.IntegerField(label="GPUs", required=False, min_value=0, max_value=1_000_000)
-    start = _day("First day", "Empty: as soon as both have signed", required=False)
-    end = _day("Last day", "Days are in UTC", required=True)
+    start = _build_date_field("First day", "Empty: as soon as both have signed", required=False)
+    end = _build_date_field("Last day", "Days are in UTC", required=True)
     notice = forms.CharField(
         label="Notice",
         initial="7d",
@@ -112,10 +114,10 @@ class ContractForm(BehaviorForm):
     def clean_notice(self) -> float | None:
         """Return the notice period in seconds."""
         text = self.cleaned_data["notice"].replace(" ", "")
-        found = 0.0 if text == "0" else parse_span_seconds(text)
-        if text and (found is None or not 0 <= found <= NOTICE_MAX_S):
+        notice_s = 0.0 if text == "0" else parse_span_seconds(text)
+        if text and (notice_s is None or not 0 <= notice_s <= NOTICE_MAX_S):
             raise forms.ValidationError("Write a time of at most a year, such as 7d, 12h or 0.")
-        return found
+        return notice_s
 
     def clean(self) -> None:
         """Check what depends on the way to pay, the sizes and the days."""
@@ -130,32 +132,34 @@ class ContractForm(BehaviorForm):
             try:
                 if data.get(name) and not read(data[name], name):
                     self.add_error(name, "Give more than 0, or leave it empty.")
-            except ValueError as fault:
-                self.add_error(name, str(fault))
+            except ValueError as error:
+                self.add_error(name, str(error))
         for name in ("start", "end"):
             if data.get(name) and data[name].year not in YEARS[:-1]:
                 self.add_error(name, f"Give a year from {YEARS[0]} to {YEARS[-2]}.")
 
-    def asked(self) -> Asked:
+    def to_draft(self) -> ContractDraft:
         """Return the contract of a valid form."""
         data, model = self.cleaned_data, Model(self.cleaned_data["model"])
-        members = MEMBERS[model]
-        return Asked(
+        model_fields = MODEL_FIELDS[model]
+        return ContractDraft(
             site=data["site"],
             provides=data["role"] == "provider",
             model=model,
             currency=data["currency"],
             fee="" if model is Model.RESOURCES else data["fee"],
-            resource_fees={member: data[name] for name, member in FEES.items() if member in members},
-            unit=data["unit"] if {"time_unit", "resource_time_unit"}.intersection(members) else "",
-            period=data["period"] if "payment_period" in members else "",
-            periods=data["periods"] if "payment_period" in members else None,
+            resource_fees={
+                field_name: data[name] for name, field_name in FEES.items() if field_name in model_fields
+            },
+            unit=data["unit"] if {"time_unit", "resource_time_unit"}.intersection(model_fields) else "",
+            period=data["period"] if "payment_period" in model_fields else "",
+            periods=data["periods"] if "payment_period" in model_fields else None,
             cores=data["cores"],
             memory=data["memory"],
             disk=data["disk"],
             gpus=data["gpus"],
-            start=data["start"] and _midnight(data["start"]),
-            end=_midnight(data["end"] + timedelta(days=1)),
+            start=data["start"] and _to_utc_midnight(data["start"]),
+            end=_to_utc_midnight(data["end"] + timedelta(days=1)),
             notice_s=data["notice"],
             text=data["text"],
         )
@@ -165,5 +169,5 @@ class ContractForm(BehaviorForm):
         return "end" if reason.path == "duration.end_date" else None
 
 
-def _midnight(day: date) -> datetime:
+def _to_utc_midnight(day: date) -> datetime:
     return datetime.combine(day, time(), UTC)

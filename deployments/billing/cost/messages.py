@@ -9,10 +9,10 @@ from typing import Annotated, Any, Literal
 from pydantic import AliasChoices, BeforeValidator, Field
 
 from capabilities.rules.refusal import Reason
-from deployments.billing.cost.rules.amounts import Sum
+from deployments.billing.cost.rules.amounts import CostSum
 from deployments.billing.cost.rules.contract import ContractState, SignedContract, Transition
 from deployments.billing.cost.rules.lines import LinesBy
-from deployments.billing.cost.rules.papers import REFERENCE_MAX, TEXT, Moment, Signature
+from deployments.billing.cost.rules.signed_documents import REFERENCE_MAX, TEXT, Moment, Signature
 from deployments.billing.cost.rules.statement import SignedStatement, StatementState
 from deployments.billing.cost.rules.terms import TERMS_MAX, Cpu, Model, Payment, Room, Termination, Terms
 from node.actors.rules.message import Message
@@ -42,9 +42,9 @@ class MoneyAmount(Message):
     currency: str
 
     @classmethod
-    def each(cls, money: Iterable[Money]) -> list[MoneyAmount]:
+    def from_amounts(cls, money: Iterable[Money]) -> list[MoneyAmount]:
         """Return these amounts."""
-        return [cls(**one.document()) for one in money]
+        return [cls(**amount.document()) for amount in money]
 
 
 class Figures(Message):
@@ -54,9 +54,9 @@ class Figures(Message):
     amounts: list[MoneyAmount] = Field(alias="Amounts")
 
     @classmethod
-    def to_the_cent(cls, found: Sum) -> Figures:
+    def from_rounded_sum(cls, cost: CostSum) -> Figures:
         """Return a total."""
-        return cls(seconds=found.seconds, amounts=MoneyAmount.each(found.rounded))
+        return cls(seconds=cost.seconds, amounts=MoneyAmount.from_amounts(cost.rounded))
 
 
 class CostsRequest(Paged):
@@ -200,7 +200,7 @@ class AskedPayment(Payment):
     addresses: list[Any] = Field(default_factory=list, description=NO_EFFECT)
     orchestration_fee: dict[str, Any] = Field(default_factory=dict, description=NO_EFFECT)
 
-    def agreed(self) -> Payment:
+    def to_terms(self) -> Payment:
         """Return what is signed, with the original's defaults for a period."""
         values = {name: getattr(self, name) for name in Payment.model_fields}
         if self.payment_model in (Model.RENTAL, Model.PERIODIC):
@@ -234,7 +234,7 @@ class AskedRoom(Room):
 
     cpu: AskedCpu | None = None
 
-    def agreed(self) -> Room:
+    def to_terms(self) -> Room:
         """Return what is signed."""
         return Room(**dict(self) | {"cpu": self.cpu and Cpu(cores=self.cpu.cores)})
 
@@ -256,14 +256,17 @@ class ContractRequest(Message):
     disable_billing: bool = Field(False, description=NO_EFFECT)
     metadata: dict[str, Any] = Field(default_factory=dict, description=NO_EFFECT)
 
-    def unsupported(self, parties: Iterable[str]) -> Iterator[Reason]:
+    def iter_unsupported_fields(self, parties: Iterable[str]) -> Iterator[Reason]:
         """Yield each field of the original that would have no effect."""
-        payment, known = self.payment_details, ("", *parties)
+        payment, allowed = self.payment_details, ("", *parties)
         cpu = self.resource_configuration.cpu
-        found = {
+        features = {
             "resource_configuration.cpu.clock_speed": (cpu and cpu.clock_speed, "a speed of the processor"),
-            "solution_enabler_did": (self.solution_enabler_did not in known, "a third party as host"),
-            "payment_validator_did": (self.payment_validator_did not in known, "a third party as validator"),
+            "solution_enabler_did": (self.solution_enabler_did not in allowed, "a third party as host"),
+            "payment_validator_did": (
+                self.payment_validator_did not in allowed,
+                "a third party as validator",
+            ),
             "penalties": (self.penalties, "a penalty"),
             "disable_billing": (self.disable_billing, "a contract without billing"),
             "payment_details.payment_type": (payment.payment_type != "fiat", "a payment on a blockchain"),
@@ -276,9 +279,9 @@ class ContractRequest(Message):
             )
             for name in self.metadata
         }
-        for path, (given, what) in found.items():
-            if given:
-                yield Reason("contract", f"{path}: {what} is not supported", path, hint="leave it out")
+        for path, (is_set, description) in features.items():
+            if is_set:
+                yield Reason("contract", f"{path}: {description} is not supported", path, hint="leave it out")
 
 
 class ContractNamed(Message):

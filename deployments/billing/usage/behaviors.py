@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from deployments.billing.usage.rules import Amounts, By, Line, Period
-from deployments.billing.usage.selectors import freed_by_sleep, usage_of
+from deployments.billing.usage.rules import By, Line, Period, UsageAmounts
+from deployments.billing.usage.selectors import list_usage, sum_sleep_savings
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.selectors import node_named
@@ -64,16 +64,16 @@ class UsageListResponse(Message):
 def usage_list(call: Call, request: UsageListRequest) -> UsageListResponse:
     """List who uses and holds which resources, at the moment or over a time."""
     node = node_named(request.node) if request.node else None
-    lines = usage_of(call.invoker, request.by, request.period, call.now, node=node)
+    lines = list_usage(call.invoker, request.by, request.period, call.now, node=node)
     return UsageListResponse(
-        lines=[_line(line) for line in lines[request.offset : request.offset + request.limit]],
+        lines=[_build_usage_line(line) for line in lines[request.offset : request.offset + request.limit]],
         total=len(lines),
-        sum=UsageFigures(**sum((line.amounts for line in lines), Amounts()).figures()),
-        freed=UsageFigures(**freed_by_sleep(call.invoker, request.period, call.now, node=node).figures()),
+        sum=UsageFigures(**sum((line.amounts for line in lines), UsageAmounts()).figures()),
+        freed=UsageFigures(**sum_sleep_savings(call.invoker, request.period, call.now, node=node).figures()),
     )
 
 
-def _line(line: Line) -> UsageLine:
+def _build_usage_line(line: Line) -> UsageLine:
     return UsageLine(
         id=line.id, name=line.name, owner=line.owner, exists=line.exists, **line.amounts.figures()
     )

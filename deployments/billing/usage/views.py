@@ -21,8 +21,16 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
 from deployments.billing.usage import charts
-from deployments.billing.usage.rules import Amounts, By, Line, Period, freed_words, shown, steps_of
-from deployments.billing.usage.selectors import freed_by_sleep, usage_of
+from deployments.billing.usage.rules import (
+    By,
+    Line,
+    Period,
+    UsageAmounts,
+    describe_sleep_savings,
+    format_usage_figure,
+    list_chart_steps,
+)
+from deployments.billing.usage.selectors import list_usage, sum_sleep_savings
 from deployments.selectors import deployment_get
 from node.actors import invocation
 from node.models import Node
@@ -56,13 +64,13 @@ FIGURES = {
 Choice = TypeVar("Choice", bound=StrEnum)
 
 
-def _chosen(request: HttpRequest, name: str, default: Choice) -> Choice:
+def _read_choice(request: HttpRequest, name: str, default: Choice) -> Choice:
     """Return the value of a parameter, or the default if it is none of the choices."""
-    given = request.GET.get(name, "")
-    return next((one for one in type(default) if one.value == given), default)
+    value = request.GET.get(name, "")
+    return next((choice for choice in type(default) if choice.value == value), default)
 
 
-def _node(key: str) -> Node | None:
+def _find_node(key: str) -> Node | None:
     try:
         return Node.objects.filter(pk=UUID(key)).first()
     except ValueError:
@@ -75,11 +83,11 @@ def usage(request: HttpRequest) -> HttpResponse:
     """Show the usage in the groups and the order that the person chose."""
     require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
-    period, by = _chosen(request, "period", Period.NOW), _chosen(request, "by", By.PERSON)
-    node = _node(request.GET.get("node", ""))
+    period, by = _read_choice(request, "period", Period.NOW), _read_choice(request, "by", By.PERSON)
+    node = _find_node(request.GET.get("node", ""))
     now = period is Period.NOW
-    moment, zone = timezone.now(), _zone(request)
-    lines = usage_of(identity, by, period, moment, node=node, zone=None if now else zone)
+    moment, zone = timezone.now(), _get_user_zone(request)
+    lines = list_usage(identity, by, period, moment, node=node, zone=None if now else zone)
     rows: list[dict[str, Any]] = [
         {"line": line, "name": line.name.lower(), **line.amounts.figures()} for line in lines
     ]
@@ -89,13 +97,13 @@ def usage(request: HttpRequest) -> HttpResponse:
     else:
         sort = "-cores"
     if request.GET.get("as") == "csv":
-        return _table(rows, by, period)
+        return _build_csv_response(rows, by, period)
     page = Paginator(rows, PAGE_ROWS).get_page(request.GET.get("page"))
-    resources = charts.reserved_in(lines)
+    resources = charts.list_reserved_resources(lines)
     context: dict[str, object] = {
         "page": page,
-        "rows": [(row["line"], _cells(row, now=now)) for row in page],
-        "sum": _cells(sum((line.amounts for line in lines), Amounts()).figures(), now=now),
+        "rows": [(row["line"], _format_cells(row, now=now)) for row in page],
+        "sum": _format_cells(sum((line.amounts for line in lines), UsageAmounts()).figures(), now=now),
         "columns": [("name", GROUPS[by]), *FIGURES.items()],
         "listing": {"sort": sort},
         "period": period,
@@ -103,18 +111,22 @@ def usage(request: HttpRequest) -> HttpResponse:
         "by": by,
         "groups": GROUPS,
         "node": node,
-        "freed": freed_words(freed_by_sleep(identity, period, moment, node=node).figures(), now=now),
+        "freed": describe_sleep_savings(
+            sum_sleep_savings(identity, period, moment, node=node).figures(), now=now
+        ),
         "may_stop": by is By.DEPLOYMENT and now and invocation.can_invoke(identity, SHUTDOWN),
-        "totals": [_total(lines, one, now=now) for one in resources.values()],
+        "totals": [_build_total(lines, resource, now=now) for resource in resources.values()],
     }
     if resources and not now:
         charted = next((key for key in resources if key == request.GET.get("chart")), next(iter(resources)))
-        chart = charts.course(lines, resources[charted], period, steps_of(period, moment, zone), zone)
+        chart = charts.build_usage_chart(
+            lines, resources[charted], period, list_chart_steps(period, moment, zone), zone
+        )
         context |= {"chart": chart, "charted": charted, "resources": resources, "zone": zone}
     return render(request, "deployments/usage.html", context)
 
 
-def _zone(request: HttpRequest) -> tzinfo:
+def _get_user_zone(request: HttpRequest) -> tzinfo:
     """Return the time zone that the person has chosen, else UTC."""
     try:
         return ZoneInfo(getattr(request.user, "time_zone", ""))
@@ -123,29 +135,32 @@ def _zone(request: HttpRequest) -> tzinfo:
 
 
 @dataclass(frozen=True, slots=True)
-class Total:
+class ResourceTotal:
     """How much of a resource all lines have reserved and used, and who reserves most of it now."""
 
     title: str
     reserved: str
     used: str
-    shares: list[charts.Share]
+    shares: list[charts.UsageBar]
 
 
-def _total(lines: Sequence[Line], resource: charts.Resource, *, now: bool) -> Total:
-    figures = sum((line.amounts for line in lines), Amounts()).figures()
+def _build_total(lines: Sequence[Line], resource: charts.ChartResource, *, now: bool) -> ResourceTotal:
+    figures = sum((line.amounts for line in lines), UsageAmounts()).figures()
     reserved, used = (
-        name and shown(name, figures[name], now=now) for name in (resource.reserved, resource.used)
+        name and format_usage_figure(name, figures[name], now=now)
+        for name in (resource.reserved, resource.used)
     )
-    return Total(resource.title, reserved, used, charts.shares(lines, resource) if now else [])
+    return ResourceTotal(
+        resource.title, reserved, used, charts.build_usage_bars(lines, resource) if now else []
+    )
 
 
-def _cells(figures: dict[str, Any], *, now: bool) -> list[tuple[str, str]]:
+def _format_cells(figures: dict[str, Any], *, now: bool) -> list[tuple[str, str]]:
     """Return the title and the text of each column."""
-    return [(title, shown(name, figures[name], now=now)) for name, title in FIGURES.items()]
+    return [(title, format_usage_figure(name, figures[name], now=now)) for name, title in FIGURES.items()]
 
 
-def _table(rows: list[dict[str, Any]], by: By, period: Period) -> HttpResponse:
+def _build_csv_response(rows: list[dict[str, Any]], by: By, period: Period) -> HttpResponse:
     """Return the rows as a table for spreadsheets, with the unit in the names of the columns."""
     times = "" if period is Period.NOW else "_hours"
     table = (
@@ -156,9 +171,9 @@ def _table(rows: list[dict[str, Any]], by: By, period: Period) -> HttpResponse:
         }
         for row in rows
     )
-    answer = HttpResponse(format_csv(table), content_type="text/csv; charset=utf-8")
-    answer.headers["Content-Disposition"] = f'attachment; filename="usage-{by}-{period}.csv"'
-    return answer
+    response = HttpResponse(format_csv(table), content_type="text/csv; charset=utf-8")
+    response.headers["Content-Disposition"] = f'attachment; filename="usage-{by}-{period}.csv"'
+    return response
 
 
 @require_POST

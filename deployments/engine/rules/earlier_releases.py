@@ -1,4 +1,4 @@
-"""The rules that treat sites of releases before 0.3 differently. `Facts.prepared` and `engine/fitting.py` do so, too.
+"""The rules that treat sites of releases before 0.3 differently. `DeploymentFacts.is_prepared` and `engine/update_fit.py` do so, too.
 
 Such a site cannot change a part: it commits, starts, leases and stops all of it at once, and prepares nothing. As an
 orchestrator it expects the same of its provider. docs/upgrade.md calls these parts and jobs *whole*.
@@ -11,89 +11,111 @@ from datetime import datetime
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.facts import Facts, Unplaced
+from deployments.engine.facts import DeploymentFacts, RoundFailed
 from deployments.engine.plan import Action, StopPredecessors
-from deployments.engine.rules.groups import given_up
+from deployments.engine.rules.batches import retire_or_discard
 from deployments.engine.subjects import Instance
 from deployments.rules.states import WANTED, PartState
 
 EARLIER: Final = "runs an earlier release"
 
 
-def whole_parts(facts: Facts, now: datetime) -> Iterator[Action]:
+def retire_changed_parts(facts: DeploymentFacts, now: datetime) -> Iterator[Action]:
     """Retire all of a part that a new version changes, if its site cannot change a part."""
-    if facts.update is None and not any(map(facts.outdated, facts.active)):
+    if facts.update is None and not any(map(facts.is_outdated, facts.active)):
         return
-    nodes = facts.nodes_of(facts.missing)
-    for site in dict.fromkeys(one.site for one in facts.active if one.node in nodes and facts.whole(one)):
-        there = (one for one in facts.instances if one.site == site and one.desired in WANTED)
+    nodes = facts.list_ensemble_nodes(facts.missing)
+    for site in dict.fromkeys(
+        instance.site
+        for instance in facts.active
+        if instance.node in nodes and facts.is_on_legacy_site(instance)
+    ):
+        on_site = (
+            instance for instance in facts.instances if instance.site == site and instance.desired in WANTED
+        )
         name = facts.parts[site].name
-        yield from given_up(f"the update is stop-first: {name} {EARLIER}", there)
+        yield from retire_or_discard(f"the update is stop-first: {name} {EARLIER}", on_site)
 
 
-def refused(facts: Facts) -> tuple[Instance, ...]:
+def list_refused_instances(facts: DeploymentFacts) -> tuple[Instance, ...]:
     """Return the instances of the sites that have refused their start, which only such a site does."""
-    return tuple(one for one in facts.active if one.site and facts.parts[one.site].state is PartState.REFUSED)
+    return tuple(
+        instance
+        for instance in facts.active
+        if instance.site and facts.parts[instance.site].state is PartState.REFUSED
+    )
 
 
-def gap(facts: Facts, new: Instance) -> str:
+def find_stop_first_reason(facts: DeploymentFacts, new: Instance) -> str:
     """Return why a new instance cannot run beside the one that it replaces, or ""."""
-    return f"{facts.parts[new.site].name} {EARLIER}" if facts.whole(new) else ""
+    return f"{facts.parts[new.site].name} {EARLIER}" if facts.is_on_legacy_site(new) else ""
 
 
-def not_resumable(facts: Facts, ended: Instance) -> str:
+def find_resume_obstacle(facts: DeploymentFacts, ended: Instance) -> str:
     """Return why an instance cannot start again where it was, or ""."""
-    if not facts.whole(ended) or any(one.site == ended.site and one.active for one in facts.live):
+    if not facts.is_on_legacy_site(ended) or any(
+        instance.site == ended.site and instance.active for instance in facts.live
+    ):
         return ""
     return f"{facts.parts[ended.site].name} {EARLIER}, which has let its part go"
 
 
-def unprepared(facts: Facts) -> str:
+def describe_unprepared_sites(facts: DeploymentFacts) -> str:
     """Return why a deployment stops its predecessors without being prepared, or ""."""
-    names = ", ".join(sorted({facts.parts[one.site].name for one in facts.active if facts.whole(one)}))
+    names = ", ".join(
+        sorted(
+            {
+                facts.parts[instance.site].name
+                for instance in facts.active
+                if facts.is_on_legacy_site(instance)
+            }
+        )
+    )
     return names and f"the replacement is stop-first: {names} {EARLIER}, which prepares nothing"
 
 
-def lends_no_room(facts: Facts) -> bool:
+def cannot_borrow_capacity(facts: DeploymentFacts) -> bool:
     """Say whether a predecessor has room that its successor gets only after its end."""
-    return any(one.whole for one in facts.predecessors)
+    return any(predecessor.whole for predecessor in facts.predecessors)
 
 
-def make_room(facts: Facts, unplaced: Unplaced) -> Iterator[Action]:
+def stop_blocking_predecessors(facts: DeploymentFacts, unplaced: RoundFailed) -> Iterator[Action]:
     """Stop the predecessors of a launch that has no place, if they cannot lend it their room."""
-    if unplaced.may_wait and any(one.whole and not one.stopping for one in facts.predecessors):
+    if unplaced.may_wait and any(
+        predecessor.whole and not predecessor.stopping for predecessor in facts.predecessors
+    ):
         yield StopPredecessors(
             "the replacement is stop-first: a site of an earlier release has room only afterwards"
         )
 
 
-def leased_as_a_whole(facts: Facts, leased: Iterable[Instance]) -> set[str]:
+def list_fully_leased_sites(facts: DeploymentFacts, leased: Iterable[Instance]) -> set[str]:
     """Return the sites on which one instance that keeps its lease keeps that of all others."""
-    return {one.site for one in leased if facts.whole(one) and one.redeploy}
+    return {instance.site for instance in leased if facts.is_on_legacy_site(instance) and instance.redeploy}
 
 
-def sends_volumes(facts: Facts, one: Instance) -> bool:
+def can_send_volumes(facts: DeploymentFacts, instance: Instance) -> bool:
     """Say whether the volumes of an instance can leave its site."""
-    return not facts.whole(one)
+    return not facts.is_on_legacy_site(instance)
 
 
-def monitored_s(facts: Facts, one: Instance) -> float:
+def compute_min_monitoring_s(facts: DeploymentFacts, instance: Instance) -> float:
     """Return how long an instance has to stay up at least before its update ends.
 
     Release 0.1 reports only that a service runs, which is also true for a moment of one that ends at once.
     """
-    return NUMBERS.allocation_up_again_s if facts.whole(one) else 0.0
+    return NUMBERS.allocation_up_again_s if facts.is_on_legacy_site(instance) else 0.0
 
 
-def whole_job(facts: Facts) -> bool:
+def is_legacy_job(facts: DeploymentFacts) -> bool:
     """Say whether this is a job that fails and ends only as a whole, because its orchestrator expects that."""
     return facts.job is not None and facts.job.whole
 
 
-def job_fenced(facts: Facts) -> bool:
+def is_job_fenced(facts: DeploymentFacts) -> bool:
     """Say whether a node that is cut off ends the instances of such a job."""
     return (
         facts.job is not None
         and facts.job.lease_s > 0
-        and all(one.redeploy for one in facts.version.values())
+        and all(desired.redeploy for desired in facts.version.values())
     )

@@ -26,7 +26,7 @@ class Phase(StrEnum):
 
 
 # The phases of each wish: while the instance may run, and once it has ended.
-_OF_WISH: Final = {
+_PHASES_BY_DESIRED: Final = {
     Desired.HOLD: (Phase.HELD, Phase.ABORTED),
     Desired.STANDBY: (Phase.STANDING_BY, Phase.ABORTED),
     Desired.RUN: (Phase.SERVING, Phase.ENDED),
@@ -38,15 +38,15 @@ NEW: Final = WAITING | {Phase.ABORTED}
 BESIDE: Final = frozenset({Phase.BESIDE, Phase.ENDED_BESIDE})
 ACTIVE: Final = WAITING | {Phase.BESIDE, Phase.SERVING, Phase.RESUMING}
 LIVE: Final = WAITING | {Phase.BESIDE, Phase.SERVING, Phase.STOPPING, Phase.RETIRING}
-TOLD_TO_RUN: Final = (LIVE | ACTIVE) - WAITING
+DISPATCHED: Final = (LIVE | ACTIVE) - WAITING
 RETIRED: Final = frozenset({Phase.RETIRING, Phase.RETIRED})
 
 
-def phase_of(desired: Desired, *, ended: bool, current: bool, again: bool) -> Phase:
-    """Return the phase of an instance. `again`: somebody has asked for an attempt after its last one."""
-    if desired is Desired.RUN and ended and again:
+def derive_phase(desired: Desired, *, ended: bool, current: bool, restart_requested: bool) -> Phase:
+    """Return the phase of an instance. `restart_requested`: somebody has asked for an attempt after its last one."""
+    if desired is Desired.RUN and ended and restart_requested:
         return Phase.RESUMING
     if desired is Desired.RUN and not current:
         return Phase.ENDED_BESIDE if ended else Phase.BESIDE
-    before, after = _OF_WISH[desired]
+    before, after = _PHASES_BY_DESIRED[desired]
     return after if ended else before

@@ -14,23 +14,23 @@ from uuid import UUID
 
 from capabilities.rules.refusal import Refusal
 from deployments import models
-from deployments.engine.subjects import Machine, Move
+from deployments.engine.subjects import MachineFacts, MoveFacts
 from deployments.models import Deployment, Transfer
 from deployments.rules.events import EventKind
-from deployments.rules.states import ALLOCATION_TERMINAL, GOING_BACK, Desired, TransferState, UpdateState
-from deployments.services.timeline import record
+from deployments.rules.states import ALLOCATION_TERMINAL, ROLLBACK_STATES, Desired, TransferState, UpdateState
+from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble.model import Ensemble
-from deployments.storage.transfer.moving import demand_movable, volumes_on
+from deployments.storage.transfer.moves import list_volumes_to_move, require_movable_volumes
 from deployments.storage.transfer.services import (
     COPY_SINCE,
-    backups_follow,
-    source_delete,
-    transfer_cancel,
-    transfer_finish,
-    transfer_open,
+    cancel_transfer,
+    delete_transfer_source,
+    reassign_backups,
+    start_final_transfer_pass,
+    start_transfer,
 )
-from deployments.storage.volume.places import shown
-from deployments.storage.volume.removal import volume_delete
+from deployments.storage.volume.homes import format_volume_label
+from deployments.storage.volume.removal import delete_volume
 from node.machine.rules.quantities import format_byte_size
 from node.models import Node, Peer, Volume
 from node.peers.services.remote_nodes import map_peer_signing_keys
@@ -47,7 +47,7 @@ WORST_FIRST: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class MoveRoute:
     """An ensemble node that moves: where it began, where it ran last, and where its next instances stand by."""
 
     origin: Node
@@ -55,126 +55,134 @@ class Way:
     destination: Node
 
 
-def _ways(deployment: Deployment, update: models.Update) -> dict[str, Way]:
+def _load_routes(deployment: Deployment, update: models.Update) -> dict[str, MoveRoute]:
     origins = Node.known.in_bulk(map(UUID, update.origins.values()))
     holders = {name: origins[UUID(key)] for name, key in update.origins.items()}
-    ways = {name: Way(one, one, one) for name, one in holders.items()}
-    later = deployment.instances.filter(round__gt=update.round, ensemble_node__in=list(ways), spare=False)
+    routes = {name: MoveRoute(holder, holder, holder) for name, holder in holders.items()}
+    later = deployment.instances.filter(round__gt=update.round, ensemble_node__in=list(routes), spare=False)
     for row in later.select_related("node").defer("spec").order_by("round", "pk"):
-        way = ways[row.ensemble_node]
+        route = routes[row.ensemble_node]
         standing_by = row.desired in (Desired.HOLD, Desired.STANDBY) and row.status not in ALLOCATION_TERMINAL
         if row.replaces_id or row.execution_id or row.desired == Desired.RUN:
-            ways[row.ensemble_node] = Way(way.origin, row.node, row.node)
+            routes[row.ensemble_node] = MoveRoute(route.origin, row.node, row.node)
         # Those that stand by at the target of a move that goes back are about to be retired.
-        elif standing_by and (row.node == way.origin) == (update.state in GOING_BACK):
-            ways[row.ensemble_node] = Way(way.origin, way.holder, row.node)
-    return ways
+        elif standing_by and (row.node == route.origin) == (update.state in ROLLBACK_STATES):
+            routes[row.ensemble_node] = MoveRoute(route.origin, route.holder, row.node)
+    return routes
 
 
-def is_lost(deployment: Deployment, node: Node) -> bool:
+def is_node_lost(deployment: Deployment, node: Node) -> bool:
     """Say whether a node, or its site, counts as lost for a deployment."""
     return bool(node.lost_at) or deployment.parts.filter(site=node.site).exclude(lost_at=None).exists()
 
 
-def tied(ensemble: Ensemble, names: Iterable[str], peer_id: str) -> Ensemble:
+def pin_nodes_to_peer(ensemble: Ensemble, names: Iterable[str], peer_id: str) -> Ensemble:
     """Return the ensemble with this `peer` for these of its nodes."""
     nodes = {name: replace(ensemble.nodes[name], peer=peer_id) for name in names}
     return replace(ensemble, nodes={**ensemble.nodes, **nodes})
 
 
-def routed(ensemble: Ensemble, update: models.Update) -> Ensemble:
+def constrain_for_move(ensemble: Ensemble, update: models.Update) -> Ensemble:
     """Return the ensemble for the bids of a move: tied to its target, or else kept from where it cannot go."""
-    if update.state in GOING_BACK:
+    if update.state in ROLLBACK_STATES:
         return ensemble
     if update.target:
-        free = (node.name for node in ensemble.nodes.values() if not node.peer)
-        return tied(ensemble, update.origins.keys() & free, update.target)
+        unpinned = (node.name for node in ensemble.nodes.values() if not node.peer)
+        return pin_nodes_to_peer(ensemble, update.origins.keys() & unpinned, update.target)
     if all(ensemble.nodes[name].peer for name in update.origins):
         return ensemble
-    left = Node.known.filter(pk__in=update.origins.values()).values_list("peer_id", flat=True)
+    origin_peers = Node.known.filter(pk__in=update.origins.values()).values_list("peer_id", flat=True)
     older = (
         key
         for peer in Peer.objects.all()
         if not peer.has_min_release(COPY_SINCE)
         for key in map_peer_signing_keys(peer)
     )
-    return replace(ensemble, exclude_peers=(*ensemble.exclude_peers, *left, *older))
+    return replace(ensemble, exclude_peers=(*ensemble.exclude_peers, *origin_peers, *older))
 
 
-def _copies(deployment: Deployment, ways: Mapping[str, Way]) -> Iterator[tuple[Volume, Node]]:
+def _iter_volumes_to_copy(
+    deployment: Deployment, routes: Mapping[str, MoveRoute]
+) -> Iterator[tuple[Volume, Node]]:
     """Yield each volume that has to be copied, with its destination."""
-    apart = {name: way for name, way in ways.items() if way.holder != way.destination}
-    found = volumes_on(deployment, {name: way.holder for name, way in apart.items()})
+    apart = {name: route for name, route in routes.items() if route.holder != route.destination}
+    volumes_by_node = list_volumes_to_move(deployment, {name: route.holder for name, route in apart.items()})
     yield from dict.fromkeys(
-        (one, apart[name].destination) for name, listed in found.items() for one in listed
+        (volume, apart[name].destination) for name, volumes in volumes_by_node.items() for volume in volumes
     )
 
 
-def _transfers(update: models.Update) -> dict[tuple[int | None, UUID], Transfer]:
+def _load_transfers(update: models.Update) -> dict[tuple[int | None, UUID], Transfer]:
     return {
-        (one.source_id, one.target_id): one for one in update.transfers.select_related("target", "source")
+        (transfer.source_id, transfer.target_id): transfer
+        for transfer in update.transfers.select_related("target", "source")
     }
 
 
-def move_of(deployment: Deployment, update: models.Update) -> Move:
+def load_move_facts(deployment: Deployment, update: models.Update) -> MoveFacts:
     """Return how far the volumes of a move are."""
-    ways, transfers = _ways(deployment, update), _transfers(update)
-    wanted = [transfers.get((volume.pk, node.pk)) for volume, node in _copies(deployment, ways)]
-    begun = sorted(
-        (one for one in wanted if one), key=lambda one: WORST_FIRST.index(TransferState(one.state))
+    routes, transfers = _load_routes(deployment, update), _load_transfers(update)
+    wanted = [
+        transfers.get((volume.pk, node.pk)) for volume, node in _iter_volumes_to_copy(deployment, routes)
+    ]
+    started = sorted(
+        (transfer for transfer in wanted if transfer),
+        key=lambda transfer: WORST_FIRST.index(TransferState(transfer.state)),
     )
-    copying = TransferState(begun[0].state) if begun else TransferState.DONE
-    trouble = next(
+    copying = TransferState(started[0].state) if started else TransferState.DONE
+    problem = next(
         (
-            f"{one.name}: {one.reason or 'cancelled'}"
-            for one in begun
-            if one.reason or one.state == TransferState.CANCELLED
+            f"{transfer.name}: {transfer.reason or 'cancelled'}"
+            for transfer in started
+            if transfer.reason or transfer.state == TransferState.CANCELLED
         ),
         "",
     )
     if update.refusal or copying is TransferState.CANCELLED:
-        copying, trouble = TransferState.FAILED, update.refusal or trouble
-    return Move(
+        copying, problem = TransferState.FAILED, update.refusal or problem
+    return MoveFacts(
         origins={
-            name: Machine(id=way.origin.pk, name=way.origin.name, site=way.origin.site)
-            for name, way in ways.items()
+            name: MachineFacts(id=route.origin.pk, name=route.origin.name, site=route.origin.site)
+            for name, route in routes.items()
         },
         by_notice=update.by_notice,
-        ran_elsewhere=any(way.holder != way.origin for way in ways.values()),
+        ran_elsewhere=any(route.holder != route.origin for route in routes.values()),
         volumes=bool(wanted),
         copying=None if None in wanted and copying is not TransferState.FAILED else copying,
-        copied_at=max((one.changed_at for one in transfers.values()), default=None),
-        trouble=trouble,
+        copied_at=max((transfer.changed_at for transfer in transfers.values()), default=None),
+        trouble=problem,
     )
 
 
-def copy_volumes(deployment: Deployment, update: models.Update) -> None:
+def start_volume_transfers(deployment: Deployment, update: models.Update) -> None:
     """Open the transfers that are needed, and end those that no longer are."""
-    ways, transfers = _ways(deployment, update), _transfers(update)
-    wanted = list(_copies(deployment, ways))
+    routes, transfers = _load_routes(deployment, update), _load_transfers(update)
+    wanted = list(_iter_volumes_to_copy(deployment, routes))
     for key in transfers.keys() - {(volume.pk, node.pk) for volume, node in wanted}:
         if transfers[key].state != TransferState.DONE:
-            transfer_cancel(transfers[key])
-    back = update.state in GOING_BACK
-    if not back and not check(deployment, update):
+            cancel_transfer(transfers[key])
+    back = update.state in ROLLBACK_STATES
+    if not back and not check_volumes_movable(deployment, update):
         return
-    with _refusing(update):
+    with _store_refusal(update):
         for volume, node in wanted:
             if (volume.pk, node.pk) not in transfers:
-                transfer_open(volume, node, update=update, replace=back)
-                text = f"copying the volume {shown(volume)} ({format_byte_size(volume.used_bytes)}) to {node.name}"
-                record(deployment, EventKind.UPDATE, text)
+                start_transfer(volume, node, update=update, replace=back)
+                text = f"copying the volume {format_volume_label(volume)} ({format_byte_size(volume.used_bytes)}) to {node.name}"
+                record_timeline_event(deployment, EventKind.UPDATE, text)
 
 
-def check(deployment: Deployment, update: models.Update) -> bool:
+def check_volumes_movable(deployment: Deployment, update: models.Update) -> bool:
     """Say whether a move can take all its data along. If not, store why."""
-    with _refusing(update):
-        demand_movable(deployment, {name: way.origin for name, way in _ways(deployment, update).items()})
+    with _store_refusal(update):
+        require_movable_volumes(
+            deployment, {name: route.origin for name, route in _load_routes(deployment, update).items()}
+        )
     return not update.refusal
 
 
 @contextmanager
-def _refusing(update: models.Update) -> Iterator[None]:
+def _store_refusal(update: models.Update) -> Iterator[None]:
     """Keep a refusal as a fact of the move, for the engine's next step."""
     try:
         yield
@@ -183,57 +191,63 @@ def _refusing(update: models.Update) -> Iterator[None]:
         update.save(update_fields=["refusal"])
 
 
-def copy_rest(update: models.Update) -> None:
+def finish_volume_transfers(update: models.Update) -> None:
     """Ask for the last pass of each transfer."""
     for transfer in update.transfers.all():
-        transfer_finish(transfer)
+        start_final_transfer_pass(transfer)
 
 
-def go_back(update: models.Update) -> None:
+def cancel_open_transfers(update: models.Update) -> None:
     """End the transfers that have not finished. What the target has refused is no obstacle on the way back."""
     update.refusal = ""
     for transfer in update.transfers.exclude(state=TransferState.DONE):
-        transfer_cancel(transfer)
+        cancel_transfer(transfer)
 
 
-def clear_up(deployment: Deployment, update: models.Update) -> None:
+def delete_surplus_volumes(deployment: Deployment, update: models.Update) -> None:
     """Delete the copies that an ended move has made superfluous. One that may have the only data stays."""
-    holders = {way.holder.pk for way in _ways(deployment, update).values()}
+    holders = {route.holder.pk for route in _load_routes(deployment, update).values()}
     transfers = list(update.transfers.select_related("source__node", "copy__node", "target").order_by("pk"))
     if update.state == UpdateState.DONE:
         # A target that was lost after its start has passed the data on to the next one.
-        holders |= {one.source.node_id for one in transfers if one.source and one.state == TransferState.DONE}
+        holders |= {
+            transfer.source.node_id
+            for transfer in transfers
+            if transfer.source and transfer.state == TransferState.DONE
+        }
     for transfer in transfers:
         source, copy = transfer.source, transfer.copy
         arrived = transfer.target_id in holders
         if transfer.state != TransferState.DONE or not arrived:
-            transfer_cancel(transfer)
+            cancel_transfer(transfer)
         if transfer.state != TransferState.DONE or transfer.replace or source is None or copy is None:
             continue
         try:
-            if not arrived and (source.missing_at or is_lost(deployment, source.node)):
-                text = f"the volume {shown(source)} on {source.node.name} is out of reach"
-                record(deployment, EventKind.NOTICE, f"{text}, so its copy stays on {transfer.target.name}")
+            if not arrived and (source.missing_at or is_node_lost(deployment, source.node)):
+                text = f"the volume {format_volume_label(source)} on {source.node.name} is out of reach"
+                record_timeline_event(
+                    deployment, EventKind.NOTICE, f"{text}, so its copy stays on {transfer.target.name}"
+                )
             elif not arrived:
-                volume_delete(copy)
+                delete_volume(copy)
             elif update.state == UpdateState.DONE:
-                backups_follow(source, copy)
-                source_delete(transfer)
+                reassign_backups(source, copy)
+                delete_transfer_source(transfer)
                 sizes = f"{format_byte_size(transfer.sent_bytes)} sent, {format_byte_size(transfer.final_bytes)} in the pause"
-                record(
+                record_timeline_event(
                     deployment,
                     EventKind.UPDATE,
-                    f"the volume {shown(copy)} is on {transfer.target.name}: {sizes}",
+                    f"the volume {format_volume_label(copy)} is on {transfer.target.name}: {sizes}",
                 )
             else:
-                record(
+                record_timeline_event(
                     deployment,
                     EventKind.NOTICE,
-                    f"an older copy of the volume {shown(source)} stays on {source.node.name}",
+                    f"an older copy of the volume {format_volume_label(source)} stays on {source.node.name}",
                 )
         except Refusal as refusal:
-            record(
+            record_timeline_event(
                 deployment,
                 EventKind.NOTICE,
-                f"another copy of the volume {shown(source)} stays: {refusal.detail}",
+                f"another copy of the volume {format_volume_label(source)} stays: {refusal.detail}",
             )

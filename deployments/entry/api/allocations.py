@@ -20,14 +20,14 @@ from capabilities.caller import get_caller_address, get_caller_identity
 from capabilities.paging import prefix_related_fields
 from capabilities.rules.times import HINT
 from deployments.access.browse.api import FILES_ACTIONS, FilesMixin
-from deployments.access.browse.services import Browsed
+from deployments.access.browse.services import FileBrowser
 from deployments.access.exec.services import EXEC
 from deployments.access.logs import frames
 from deployments.access.logs.query import STREAMS
-from deployments.lifecycle.allocation.logs import answer
+from deployments.lifecycle.allocation.logs import build_log_response
 from deployments.lifecycle.allocation.rules.usage import GpuPortion
 from deployments.models import (
-    DOCUMENTS,
+    RELATED_DEFERRED_FIELDS,
     Allocation,
     AllocationAttempt,
     AllocationSample,
@@ -36,13 +36,13 @@ from deployments.models import (
 from deployments.models.allocation import SERVING_OR_SPARE
 from deployments.selectors import (
     allocations_visible_to,
-    demand_on,
+    build_instance_id_filter,
+    require_deployment_access,
+    select_related_version,
     tombstones_visible_to,
-    with_id,
-    with_version,
 )
 from deployments.spec.formats.answers import GivenPort
-from deployments.storage.files.views import results_answer
+from deployments.storage.files.views import build_results_response
 from node.machine.services.kept_containers import build_kept_size_expression
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import build_paginated_response, paginated_action
@@ -259,34 +259,34 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
         rows = allocations_visible_to(get_caller_identity(self.request)).select_related(
             "owner", "node", "deployment"
         )
-        rows = with_version(rows).annotate(
+        rows = select_related_version(rows).annotate(
             kept_bytes=build_kept_size_expression(), copy_of=KT("spec__copy_of")
         )
         if self.action != "list":
             return rows
-        asked = AllocationListSerializer(data=self.request.query_params)
-        asked.is_valid(raise_exception=True)
-        if not asked.validated_data["replaced"]:
-            rows = rows.filter(SERVING_OR_SPARE if asked.validated_data["standbys"] else Q(current=True))
+        params = AllocationListSerializer(data=self.request.query_params)
+        params.is_valid(raise_exception=True)
+        if not params.validated_data["replaced"]:
+            rows = rows.filter(SERVING_OR_SPARE if params.validated_data["standbys"] else Q(current=True))
         return rows.defer(
             "spec",
             *prefix_related_fields("node", NODE_DOCUMENTS),
-            *prefix_related_fields("deployment", DOCUMENTS),
+            *prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS),
         )
 
     def get_object(self) -> Allocation:
         """Return the instance that the address means."""
-        return get_object_or_404(self.get_queryset(), with_id(self.key))
+        return get_object_or_404(self.get_queryset(), build_instance_id_filter(self.key))
 
     def row(self) -> RequestFields:
         """Name the allocation by its id, which begins with that of its deployment."""
         return {"id": self.key.partition("_")[0], "allocation_name": self.key}
 
-    def files_of(self, request: Request, pk: str) -> Browsed:
+    def get_file_browser(self, request: Request, pk: str) -> FileBrowser:
         """Return the files of an allocation that runs, or that has ended and left results."""
         allocation = self.get_object()
-        demand_on(get_caller_identity(request), allocation.deployment, EXEC)
-        return Browsed(
+        require_deployment_access(get_caller_identity(request), allocation.deployment, EXEC)
+        return FileBrowser(
             allocation=allocation,
             identity=get_caller_identity(request),
             source="rest",
@@ -326,7 +326,7 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
     def logs(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Read the allocation's log as text; with `follow` until it ends or the caller leaves."""
         allocation = self.get_object()
-        return answer(allocation, get_caller_identity(request), request.query_params)
+        return build_log_response(allocation, get_caller_identity(request), request.query_params)
 
     @extend_schema(
         parameters=[
@@ -343,10 +343,10 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
     def results(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Download the results of an ended allocation: a tar archive with the paths that its ensemble names."""
         allocation = self.get_object()
-        demand_on(get_caller_identity(request), allocation.deployment, EXEC)
+        require_deployment_access(get_caller_identity(request), allocation.deployment, EXEC)
         offset = request.query_params.get("offset", "0")
         place = request.query_params.get("file", "")
-        return results_answer(
+        return build_results_response(
             allocation, get_caller_identity(request), place, int(offset[:19]) if offset.isdecimal() else 0
         )
 

@@ -11,8 +11,8 @@ from rest_framework.request import Request
 
 from capabilities.caller import get_caller_address, get_caller_identity
 from deployments.access.browse.api import FILES_ACTIONS, FilesMixin
-from deployments.access.browse.services import Browsed
-from deployments.storage.volume.selectors import FILES, demand_on_volume, volumes_visible_to
+from deployments.access.browse.services import FileBrowser
+from deployments.storage.volume.selectors import FILES, require_volume_permission, volumes_visible_to
 from node.models import Volume
 from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
 
@@ -70,11 +70,11 @@ class VolumeViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Volume]):
         volume = self.get_object()
         return {"name": volume.name, "id": volume.pk}
 
-    def files_of(self, request: Request, pk: str) -> Browsed:
+    def get_file_browser(self, request: Request, pk: str) -> FileBrowser:
         """Return the files of a volume."""
         volume = get_object_or_404(self.get_queryset(), pk=pk)
-        demand_on_volume(get_caller_identity(request), volume, FILES)
-        return Browsed(
+        require_volume_permission(get_caller_identity(request), volume, FILES)
+        return FileBrowser(
             volume=volume,
             identity=get_caller_identity(request),
             source="rest",

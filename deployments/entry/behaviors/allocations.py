@@ -12,28 +12,36 @@ from capabilities.people.naming import format_qualified_name
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import parse_time_or_span
-from deployments import gate
-from deployments.engine.wishes import (
-    allocation_restart_ask,
-    allocation_stop_ask,
-    allocations_restart_ask,
-    deployment_start,
+from deployments.engine.desired_state import (
+    request_allocation_restart,
+    request_allocation_stop,
+    request_ordered_restart,
+    start_ended_deployment,
 )
-from deployments.lifecycle.allocation.rules.usage import AllocationUsage, refuse_too_many, step_for
-from deployments.lifecycle.allocation.selectors import current, histories, silent_places
-from deployments.messages import GRACE_SAYS, SILENT_SAYS
+from deployments.lifecycle.allocation.rules.usage import (
+    AllocationUsage,
+    choose_chart_step_s,
+    validate_point_count,
+)
+from deployments.lifecycle.allocation.selectors import (
+    list_unresponsive_hosts,
+    load_current_usage,
+    load_usage_histories,
+)
+from deployments.messages import GRACE_HELP, SILENT_HELP
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.sharing import Level
 from deployments.selectors import (
     AllocationView,
-    allocation_of,
-    allocation_view,
     allocations_visible_to,
     deployment_get,
-    with_version,
+    get_allocation_by_name,
+    select_related_version,
+    serialize_allocation,
 )
 from deployments.spec.ensemble.workload.model import GRACE_MAX_S
+from deployments.submission import gate
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.actors.rules.shapes import Shaped
@@ -56,7 +64,9 @@ def allocations_list(call: Call, request: Empty) -> AllocationsListResponse:
         .exclude(status__in=states.ALLOCATION_TERMINAL)
         .order_by("created_at")
     )
-    return AllocationsListResponse(allocations=[allocation_view(row) for row in with_version(rows)])
+    return AllocationsListResponse(
+        allocations=[serialize_allocation(row) for row in select_related_version(rows)]
+    )
 
 
 class AllocationControlRequest(Message):
@@ -73,7 +83,7 @@ class AllocationControlRequest(Message):
 class AllocationStopRequest(AllocationControlRequest):
     """An allocation, and the time that its container gets to end by itself."""
 
-    grace_s: float | None = Field(None, alias="GraceSeconds", ge=0, le=GRACE_MAX_S, description=GRACE_SAYS)
+    grace_s: float | None = Field(None, alias="GraceSeconds", ge=0, le=GRACE_MAX_S, description=GRACE_HELP)
 
 
 class AllocationControlResponse(Message):
@@ -81,7 +91,7 @@ class AllocationControlResponse(Message):
 
     ok: bool = Field(True, alias="OK")
     allocation_id: str = Field(alias="AllocationID")
-    unreached: list[str] | None = Field(None, alias="Unreached", description=SILENT_SAYS)
+    unreached: list[str] | None = Field(None, alias="Unreached", description=SILENT_HELP)
     error: str = Field("", alias="Error")
 
 
@@ -114,22 +124,24 @@ def allocation_restart(call: Call, request: AllocationRestartRequest) -> Allocat
     """Restart allocations, in the order of `depends_on`. They keep their resources and ports."""
     actor, name = call.invoker.did, call.invoker.name
     if not (request.all or request.allocation_names):
-        found = _find(call, request)
-        _ask_price(call, found.deployment)
-        allocation_restart_ask(found, actor=actor, name=name)
-        return AllocationRestartResponse(**_accepted(found).model_dump())
+        allocation = _require_allocation(call, request)
+        _require_price_within_limit(call, allocation.deployment)
+        request_allocation_restart(allocation, actor=actor, name=name)
+        return AllocationRestartResponse(**_build_accepted_response(allocation).model_dump())
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     names = [] if request.all else filter(None, (request.allocation_name, *request.allocation_names))
-    named = {allocation_of(deployment, one) for one in names}
+    named = {get_allocation_by_name(deployment, allocation_name) for allocation_name in names}
     rows = sorted(named or deployment.allocations.all(), key=lambda row: (row.level, row.name))
-    rows = rows or [allocation_of(deployment, "")]  # which says that it was not placed
-    _ask_price(call, deployment)
+    rows = rows or [get_allocation_by_name(deployment, "")]  # which says that it was not placed
+    _require_price_within_limit(call, deployment)
     if deployment.status in states.TERMINAL:
-        deployment_start(deployment.pk, [row.pk for row in rows], actor=actor, name=name, now=call.now)
+        start_ended_deployment(deployment.pk, [row.pk for row in rows], actor=actor, name=name, now=call.now)
     else:
-        allocations_restart_ask(rows, actor=actor, name=name)
+        request_ordered_restart(rows, actor=actor, name=name)
     return AllocationRestartResponse(
-        allocation_id=rows[0].public_id, restarted=list(map(str, rows)), unreached=silent_places(rows) or None
+        allocation_id=rows[0].public_id,
+        restarted=list(map(str, rows)),
+        unreached=list_unresponsive_hosts(rows) or None,
     )
 
 
@@ -143,19 +155,23 @@ def allocation_restart(call: Call, request: AllocationRestartRequest) -> Allocat
 )
 def allocation_stop(call: Call, request: AllocationStopRequest) -> AllocationControlResponse:
     """Stop one allocation for good. After its last allocation, the deployment is completed."""
-    found = _find(call, request)
-    allocation_stop_ask(found, actor=call.invoker.did, name=call.invoker.name, grace_s=request.grace_s)
-    return _accepted(found)
+    allocation = _require_allocation(call, request)
+    request_allocation_stop(
+        allocation, actor=call.invoker.did, name=call.invoker.name, grace_s=request.grace_s
+    )
+    return _build_accepted_response(allocation)
 
 
-def _accepted(allocation: Allocation) -> AllocationControlResponse:
+def _build_accepted_response(allocation: Allocation) -> AllocationControlResponse:
     return AllocationControlResponse(
-        allocation_id=allocation.public_id, unreached=silent_places([allocation]) or None
+        allocation_id=allocation.public_id, unreached=list_unresponsive_hosts([allocation]) or None
     )
 
 
-def _find(call: Call, request: AllocationControlRequest) -> Allocation:
-    return allocation_of(deployment_get(call.invoker, request.id, to=call.path), request.allocation_name)
+def _require_allocation(call: Call, request: AllocationControlRequest) -> Allocation:
+    return get_allocation_by_name(
+        deployment_get(call.invoker, request.id, to=call.path), request.allocation_name
+    )
 
 
 HOUR, EARLIEST = timedelta(hours=1), datetime.min.replace(tzinfo=UTC)
@@ -210,29 +226,31 @@ class AllocationStatsResponse(Message):
 )
 def allocation_stats(call: Call, request: AllocationStatsRequest) -> AllocationStatsResponse:
     """Report how much CPU, memory, network, disk and GPU allocations use, now and over time."""
-    window = _window(request, call.now)
-    rows = _rows(call, request)
+    window = _parse_history_window(request, call.now)
+    rows = _select_allocations(call, request)
     page = list(
         rows.select_related("deployment", "node", "owner")[request.offset : request.offset + request.limit]
     )
-    answers = current(page, call.now)
+    stats = load_current_usage(page, call.now)
     for row in page:
         if row.owner_id != call.invoker.pk:
-            answers[row.pk]["deployment_full_name"] = format_qualified_name(row.owner, row.deployment.name)
+            stats[row.pk]["deployment_full_name"] = format_qualified_name(row.owner, row.deployment.name)
     if window is not None:
-        for key, history in histories(page, *window).items():
-            answers[key]["history"] = history
+        for key, history in load_usage_histories(page, *window).items():
+            stats[key]["history"] = history
     return AllocationStatsResponse(
-        interval_s=NUMBERS.allocation_sample_s, allocations=list(answers.values()), total=rows.count()
+        interval_s=NUMBERS.allocation_sample_s, allocations=list(stats.values()), total=rows.count()
     )
 
 
-def _rows(call: Call, request: AllocationStatsRequest) -> QuerySet[Allocation]:
+def _select_allocations(call: Call, request: AllocationStatsRequest) -> QuerySet[Allocation]:
     visible = allocations_visible_to(call.invoker)
     if request.ensemble_id:
         deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
         if request.allocation_name:
-            return visible.filter(pk=allocation_of(deployment, request.allocation_name, replaced=True).pk)
+            return visible.filter(
+                pk=get_allocation_by_name(deployment, request.allocation_name, replaced=True).pk
+            )
         return visible.filter(deployment=deployment, current=True).order_by("level", "pk")
     if request.allocation_name:
         raise Refusal(
@@ -244,7 +262,9 @@ def _rows(call: Call, request: AllocationStatsRequest) -> QuerySet[Allocation]:
     return running.filter(status=Allocation.Status.RUNNING).order_by("-started_at", "pk")
 
 
-def _window(request: AllocationStatsRequest, now: datetime) -> tuple[datetime, datetime, int] | None:
+def _parse_history_window(
+    request: AllocationStatsRequest, now: datetime
+) -> tuple[datetime, datetime, int] | None:
     """Return the start, end and step of the requested history, or None if the request asks for none."""
     if request.from_ is None and request.to is None and request.step is None:
         return None
@@ -255,17 +275,19 @@ def _window(request: AllocationStatsRequest, now: datetime) -> tuple[datetime, d
     window_s = (end - start).total_seconds()
     if window_s <= 0:
         raise Refusal("invalid_request", "From is not before To", hint="give an earlier From")
-    step = request.step or step_for(window_s)
-    refuse_too_many(window_s, step, NUMBERS.stats_points_max)
+    step = request.step or choose_chart_step_s(window_s)
+    validate_point_count(window_s, step, NUMBERS.stats_points_max)
     return start, end, step
 
 
-def _ask_price(call: Call, deployment: Deployment) -> None:
+def _require_price_within_limit(call: Call, deployment: Deployment) -> None:
     """Raise Refusal if a restart would start an ended deployment above a price limit. Only `start` can agree."""
     if deployment.status not in states.TERMINAL or deployment.site:
         return
     try:
-        gate.ask_price(gate.Work.of(deployment), call.invoker, agreed=False)
+        gate.require_price_approval(
+            gate.AdmissionRequest.from_deployment(deployment), call.invoker, agreed=False
+        )
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
             refusal.hint = f"{DMS} start {deployment.pk[:8]} asks whether you agree"

@@ -5,15 +5,15 @@ from __future__ import annotations
 from pydantic import Field
 
 from capabilities.people.services import get_visible_team
-from deployments.engine.preview import launch_of
-from deployments.given import read_given
-from deployments.messages import CONSENT_SAYS, NewDeploymentRequest, PlannedAction
+from deployments.engine.preview import preview_launch
+from deployments.messages import CONSENT_HELP, NewDeploymentRequest, PlannedAction
 from deployments.placement.consent.rules import Machines, Stranger
-from deployments.placement.plan.answers import PlannedNeed, PlannedPlace, PlanTotals
-from deployments.placement.plan.services import plan
+from deployments.placement.plan.documents import PlannedNeed, PlannedPlace, PlanTotals
+from deployments.placement.plan.services import plan_placement
 from deployments.spec.formats.answers import Doubt, NamedVolume, Reason
-from deployments.storage.secret.services import demand_secrets
-from deployments.storage.volume.told import volumes_told
+from deployments.storage.secret.services import require_secrets
+from deployments.storage.volume.descriptions import describe_volumes
+from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
@@ -56,38 +56,40 @@ class PlanResponse(Message):
         description="Volumes that it mounts by name: name, exists, similar (an existing name close to a new one), "
         "note (a sentence, if there is more to say).",
     )
-    consent: list[Shaped[Stranger]] | None = Field(None, description=CONSENT_SAYS)
+    consent: list[Shaped[Stranger]] | None = Field(None, description=CONSENT_HELP)
 
 
 @behavior("/dms/node/deployment/plan", request=NewDeploymentRequest, response=PlanResponse)
 def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
     """Plan a deployment without submitting it: return the engine's actions, and its place or why it has none."""
     usage = usage_of(call.node)
-    given = read_given(request.ensemble, strict=request.strict)
-    demand_secrets(call.invoker, given.parsed.required())
-    made = plan(
+    submitted_file = parse_submitted_file(request.ensemble, strict=request.strict)
+    require_secrets(call.invoker, submitted_file.parsed.require_ensemble())
+    placement_plan = plan_placement(
         owner=call.invoker,
         node=call.node,
-        ensemble=given,
+        ensemble=submitted_file,
         usage=usage,
         name=request.name,
         replace_same=request.replace,
         queue_wanted=request.queue,
-        machines=Machines.meant(request.machines, call.source),
+        machines=Machines.from_request(request.machines, call.source),
         team=get_visible_team(call.invoker, request.team) if request.team else None,
     )
-    config, called = made.trial.ensemble, made.trial.deployment.name
+    ensemble, deployment_name = placement_plan.trial.ensemble, placement_plan.trial.deployment.name
     return PlanResponse(
-        placeable=made.placeable,
-        would_queue=made.would_queue,
-        ahead=made.ahead,
-        actions=launch_of(made.trial, call.now),
-        placements=made.placements,
-        reasons=made.reasons,
-        allocations=made.allocations,
-        totals=made.totals,
-        price=made.price.document(),
-        warnings=[problem.document() for problem in (*given.parsed.doubts, *made.warnings)],
-        volumes=[volume.document() for volume in volumes_told(call.invoker, config, called)],
-        consent=[dict(one) for one in made.consent] or None,
+        placeable=placement_plan.placeable,
+        would_queue=placement_plan.would_queue,
+        ahead=placement_plan.ahead,
+        actions=preview_launch(placement_plan.trial, call.now),
+        placements=placement_plan.placements,
+        reasons=placement_plan.reasons,
+        allocations=placement_plan.allocations,
+        totals=placement_plan.totals,
+        price=placement_plan.price.document(),
+        warnings=[
+            problem.document() for problem in (*submitted_file.parsed.all_warnings, *placement_plan.warnings)
+        ],
+        volumes=[volume.document() for volume in describe_volumes(call.invoker, ensemble, deployment_name)],
+        consent=[dict(stranger) for stranger in placement_plan.consent] or None,
     )

@@ -9,18 +9,18 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import parse_time_or_span
 from capabilities.services import authorize
-from deployments.lifecycle.run.rules import RUN_OF
 from deployments.models import PAUSED, Deployment
-from deployments.removal import deployments_delete
+from deployments.operations.cleanup.removal import delete_ended_deployments
+from deployments.operations.run.rules import RUN_OF
 from deployments.rules import states
 from deployments.rules.sharing import Level
 from deployments.selectors import (
     deployment_get,
     visible_to,
 )
-from deployments.services.series import kept_by_arrays, refuse_array_task
-from deployments.storage.volume.leftovers import DELETE, leftover_delete, leftovers_of
-from deployments.storage.volume.unnamed import going_with
+from deployments.services.series import build_array_task_filter, require_not_array_task
+from deployments.storage.volume.leftovers import DELETE, delete_leftover_volume, list_leftover_volumes
+from deployments.storage.volume.unnamed import list_cascading_volumes
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.models import KeptContainer
@@ -110,47 +110,49 @@ class PruneResponse(Message):
 def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
     """Delete an ended deployment with its logs and timeline; a tombstone of each allocation stays."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    refuse_array_task(deployment, f"{DMS} array delete deletes it with its array")
-    one_offs, left = [], []
+    require_not_array_task(deployment, f"{DMS} array delete deletes it with its array")
+    one_offs, leftovers = [], []
     if request.with_volumes:
-        _demand_volumes(call)
+        _require_volume_permission(call)
         ended = visible_to(call.invoker).filter(owner=deployment.owner, status__in=states.TERMINAL)
         one_offs = list(ended.filter(**{f"metadata__{RUN_OF}": deployment.pk}).values_list("pk", flat=True))
-        left = leftovers_of(deployment, [deployment.pk, *one_offs], call.invoker)
-    volumes = [] if request.with_volumes else going_with(Deployment.objects.filter(pk=deployment.pk))
+        leftovers = list_leftover_volumes(deployment, [deployment.pk, *one_offs], call.invoker)
+    volumes = (
+        [] if request.with_volumes else list_cascading_volumes(Deployment.objects.filter(pk=deployment.pk))
+    )
     kept = KeptContainer.objects.filter(deployment_id=deployment.pk).values("allocation_id")
     containers = sorted(deployment.instances.filter(pk__in=kept).values_list("name", flat=True))
     if not request.dry_run:
         with transaction.atomic():
-            _demand_ended(deployment)
-            left = [leftover_delete(one, call.invoker) for one in left]
-            deployments_delete([deployment.pk, *one_offs], actor=call.invoker.did)
-    told = [
+            _require_ended(deployment)
+            leftovers = [delete_leftover_volume(leftover, call.invoker) for leftover in leftovers]
+            delete_ended_deployments([deployment.pk, *one_offs], actor=call.invoker.did)
+    volume_entries = [
         VolumeLeft(
-            name=one.volume.name,
-            node=one.volume.node.name,
-            used_bytes=one.volume.used_bytes,
-            spared=one.spared,
+            name=leftover.volume.name,
+            node=leftover.volume.node.name,
+            used_bytes=leftover.volume.used_bytes,
+            spared=leftover.spared,
         )
-        for one in left
+        for leftover in leftovers
     ]
     return DeleteResponse(
         ok=True,
         id=deployment.pk,
         volumes=volumes,
-        its_volumes=told if request.with_volumes else None,
+        its_volumes=volume_entries if request.with_volumes else None,
         one_offs=one_offs or None,
         kept_containers=containers or None,
     )
 
 
-def _demand_volumes(call: Call) -> None:
+def _require_volume_permission(call: Call) -> None:
     if not (decision := authorize(call.invoker, DELETE)).allowed:
         detail = f"{call.invoker} may not invoke {DELETE}: {decision.why}"
         raise Refusal("not_authorized", detail, status=403, hint="leave its volumes", capability=DELETE)
 
 
-def _demand_ended(deployment: Deployment) -> None:
+def _require_ended(deployment: Deployment) -> None:
     """Lock a deployment, so that nobody starts it again. Raise Refusal unless it has ended."""
     rows = Deployment.objects.select_for_update(no_key=True).filter(pk=deployment.pk)
     status = rows.values_list("status", flat=True).first()
@@ -185,7 +187,7 @@ def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
             status=403,
             hint="leave AllOwners out to delete your own",
         )
-    rows = visible_to(call.invoker).filter(status__in=states.TERMINAL).exclude(kept_by_arrays())
+    rows = visible_to(call.invoker).filter(status__in=states.TERMINAL).exclude(build_array_task_filter())
     rows = rows.exclude(PAUSED)
     if not request.all_owners:
         rows = rows.filter(owner=call.invoker)
@@ -193,6 +195,6 @@ def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
         rows = rows.filter(completed_at__lt=parse_time_or_span("Before", request.before, call.now))
     named = list(rows.order_by("completed_at", "pk").values_list("pk", "name"))
     keys = [key for key, _ in named]
-    volumes = going_with(rows)[:SHOWN]
-    total = len(keys) if request.dry_run else deployments_delete(keys, actor=call.invoker.did)
+    volumes = list_cascading_volumes(rows)[:SHOWN]
+    total = len(keys) if request.dry_run else delete_ended_deployments(keys, actor=call.invoker.did)
     return PruneResponse(deployments=keys[:SHOWN], names=dict(named[:SHOWN]), total=total, volumes=volumes)

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from deployments.spec.formats.repository import Repository
 from deployments.storage.files.messages import RepositoryRequest, RepositoryResponse
-from deployments.storage.files.services import fetch
-from deployments.storage.secret.services import with_git_login
+from deployments.storage.files.services import fetch_git_repository
+from deployments.storage.secret.services import add_git_login
 from node.actors.registry import Call, behavior
 
 
@@ -15,12 +15,12 @@ from node.actors.registry import Call, behavior
 def files_git(call: Call, request: RepositoryRequest) -> RepositoryResponse:
     """Fetch the files of a Git repository for the caller. This may take a minute."""
     repository = replace(Repository.parse(request.address), dockerfile=request.dockerfile)
-    found = fetch(call.invoker, with_git_login(call.invoker, repository))
+    fetched = fetch_git_repository(call.invoker, add_git_login(call.invoker, repository))
     return RepositoryResponse(
-        bundle=found.bundle.digest,
-        type=found.bundle.type,
-        entries=found.bundle.entries,
-        size=found.bundle.size,
-        commit=found.commit,
-        left_out=list(found.left_out),
+        bundle=fetched.bundle.digest,
+        type=fetched.bundle.type,
+        entries=fetched.bundle.entries,
+        size=fetched.bundle.size,
+        commit=fetched.commit,
+        left_out=list(fetched.left_out),
     )

@@ -10,15 +10,20 @@ from capabilities.key.rules.did import decode_did_key
 from capabilities.models import Identity, Team
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
-from deployments.access.sharing.teams import own_team
-from deployments.engine.wishes import allocation_restart_ask
+from deployments.access.sharing.teams import require_permitted_team
+from deployments.engine.desired_state import request_allocation_restart
 from deployments.models import Allocation, Deployment, Part, Secret
+from deployments.needs.secret_users import (
+    SecretConsumer,
+    classify_consumer,
+    filter_visible_consumers,
+    list_secret_consumers,
+)
 from deployments.rules import states
 from deployments.rules.references import NameOwners
-from deployments.secret_users import User, kind_of, seen_by, users_of
-from deployments.selectors import lacks_on, visible_to
-from deployments.spec.ensemble.secrets import secrets_of
-from deployments.storage.secret.given import values_renew, values_to_start
+from deployments.selectors import describe_access_denial, visible_to
+from deployments.spec.ensemble.secrets import list_allocation_secrets
+from deployments.storage.secret.issued_values import issue_instance_secrets, refresh_instance_secrets
 from deployments.storage.secret.messages import (
     AllocationSecretsRequest,
     AllocationSecretsResponse,
@@ -33,12 +38,12 @@ from deployments.storage.secret.messages import (
     SecretSetResponse,
     SecretUser,
 )
-from deployments.storage.secret.selectors import secrets_visible_to, usable_by
+from deployments.storage.secret.selectors import load_usable_secrets, secrets_visible_to
 from deployments.storage.secret.services import (
-    sealed_values,
-    secret_set,
-    secrets_given,
-    secrets_missing,
+    list_missing_secrets,
+    record_secrets_for_masking,
+    seal_secret_values,
+    store_secret,
 )
 from node.actors.registry import Call, behavior
 
@@ -58,49 +63,54 @@ def secret_store(call: Call, request: SecretSetRequest) -> SecretSetResponse:
 
     Containers get the new value at their next start.
     """
-    owner, team = _whose(call, request.team)
-    row, new = secret_set(request.name, request.value(), owner=owner, team=team, by=call.invoker)
-    users = users_of([row])[row.pk]
-    restarted, not_restarted = _restart(call, row, users) if request.restart else ([], [])
+    owner, team = _resolve_secret_owner(call, request.team)
+    row, new = store_secret(request.name, request.value(), owner=owner, team=team, by=call.invoker)
+    consumers = list_secret_consumers([row])[row.pk]
+    restarted, not_restarted = _restart_consumers(call, row, consumers) if request.restart else ([], [])
     return SecretSetResponse(
         name=row.full_name,
         new=new,
-        used_by=_told(call.invoker, users),
+        used_by=_list_visible_consumers(call.invoker, consumers),
         restarted=restarted,
         not_restarted=not_restarted,
     )
 
 
-def _whose(call: Call, team: str) -> tuple[Identity | None, Team | None]:
-    return (None, own_team(call.invoker, team, call.path)) if team else (call.invoker, None)
+def _resolve_secret_owner(call: Call, team: str) -> tuple[Identity | None, Team | None]:
+    return (None, require_permitted_team(call.invoker, team, call.path)) if team else (call.invoker, None)
 
 
-def _restart(call: Call, secret: Secret, users: list[User]) -> tuple[list[str], list[str]]:
+def _restart_consumers(
+    call: Call, secret: Secret, consumers: list[SecretConsumer]
+) -> tuple[list[str], list[str]]:
     """Restart the allocations that run with a secret, as far as the caller may do so."""
     done, left = list[str](), list[str]()
-    for deployment in (one for one in users if isinstance(one, Deployment)):
-        known = usable_by(deployment.owner, NameOwners.parse(deployment.name_owners)).found
+    for deployment in (consumer for consumer in consumers if isinstance(consumer, Deployment)):
+        usable = load_usable_secrets(deployment.owner, NameOwners.parse(deployment.name_owners)).found
         running = deployment.allocations.filter(status=Allocation.Status.RUNNING)
         for row in running.select_related("deployment", "node"):
-            names = secrets_of(row.declared)
-            if secret.pk not in {known[name].pk for name in names if name in known}:
+            names = list_allocation_secrets(row.parsed_spec)
+            if secret.pk not in {usable[name].pk for name in names if name in usable}:
                 continue
-            what = f"{deployment.name}: {row}"
+            label = f"{deployment.name}: {row}"
             seen = visible_to(call.invoker).filter(pk=deployment.pk).exists()
-            if not seen or (why := lacks_on(call.invoker, deployment, RESTART)):
-                left.append(f"{what}: {why}" if seen else f"a deployment of {deployment.owner}: ask them")
+            if not seen or (reason := describe_access_denial(call.invoker, deployment, RESTART)):
+                left.append(f"{label}: {reason}" if seen else f"a deployment of {deployment.owner}: ask them")
                 continue
             try:
-                values_renew(row)
-                allocation_restart_ask(row, actor=call.invoker.did, name=call.invoker.name)
-                done.append(what)
+                refresh_instance_secrets(row)
+                request_allocation_restart(row, actor=call.invoker.did, name=call.invoker.name)
+                done.append(label)
             except Refusal as refusal:
-                left.append(f"{what}: {refusal.detail}")
+                left.append(f"{label}: {refusal.detail}")
     return done, left
 
 
-def _told(identity: Identity, users: list[User]) -> list[SecretUser]:
-    return [SecretUser(id=one.pk, name=one.name, kind=kind_of(one)) for one in seen_by(identity, users)]
+def _list_visible_consumers(identity: Identity, consumers: list[SecretConsumer]) -> list[SecretUser]:
+    return [
+        SecretUser(id=consumer.pk, name=consumer.name, kind=classify_consumer(consumer))
+        for consumer in filter_visible_consumers(identity, consumers)
+    ]
 
 
 @behavior("/dms/node/deployment/secret/list", request=SecretListRequest, response=SecretListResponse)
@@ -108,7 +118,7 @@ def secret_list(call: Call, request: SecretListRequest) -> SecretListResponse:
     """List the secrets of the caller and their teams, without values. Administrators see those of all people."""
     rows = secrets_visible_to(call.invoker)
     page = list(rows[request.offset : request.offset + request.limit])
-    users = users_of(page)
+    consumers = list_secret_consumers(page)
     return SecretListResponse(
         total=rows.count(),
         secrets=[
@@ -119,7 +129,7 @@ def secret_list(call: Call, request: SecretListRequest) -> SecretListResponse:
                 team=str(row.team or ""),
                 changed_at=row.changed_at.isoformat(),
                 changed_by=str(row.changed_by or ""),
-                used_by=_told(call.invoker, users[row.pk]),
+                used_by=_list_visible_consumers(call.invoker, consumers[row.pk]),
             )
             for row in page
         ],
@@ -129,9 +139,9 @@ def secret_list(call: Call, request: SecretListRequest) -> SecretListResponse:
 @behavior("/dms/node/deployment/secret/check", request=SecretCheckRequest, response=SecretCheckResponse)
 def secret_check(call: Call, request: SecretCheckRequest) -> SecretCheckResponse:
     """Return which secrets deployments of the caller would not find, and what sets them."""
-    missing = secrets_missing(call.invoker, request.named)
+    missing = list_missing_secrets(call.invoker, request.named)
     return SecretCheckResponse(
-        missing=[{"path": one.path, "message": one.message, "hint": one.hint} for one in missing]
+        missing=[{"path": reason.path, "message": reason.message, "hint": reason.hint} for reason in missing]
     )
 
 
@@ -144,16 +154,16 @@ def secret_check(call: Call, request: SecretCheckRequest) -> SecretCheckResponse
 )
 def secret_delete(call: Call, request: SecretDeleteRequest) -> SecretDeleteResponse:
     """Delete a secret. The request is refused while it is in use, unless it says `Force`."""
-    owner, team = _whose(call, request.team)
-    row = _find(Secret.objects.filter(owner=owner, team=team), request.name)
-    users = users_of([row])[row.pk]
-    if users and not request.force:
-        seen = _told(call.invoker, users)
-        names = ", ".join(f"{one.called} ({one.id[:8]})" for one in seen[:SHOWN])
-        others = f"{len(users) - len(seen)} of other people" if len(users) > len(seen) else ""
+    owner, team = _resolve_secret_owner(call, request.team)
+    row = _require_secret(Secret.objects.filter(owner=owner, team=team), request.name)
+    consumers = list_secret_consumers([row])[row.pk]
+    if consumers and not request.force:
+        seen = _list_visible_consumers(call.invoker, consumers)
+        names = ", ".join(f"{consumer.display_name} ({consumer.id[:8]})" for consumer in seen[:SHOWN])
+        others = f"{len(consumers) - len(seen)} of other people" if len(consumers) > len(seen) else ""
         first = (
             "delete the schedules and shut the rest down"
-            if "schedule" in map(kind_of, users)
+            if "schedule" in map(classify_consumer, consumers)
             else "shut them down"
         )
         raise Refusal(
@@ -162,14 +172,16 @@ def secret_delete(call: Call, request: SecretDeleteRequest) -> SecretDeleteRespo
             status=409,
             hint=f"{first} first, or delete it with --force: their next start then fails ({DMS} secret delete "
             f"{row.name} --force)",
-            reasons=tuple(Reason("used", f"{one.called} uses it", one.id) for one in seen[:SHOWN]),
+            reasons=tuple(
+                Reason("used", f"{consumer.display_name} uses it", consumer.id) for consumer in seen[:SHOWN]
+            ),
         )
     name = row.full_name
     row.delete()
-    return SecretDeleteResponse(name=name, used_by=_told(call.invoker, users))
+    return SecretDeleteResponse(name=name, used_by=_list_visible_consumers(call.invoker, consumers))
 
 
-def _find(rows: QuerySet[Secret], name: str) -> Secret:
+def _require_secret(rows: QuerySet[Secret], name: str) -> Secret:
     row = rows.defer("sealed").filter(name=name).first()
     if row is None:
         refusal = not_found("secret", name)
@@ -193,7 +205,7 @@ def ensemble_secrets(call: Call, request: AllocationSecretsRequest) -> Allocatio
     instance = next((row for row in rows if request.alloc_name in (str(row), f"{row}~{row.round}")), None)
     if instance is None or not part.exists() or instance.deployment.stopping:
         raise not_found("allocation", request.alloc_name[:100])
-    values = values_to_start(instance)
-    secrets_given(instance, values)
-    sealed = sealed_values(values, decode_did_key(call.invoker.did))
+    values = issue_instance_secrets(instance)
+    record_secrets_for_masking(instance, values)
+    sealed = seal_secret_values(values, decode_did_key(call.invoker.did))
     return AllocationSecretsResponse(sealed=base64.b64encode(sealed).decode())

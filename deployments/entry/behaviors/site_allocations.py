@@ -6,19 +6,24 @@ Each is a capability of its own. They also check that the caller orchestrates th
 from __future__ import annotations
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.exec.behaviors import ExecResponse, exec_ticket
-from deployments.access.inbox.answers import check_known, health_of, log_part, usage_of
-from deployments.access.open.behaviors import OpenResponse, open_ticket
-from deployments.engine.wishes import (
-    allocation_restart_ask,
-    allocation_start_ask,
-    allocation_stop_ask,
+from deployments.access.exec.behaviors import ExecResponse, issue_exec_ticket
+from deployments.access.inbox.responses import (
+    build_health_response,
+    build_usage_response,
+    confirm_healthcheck,
+    read_log_part,
+)
+from deployments.access.open.behaviors import OpenResponse, issue_port_ticket
+from deployments.engine.desired_state import (
+    request_allocation_restart,
+    request_allocation_start,
+    request_allocation_stop,
 )
 from deployments.models import Allocation
 from deployments.remote import allocation_messages as messages
-from deployments.remote.selectors import right_to_room
+from deployments.remote.selectors import check_commit_right
 from deployments.remote.services import bids, jobs
-from deployments.remote.services.jobs import job_of
+from deployments.remote.services.jobs import get_job
 from deployments.rules.states import ALLOCATION_TERMINAL
 from node.actors.registry import Call, behavior
 
@@ -28,17 +33,17 @@ BASE = "/dms/ensemble/{id}/allocation/"
 @behavior(f"{BASE}logs", request=messages.LogPartRequest, response=messages.LogPart)
 def allocation_logs(call: Call, request: messages.LogPartRequest) -> messages.LogPart:
     """Return the part of an allocation's log after a cursor; with `Follow`, wait a moment for new lines."""
-    return log_part(_instance(call, request), request)
+    return read_log_part(_require_instance(call, request), request)
 
 
 @behavior(f"{BASE}stats", request=messages.UsageRequest, response=messages.Usage)
 def allocation_usage(call: Call, request: messages.UsageRequest) -> messages.Usage:
     """Return the newest resource sample of each running allocation of the ensemble."""
-    deployment, _ = job_of(call.invoker, call.ensemble_id, request.epoch)
+    deployment, _ = get_job(call.invoker, call.ensemble_id, request.epoch)
     rows = deployment.instances.all()
     if request.alloc_name:
-        rows = rows.filter(pk=_instance(call, request).pk)
-    return usage_of(rows, call.now)
+        rows = rows.filter(pk=_require_instance(call, request).pk)
+    return build_usage_response(rows, call.now)
 
 
 @behavior(
@@ -50,7 +55,9 @@ def allocation_usage(call: Call, request: messages.UsageRequest) -> messages.Usa
 )
 def allocation_restarted(call: Call, request: messages.OfAllocation) -> messages.Done:
     """Restart an allocation for its orchestrator, with the same resources and ports."""
-    allocation_restart_ask(_welcome(call, request), actor=call.invoker.did, name=str(call.invoker))
+    request_allocation_restart(
+        _require_restartable(call, request), actor=call.invoker.did, name=str(call.invoker)
+    )
     return messages.Done(ok=True)
 
 
@@ -63,22 +70,22 @@ def allocation_restarted(call: Call, request: messages.OfAllocation) -> messages
 )
 def allocation_begun(call: Call, request: messages.OfAllocation) -> messages.Done:
     """Start an allocation that has ended or that pauses before a restart; others are left alone."""
-    instance = _welcome(call, request)
-    ask = allocation_start_ask if instance.restart_at is None else allocation_restart_ask
-    ask(instance, actor=call.invoker.did, name=str(call.invoker))
+    instance = _require_restartable(call, request)
+    request_start = request_allocation_start if instance.restart_at is None else request_allocation_restart
+    request_start(instance, actor=call.invoker.did, name=str(call.invoker))
     return messages.Done(ok=True)
 
 
 @behavior(f"{BASE}health", request=messages.OfAllocation, response=messages.Health)
 def allocation_health(call: Call, request: messages.OfAllocation) -> messages.Health:
     """Return whether an allocation runs and passes its health check; without a check, running is enough."""
-    return health_of(_instance(call, request))
+    return build_health_response(_require_instance(call, request))
 
 
 @behavior(f"{BASE}health/register", request=messages.HealthRegisterRequest, response=messages.Done)
 def allocation_health_registered(call: Call, request: messages.HealthRegisterRequest) -> messages.Done:
     """Accept the health check that the ensemble defines, which runs anyway; refuse any other."""
-    return check_known(_instance(call, request), request.healthcheck)
+    return confirm_healthcheck(_require_instance(call, request), request.healthcheck)
 
 
 @behavior(
@@ -90,7 +97,7 @@ def allocation_health_registered(call: Call, request: messages.HealthRegisterReq
 )
 def allocation_shut_down(call: Call, request: messages.OfAllocation) -> messages.Done:
     """Stop an allocation permanently for its orchestrator."""
-    allocation_stop_ask(_instance(call, request), actor=call.invoker.did, name=str(call.invoker))
+    request_allocation_stop(_require_instance(call, request), actor=call.invoker.did, name=str(call.invoker))
     return messages.Done(ok=True)
 
 
@@ -106,7 +113,7 @@ def allocation_command(call: Call, request: messages.RemoteExecRequest) -> ExecR
 
     The answer is a ticket for a WebSocket of this site, which carries the input and output.
     """
-    return exec_ticket(call, _instance(call, request), request.run(), "/ws/site/exec/")
+    return issue_exec_ticket(call, _require_instance(call, request), request.run(), "/ws/site/exec/")
 
 
 @behavior(
@@ -121,22 +128,24 @@ def allocation_open(call: Call, request: messages.RemoteOpenRequest) -> OpenResp
 
     The answer is a ticket for WebSockets of this site, which carry the bytes.
     """
-    return open_ticket(call, _instance(call, request), request.port, "/ws/site/port/", host=request.host)
+    return issue_port_ticket(
+        call, _require_instance(call, request), request.port, "/ws/site/port/", host=request.host
+    )
 
 
-def _instance(
+def _require_instance(
     call: Call, request: messages.OfAllocation | messages.UsageRequest | messages.RemoteExecRequest
 ) -> Allocation:
-    return jobs.instance_of(call.invoker, call.ensemble_id, request.epoch, request.alloc_name)
+    return jobs.get_job_instance(call.invoker, call.ensemble_id, request.epoch, request.alloc_name)
 
 
-def _welcome(call: Call, request: messages.OfAllocation) -> Allocation:
+def _require_restartable(call: Call, request: messages.OfAllocation) -> Allocation:
     """Return an instance that may have another attempt. The right to its ensemble gives no room to an ended one."""
-    row = _instance(call, request)
+    row = _require_instance(call, request)
     if row.status in ALLOCATION_TERMINAL:
-        if not (answer := right_to_room(call.invoker.did)).allowed:
+        if not (decision := check_commit_right(call.invoker.did)).allowed:
             raise Refusal(
-                "not_authorized", f"{call.invoker} may start nothing here: {answer.why}", status=403
+                "not_authorized", f"{call.invoker} may start nothing here: {decision.why}", status=403
             )
-        bids.refuse_declined(call.invoker, row.deployment, [row])
+        bids.require_would_bid(call.invoker, row.deployment, [row])
     return row

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from capabilities.rules.refusal import Refusal, not_found
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.remote.allocation_messages import Done
-from deployments.rules.browsing import path_checked
-from deployments.storage.transfer.incoming import incoming_keep, incoming_open
+from deployments.rules.browsing import validate_file_path
+from deployments.storage.transfer.incoming import finalize_incoming_copy, open_incoming_copy
 from deployments.storage.volume.messages import VolumeFilesResponse
 from deployments.storage.volume.remote import messages
-from deployments.storage.volume.remote.selectors import stored_for
-from deployments.storage.volume.removal import volume_delete
-from deployments.storage.volume.tickets import files_ticket
+from deployments.storage.volume.remote.selectors import list_hosted_volumes
+from deployments.storage.volume.removal import delete_volume
+from deployments.storage.volume.tickets import issue_volume_files_ticket
 from node.actors.registry import Call, behavior
 from node.models import Node, Volume
 
@@ -19,7 +19,7 @@ from node.models import Node, Volume
 @behavior(messages.LIST, request=messages.StoredListRequest, response=messages.StoredList)
 def stored_list(call: Call, request: messages.StoredListRequest) -> messages.StoredList:
     """List the volumes that the jobs of the calling site have on this one, with their sizes."""
-    whole = stored_for(call.invoker).filter(incoming_at=None)
+    whole = list_hosted_volumes(call.invoker).filter(incoming_at=None)
     rows = list(whole.filter(pk__gt=request.after).order_by("pk")[: messages.AT_ONCE])
     return messages.StoredList(
         volumes=[
@@ -48,7 +48,7 @@ def stored_list(call: Call, request: messages.StoredListRequest) -> messages.Sto
 )
 def stored_delete(call: Call, request: messages.StoredName) -> Done:
     """Delete a volume of the calling site with all its files. The request is refused while a job mounts it."""
-    volume_delete(_found(call, request), call.invoker)
+    delete_volume(_require_volume(call, request), call.invoker)
     return Done(ok=True)
 
 
@@ -62,8 +62,8 @@ def stored_delete(call: Call, request: messages.StoredName) -> Done:
 def stored_files(call: Call, request: messages.StoredFilesRequest) -> VolumeFilesResponse:
     """Work on the files of a volume of the calling site. The answer is a ticket for a WebSocket of this site."""
     path, *numbers = request.command
-    command = Command(files=request.files, argv=(path_checked(path), *numbers))
-    return files_ticket(call, _found(call, request), command, "/ws/site/exec/")
+    command = ExecCommand(files=request.files, argv=(validate_file_path(path), *numbers))
+    return issue_volume_files_ticket(call, _require_volume(call, request), command, "/ws/site/exec/")
 
 
 @behavior(
@@ -75,7 +75,7 @@ def stored_files(call: Call, request: messages.StoredFilesRequest) -> VolumeFile
 )
 def stored_receive(call: Call, request: messages.ReceiveRequest) -> messages.Receiving:
     """Begin or continue the copy of a volume of the calling site. It counts as disk, and nothing can mount it."""
-    row = incoming_open(_node(request), call.invoker, request, call.now)
+    row = open_incoming_copy(_require_node(request), call.invoker, request, call.now)
     return messages.Receiving(whole=not row.incoming_at)
 
 
@@ -88,19 +88,19 @@ def stored_receive(call: Call, request: messages.ReceiveRequest) -> messages.Rec
 )
 def stored_keep(call: Call, request: messages.ReceiveRequest) -> Done:
     """Make a copy of the calling site a volume, because it is whole."""
-    incoming_keep(_node(request), call.invoker, request, call.now)
+    finalize_incoming_copy(_require_node(request), call.invoker, request, call.now)
     return Done(ok=True)
 
 
-def _node(request: messages.StoredName) -> Node:
+def _require_node(request: messages.StoredName) -> Node:
     node = Node.objects.filter(peer_id=request.peer).first()
     if node is None:
         raise Refusal("not_taken", f"this site has no node {request.peer}", status=404)
     return node
 
 
-def _found(call: Call, request: messages.StoredName) -> Volume:
-    row = stored_for(call.invoker).filter(node__peer_id=request.peer, name=request.name).first()
+def _require_volume(call: Call, request: messages.StoredName) -> Volume:
+    row = list_hosted_volumes(call.invoker).filter(node__peer_id=request.peer, name=request.name).first()
     if row is None:
         raise not_found("volume", request.name)
     return row

@@ -13,15 +13,15 @@ from deployments.billing.cost.services.budgets import compute_budget_share_s
 from deployments.engine import provider
 from deployments.models import Deployment, Part
 from deployments.placement.bids.rules.sampling import Wave
-from deployments.placement.bids.services.sampling import request_key
+from deployments.placement.bids.services.sampling import format_lot_key
 from deployments.remote import messages
 from deployments.remote.services import jobs
-from deployments.remote.services.grants import ensemble_grant
-from deployments.remote.services.jobs import job_end
-from deployments.remote.services.leases import lease_of
-from deployments.remote.services.provider_messages import bids_arrived, job_reported
-from deployments.remote.services.received_requests import SEND_BIDS, request_answer
-from deployments.remote.services.reports import report_answered
+from deployments.remote.services.grants import grant_ensemble_access
+from deployments.remote.services.jobs import request_job_stop
+from deployments.remote.services.leases import load_part_lease
+from deployments.remote.services.provider_messages import receive_job_report, receive_site_bids
+from deployments.remote.services.received_requests import SEND_BIDS_TASK, respond_to_bid_request
+from deployments.remote.services.reports import respond_with_job_report
 from node.actors.actor import get_local_actor
 from node.actors.registry import Call, behavior
 from node.logger.rules.spans import set_span_attributes
@@ -47,29 +47,29 @@ def deployment_request(call: Call, request: messages.BidRequestMessage) -> messa
     set_span_attributes(deployment=request.id)
     document = request.wire()
     plan, sample = document.pop("Plan", False), document.pop("Sample", None)
-    wave = _wave(sample) if sample else None
-    if wave and not wave.asks(request_key(request.id, request.nonce), get_local_actor().did):
+    wave = _parse_wave(sample) if sample else None
+    if wave and not wave.includes_provider(format_lot_key(request.id, request.nonce), get_local_actor().did):
         return messages.BidsMessage(ensemble_id=request.id, nonce=request.nonce, bids=[])
-    bids = request_answer(call.invoker, document, call.now, binding=not plan)
+    bids = respond_to_bid_request(call.invoker, document, call.now, binding=not plan)
     # Refusals are useful from the first, small wave, but not from thousands of sites.
     first = wave is None or wave.number == 0
-    if call.no_reply and not plan and (first or any("V1" in one for one in bids)):
-        enqueue_on_commit(SEND_BIDS, call.invoker.did, request.id, request.nonce, queue=NETWORK_QUEUE)
+    if call.no_reply and not plan and (first or any("V1" in bid for bid in bids)):
+        enqueue_on_commit(SEND_BIDS_TASK, call.invoker.did, request.id, request.nonce, queue=NETWORK_QUEUE)
     return messages.BidsMessage(ensemble_id=request.id, nonce=request.nonce, bids=bids)
 
 
-def _wave(sample: dict[str, Any]) -> Wave:
+def _parse_wave(sample: dict[str, Any]) -> Wave:
     try:
         return Wave.parse(sample)
-    except ValueError as fault:
-        raise Refusal("invalid_request", f"Sample: {fault}", status=400) from None
+    except ValueError as error:
+        raise Refusal("invalid_request", f"Sample: {error}", status=400) from None
 
 
 @behavior("/dms/deployment/bid", request=messages.BidsMessage, response=messages.Taken)
 def deployment_bid(call: Call, request: messages.BidsMessage) -> messages.Taken:
     """Send bids for an ensemble that this site orchestrates; late or repeated ones have no effect."""
-    why = bids_arrived(call.invoker.did, request.ensemble_id, request.nonce, request.wire(), call.now)
-    return messages.Taken(ok=not why, error=why)
+    reason = receive_site_bids(call.invoker.did, request.ensemble_id, request.nonce, request.wire(), call.now)
+    return messages.Taken(ok=not reason, error=reason)
 
 
 @behavior("/dms/deployment/constraint/edge", request=messages.EdgeRequest, response=messages.EdgeResponse)
@@ -101,9 +101,9 @@ def deployment_part(call: Call, request: messages.PartRequest) -> messages.JobSt
 
     New instances are committed, all or none. A message with a generation that the job has reached changes nothing.
     """
-    deployment = provider.part_accept(call.invoker, request, call.now)
-    ensemble_grant(call.invoker.did, request.ensemble_id)
-    return _state(deployment)
+    deployment = provider.accept_part_request(call.invoker, request, call.now)
+    grant_ensemble_access(call.invoker.did, request.ensemble_id)
+    return _build_job_state(deployment)
 
 
 @behavior(
@@ -115,9 +115,9 @@ def deployment_part(call: Call, request: messages.PartRequest) -> messages.JobSt
 )
 def deployment_commit(call: Call, request: messages.CommitRequest) -> messages.CommitResponse:
     """Commit the resources and ports of bids as a whole job, until it starts. Releases before 0.3 send this."""
-    deployment = provider.job_commit(call.invoker, request, call.now)
-    ensemble_grant(call.invoker.did, request.ensemble_id)
-    return jobs.committed(deployment)
+    deployment = provider.commit_legacy_job(call.invoker, request, call.now)
+    grant_ensemble_access(call.invoker.did, request.ensemble_id)
+    return jobs.build_commit_response(deployment)
 
 
 @behavior(
@@ -129,7 +129,7 @@ def deployment_commit(call: Call, request: messages.CommitRequest) -> messages.C
 )
 def deployment_allocate(call: Call, request: messages.AllocateRequest) -> messages.JobState:
     """Start a job that was committed whole; the answer has its state, and reports follow."""
-    return _state(provider.job_allocate(call.invoker, request, call.now))
+    return _build_job_state(provider.start_legacy_job(call.invoker, request, call.now))
 
 
 @behavior(
@@ -142,18 +142,18 @@ def deployment_allocate(call: Call, request: messages.AllocateRequest) -> messag
 def deployment_revert(call: Call, request: messages.OfEpoch) -> messages.JobState:
     """End a committed or running job: stop its allocations and free their resources."""
     with transaction.atomic():
-        deployment, _ = jobs.job_of(call.invoker, request.ensemble_id, request.epoch, lock=True)
-        job_end(deployment, f"ended by {call.invoker}")
-    return _state(deployment)
+        deployment, _ = jobs.get_job(call.invoker, request.ensemble_id, request.epoch, lock=True)
+        request_job_stop(deployment, f"ended by {call.invoker}")
+    return _build_job_state(deployment)
 
 
 @behavior(STATE, request=messages.StateRequest, response=messages.JobState)
 def ensemble_state(call: Call, request: messages.StateRequest) -> messages.JobState:
     """Return the state of an ensemble's job on this site; the request also confirms that the job is still wanted."""
-    deployment, job = jobs.job_of(call.invoker, call.ensemble_id, request.epoch)
-    jobs.job_confirmed(job, call.now, request.lease_s, request.budget_s)
-    ensemble_grant(call.invoker.did, call.ensemble_id)
-    return _state(deployment)
+    deployment, job = jobs.get_job(call.invoker, call.ensemble_id, request.epoch)
+    jobs.record_job_confirmation(job, call.now, request.lease_s, request.budget_s)
+    grant_ensemble_access(call.invoker.did, call.ensemble_id)
+    return _build_job_state(deployment)
 
 
 @behavior(REPORT, request=messages.JobState, response=messages.Wanted)
@@ -161,13 +161,13 @@ def ensemble_report(call: Call, request: messages.JobState) -> messages.Wanted:
     """Report the state of a job to its orchestrator; the answer says whether the job is still wanted."""
     if request.ensemble_id != call.ensemble_id:
         raise Refusal("invalid_request", "EnsembleID is not the ensemble of the path", status=400)
-    why = job_reported(call.invoker.did, request, call.now)
+    reason = receive_job_report(call.invoker.did, request, call.now)
     parts = Part.objects.filter(site=call.invoker.did, deployment=request.ensemble_id, epoch=request.epoch)
-    if why or (part := parts.first()) is None:
-        return messages.Wanted(wanted=not why, why=why)
+    if reason or (part := parts.first()) is None:
+        return messages.Wanted(wanted=not reason, why=reason)
     budget_s = compute_budget_share_s(part, call.now)
-    return messages.Wanted(wanted=True, lease_s=lease_of(part).seconds, budget_s=budget_s)
+    return messages.Wanted(wanted=True, lease_s=load_part_lease(part).seconds, budget_s=budget_s)
 
 
-def _state(deployment: Deployment) -> messages.JobState:
-    return report_answered(deployment.pk, timezone.now())
+def _build_job_state(deployment: Deployment) -> messages.JobState:
+    return respond_with_job_report(deployment.pk, timezone.now())

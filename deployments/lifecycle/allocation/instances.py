@@ -10,7 +10,7 @@ from deployments.access.logs.query import PREVIOUS, LogQuery
 from deployments.models import Allocation
 
 
-def earlier_instances(allocation: Allocation) -> QuerySet[Allocation]:
+def list_earlier_instances(allocation: Allocation) -> QuerySet[Allocation]:
     """Return the instances of the same allocation that had an attempt before this one, oldest first."""
     rows = Allocation.objects.filter(
         deployment=allocation.deployment_id, name=allocation.name, round__lt=allocation.round, attempt__gt=0
@@ -18,12 +18,12 @@ def earlier_instances(allocation: Allocation) -> QuerySet[Allocation]:
     return rows.none() if allocation.pk == allocation.public_id else rows.order_by("round")
 
 
-def log_holder(allocation: Allocation, query: LogQuery) -> tuple[Allocation, LogQuery]:
+def resolve_log_instance(allocation: Allocation, query: LogQuery) -> tuple[Allocation, LogQuery]:
     """Return the instance that made the attempt which a query means, and the query for that instance."""
     if query.follow and not query.attempt and allocation.current:
         return allocation, query
     number = allocation.attempt - 1 if query.attempt == PREVIOUS else query.attempt or allocation.attempt
-    earlier = earlier_instances(allocation).filter(attempt__gte=number).select_related("node__identity")
+    earlier = list_earlier_instances(allocation).filter(attempt__gte=number).select_related("node__identity")
     if number and (holder := earlier.first()):
         return holder, replace(query, attempt=number)
     if not (allocation.current or query.attempt):

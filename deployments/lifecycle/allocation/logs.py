@@ -22,15 +22,15 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Release
 from capabilities.services import authorize
 from deployments.access.logs import frames
-from deployments.access.logs.query import LogQuery, download, from_params
-from deployments.access.sharing.checks import Check, CheckedStream, allocation_refused
+from deployments.access.logs.query import LogQuery, parse_log_format, parse_log_query
+from deployments.access.sharing.checks import AccessCheck, CheckedStream, find_allocation_refusal
+from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.models import Allocation
-from deployments.outside import OUTSIDE
 
 LOGS = "/dms/node/deployment/logs"
 NEW = "/dms/node/deployment/new"
 CONTENT_TYPE = "text/plain; charset=utf-8"
-AT_ONCE_BYTES = 1 << 20
+UNSTREAMED_MAX_BYTES = 1 << 20
 GZIP_WINDOW = 31
 _UNSAFE = re.compile(r"[^A-Za-z0-9._-]+")
 
@@ -45,40 +45,44 @@ DOWNLOADS = SharedSupply(
 )
 
 
-def answer(allocation: Allocation, identity: Identity, params: Mapping[str, str]) -> HttpResponseBase:
+def build_log_response(
+    allocation: Allocation, identity: Identity, params: Mapping[str, str]
+) -> HttpResponseBase:
     """Return the response for the parameters that `rules.query` reads. Raises Refusal."""
-    query, how = from_params(params, timezone.now()), download(params)
-    check = log_check(allocation.pk, query)
+    query, options = parse_log_query(params, timezone.now()), parse_log_format(params)
+    check = build_log_access_check(allocation.pk, query)
     if refusal := check(identity):
         raise refusal
-    if OUTSIDE.logs is None:
+    if WORKER_INTERFACES.logs is None:
         raise Refusal("logs_unavailable", "this process cannot read logs", status=503)
     stopped = threading.Event()
-    if how.frames:
-        told: deque[bytes] = deque()
-        read = OUTSIDE.logs.read(allocation.pk, query, stopped=stopped.is_set, tell=told.append)
-        chunks = frames.framed(read, told)
+    if options.frames:
+        notices: deque[bytes] = deque()
+        read = WORKER_INTERFACES.logs.read(allocation.pk, query, stopped=stopped.is_set, tell=notices.append)
+        chunks = frames.encode_log_frames(read, notices)
     else:
-        chunks = OUTSIDE.logs.read(allocation.pk, query, stopped=stopped.is_set)
-    if how.gzip:
-        chunks = gzipped(chunks)
-    response = (_followed if query.follow else _whole)(chunks, stopped, check, identity)
-    if how.gzip:
+        chunks = WORKER_INTERFACES.logs.read(allocation.pk, query, stopped=stopped.is_set)
+    if options.gzip:
+        chunks = gzip_chunks(chunks)
+    response = (_build_follow_response if query.follow else _build_complete_response)(
+        chunks, stopped, check, identity
+    )
+    if options.gzip:
         response.headers["Content-Type"] = "application/gzip"
-    if how.frames:
+    if options.frames:
         response.headers["Content-Type"] = frames.CONTENT_TYPE
-    if how.as_file or how.gzip:
-        name = file_name(allocation, query, ".log.gz" if how.gzip else ".log")
+    if options.as_file or options.gzip:
+        name = format_log_file_name(allocation, query, ".log.gz" if options.gzip else ".log")
         response.headers["Content-Disposition"] = f'attachment; filename="{name}"'
     response.headers["X-Content-Type-Options"] = "nosniff"
     return response
 
 
-def log_check(allocation_id: str, query: LogQuery) -> Check:
+def build_log_access_check(allocation_id: str, query: LogQuery) -> AccessCheck:
     """Return the check of the right to read the log of an allocation in this way."""
 
     def check(identity: Identity) -> Refusal | None:
-        refusal = allocation_refused(identity, allocation_id, LOGS)
+        refusal = find_allocation_refusal(identity, allocation_id, LOGS)
         if refusal is not None or not query.exact:
             return refusal
         # A person who may deploy could have the secrets printed anyway; a token that may only read logs could not.
@@ -96,20 +100,20 @@ def log_check(allocation_id: str, query: LogQuery) -> Check:
     return check
 
 
-def file_name(allocation: Allocation, query: LogQuery, suffix: str) -> str:
+def format_log_file_name(allocation: Allocation, query: LogQuery, suffix: str) -> str:
     """Return a safe file name for a downloaded log, without characters that could lead to another folder."""
     parts = [f"attempt-{query.attempt or allocation.attempt}"]
     if query.stream != "both":
         parts.append(query.stream)
-    return safe_name(allocation, *parts) + suffix
+    return format_safe_file_stem(allocation, *parts) + suffix
 
 
-def safe_name(allocation: Allocation, *parts: str) -> str:
+def format_safe_file_stem(allocation: Allocation, *parts: str) -> str:
     """Return the beginning of a safe file name for something that an allocation has left."""
     return _UNSAFE.sub("_", "-".join([allocation.deployment.name, str(allocation), *parts])).strip("._")[:150]
 
 
-def gzipped(chunks: Iterator[bytes]) -> Iterator[bytes]:
+def gzip_chunks(chunks: Iterator[bytes]) -> Iterator[bytes]:
     """Compress the chunks with gzip."""
     packer = zlib.compressobj(wbits=GZIP_WINDOW)
     for chunk in chunks:
@@ -118,8 +122,8 @@ def gzipped(chunks: Iterator[bytes]) -> Iterator[bytes]:
     yield packer.flush()
 
 
-def _whole(
-    chunks: Iterator[bytes], stopped: threading.Event, check: Check, identity: Identity
+def _build_complete_response(
+    chunks: Iterator[bytes], stopped: threading.Event, check: AccessCheck, identity: Identity
 ) -> HttpResponseBase:
     """Return a short log as one response, and a long one as a stream."""
     first: list[bytes] = []
@@ -127,27 +131,27 @@ def _whole(
     for chunk in chunks:
         first.append(chunk)
         size += len(chunk)
-        if size > AT_ONCE_BYTES:
+        if size > UNSTREAMED_MAX_BYTES:
             rest = chain(iter([b"".join(first)]), chunks)
             return CheckedStream(
-                Followed(rest, stopped, DOWNLOADS.acquire((identity.pk,))),
+                ThreadedChunkStream(rest, stopped, DOWNLOADS.acquire((identity.pk,))),
                 check=check,
                 content_type=CONTENT_TYPE,
             )
     return HttpResponse(b"".join(first), content_type=CONTENT_TYPE)
 
 
-def _followed(
-    chunks: Iterator[bytes], stopped: threading.Event, check: Check, identity: Identity
+def _build_follow_response(
+    chunks: Iterator[bytes], stopped: threading.Event, check: AccessCheck, identity: Identity
 ) -> HttpResponseBase:
-    followed = Followed(chunks, stopped, FOLLOWERS.acquire((identity.pk,)))
+    followed = ThreadedChunkStream(chunks, stopped, FOLLOWERS.acquire((identity.pk,)))
     response = CheckedStream(followed, check=check, content_type=CONTENT_TYPE)
     response.headers["Cache-Control"] = "no-store"
     response.headers["X-Accel-Buffering"] = "no"
     return response
 
 
-class Followed:
+class ThreadedChunkStream:
     """The chunks of a followed log, read in a separate thread.
 
     When the client disconnects, Django closes the response and this object, and `stopped` ends the reading.
@@ -183,11 +187,11 @@ class Followed:
             return
         self._stopped.set()
         # This runs in the reading thread, so a read that is in progress ends first.
-        self._thread.submit(self._end)
+        self._thread.submit(self._close_source)
         self._thread.shutdown(wait=False)
         self._release()
 
-    def _end(self) -> None:
+    def _close_source(self) -> None:
         close = getattr(self._chunks, "close", None)
         if close is not None:
             close()

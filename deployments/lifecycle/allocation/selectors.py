@@ -15,11 +15,11 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
 from deployments.lifecycle.allocation.rules.usage import (
     AllocationUsage,
-    Point,
     UsageHistory,
-    of_granted,
-    rates,
-    series,
+    UsageSample,
+    build_usage_series,
+    compute_usage_rates,
+    scale_to_granted_cores,
 )
 from deployments.models import Allocation, AllocationSample, Part
 from deployments.selectors import allocations_visible_to
@@ -30,7 +30,7 @@ FIELDS = (
     "read_bytes", "written_bytes", "disk_used_bytes", "pids", "gpus",
 )  # fmt: skip
 # Figures older than so many sample intervals are not current. A worker that is away must not seem to measure.
-CURRENT_TURNS = 3.5
+FRESH_SAMPLE_INTERVALS = 3.5
 
 
 def samples_visible_to(identity: Identity) -> QuerySet[AllocationSample]:
@@ -38,23 +38,23 @@ def samples_visible_to(identity: Identity) -> QuerySet[AllocationSample]:
     return AllocationSample.objects.filter(allocation__in=allocations_visible_to(identity).values("pk"))
 
 
-def current(allocations: Iterable[Allocation], now: datetime) -> dict[str, AllocationUsage]:
+def load_current_usage(allocations: Iterable[Allocation], now: datetime) -> dict[str, AllocationUsage]:
     """Return the current resource use of each instance, by key. Figures are null if there is no recent sample."""
     rows = {allocation.pk: allocation for allocation in allocations}
-    since = now - timedelta(seconds=NUMBERS.allocation_sample_s * CURRENT_TURNS)
-    points: dict[str, list[Point]] = {key: [] for key in rows}
-    for key, point in _points(rows, since, now):
+    since = now - timedelta(seconds=NUMBERS.allocation_sample_s * FRESH_SAMPLE_INTERVALS)
+    points: dict[str, list[UsageSample]] = {key: [] for key in rows}
+    for key, point in _iter_samples(rows, since, now):
         points[key].append(point)
-    return {key: _figures(allocation, points[key]) for key, allocation in rows.items()}
+    return {key: _build_usage(allocation, points[key]) for key, allocation in rows.items()}
 
 
-def histories(
+def load_usage_histories(
     allocations: Iterable[Allocation], start: datetime, end: datetime, step_s: int
 ) -> dict[str, UsageHistory]:
     """Return the samples of each instance, by key, from `start` to `end` in steps. Columns may be empty."""
     keys = [allocation.pk for allocation in allocations]
-    kept_alone = step_s >= NUMBERS.allocation_samples_step_s
-    every_s = NUMBERS.allocation_samples_step_s if kept_alone else NUMBERS.allocation_sample_s
+    thinned_only = step_s >= NUMBERS.allocation_samples_step_s
+    every_s = NUMBERS.allocation_samples_step_s if thinned_only else NUMBERS.allocation_sample_s
     rows = len(keys) * (end - start).total_seconds() / every_s
     if rows > NUMBERS.stats_rows_max:
         raise Refusal(
@@ -63,35 +63,37 @@ def histories(
             f"and one request may read at most {NUMBERS.stats_rows_max}",
             hint=f"give a Step of {NUMBERS.allocation_samples_step_s} s or more, an AllocationName, or a shorter time",
         )
-    found: dict[str, UsageHistory] = {key: _history([], step_s) for key in keys}
-    points = _points(keys, start, end, kept_alone=kept_alone)
+    by_instance: dict[str, UsageHistory] = {key: _build_history([], step_s) for key in keys}
+    points = _iter_samples(keys, start, end, thinned_only=thinned_only)
     for key, group in groupby(points, key=lambda pair: pair[0]):
-        found[key] = _history([point for _, point in group], step_s)
-    return found
+        by_instance[key] = _build_history([point for _, point in group], step_s)
+    return by_instance
 
 
-def _points(
-    keys: Iterable[str], start: datetime, end: datetime, *, kept_alone: bool = False
-) -> Iterable[tuple[str, Point]]:
+def _iter_samples(
+    keys: Iterable[str], start: datetime, end: datetime, *, thinned_only: bool = False
+) -> Iterable[tuple[str, UsageSample]]:
     rows = AllocationSample.objects.filter(allocation__in=list(keys), at__gte=start, at__lte=end)
-    if kept_alone:
+    if thinned_only:
         rows = rows.filter(kept=True)
     for key, *values in rows.order_by("allocation_id", "at", "pk").values_list("allocation_id", *FIELDS):
-        yield key, Point(**dict(zip(FIELDS, values, strict=True)))
+        yield key, UsageSample(**dict(zip(FIELDS, values, strict=True)))
 
 
-def _history(points: list[Point], step_s: int) -> UsageHistory:
-    return cast("UsageHistory", {**series(points, step_s), "step_s": step_s})
+def _build_history(points: list[UsageSample], step_s: int) -> UsageHistory:
+    return cast("UsageHistory", {**build_usage_series(points, step_s), "step_s": step_s})
 
 
-def _figures(allocation: Allocation, points: Sequence[Point]) -> AllocationUsage:
+def _build_usage(allocation: Allocation, points: Sequence[UsageSample]) -> AllocationUsage:
     granted = allocation.resources
     running = allocation.status == Allocation.Status.RUNNING
     last = points[-1] if points and running else None
     before = points[-2] if len(points) > 1 else None
-    moving = rates(before, last) if last else dict.fromkeys(rates(None, EMPTY))
+    usage_rates = (
+        compute_usage_rates(before, last) if last else dict.fromkeys(compute_usage_rates(None, EMPTY))
+    )
     if last is not None:
-        moving["cpu_percent"] = last.cpu_percent
+        usage_rates["cpu_percent"] = last.cpu_percent
     figures = {
         "id": allocation.public_id,
         "name": str(allocation),
@@ -101,8 +103,8 @@ def _figures(allocation: Allocation, points: Sequence[Point]) -> AllocationUsage
         "executor": allocation.executor,
         "status": allocation.status,
         "at": last and last.at.isoformat(),
-        **moving,
-        "cpu_percent_of_granted": of_granted(moving["cpu_percent"], granted.cpu_centicores),
+        **usage_rates,
+        "cpu_percent_of_granted": scale_to_granted_cores(usage_rates["cpu_percent"], granted.cpu_centicores),
         "cpu_cores_granted": granted.cpu_centicores / 100,
         "ram_used_bytes": last and last.ram_used_bytes,
         "ram_limit_bytes": (last and last.ram_limit_bytes) or granted.ram_bytes or None,
@@ -115,17 +117,17 @@ def _figures(allocation: Allocation, points: Sequence[Point]) -> AllocationUsage
     return cast("AllocationUsage", figures)
 
 
-EMPTY = Point(at=datetime.min)
+EMPTY = UsageSample(at=datetime.min)
 TOTALS = ("rx_bytes", "tx_bytes", "read_bytes", "written_bytes")
 
 
-def holder_of(allocation_id: str) -> Holder:
+def load_supply_holder(allocation_id: str) -> Holder:
     """Return for whom an allocation draws on supplies: its owner, and in a job also the person of that site."""
-    found = Allocation.objects.filter(pk=allocation_id).values_list("owner_id", "deployment__person").first()
-    return tuple(filter(None, found or ()))
+    row = Allocation.objects.filter(pk=allocation_id).values_list("owner_id", "deployment__person").first()
+    return tuple(filter(None, row or ()))
 
 
-def silent_places(allocations: Sequence[Allocation]) -> list[str]:
+def list_unresponsive_hosts(allocations: Sequence[Allocation]) -> list[str]:
     """Return the names of the sites and nodes of these allocations that do not answer at present."""
     parts = Part.objects.filter(
         ~Q(trouble="") | Q(lost_at__isnull=False),

@@ -12,7 +12,7 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.allocation.selectors import current
+from deployments.lifecycle.allocation.selectors import load_current_usage
 from deployments.models import Allocation, Deployment
 from deployments.selectors import visible_to
 from node.machine.selectors import WINDOWS
@@ -22,12 +22,12 @@ STATS = "/dms/node/allocation/stats"
 SHOWN = 50
 
 
-def figures(deployment: Deployment) -> list[dict[str, Any]]:
+def load_usage_rows(deployment: Deployment) -> list[dict[str, Any]]:
     """Return the current resource use of the first fifty running allocations."""
     running = deployment.allocations.filter(status=Allocation.Status.RUNNING)
     rows = running.select_related("deployment", "node").order_by("level", "pk")[:SHOWN]
-    found = current(rows, timezone.now())
-    return [found[row.pk] | {"copy": row.name} for row in rows]
+    usage = load_current_usage(rows, timezone.now())
+    return [usage[row.pk] | {"copy": row.name} for row in rows]
 
 
 @require_safe
@@ -36,7 +36,7 @@ def deployment_stats(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the current resource use of the allocations. The page reloads this part with every new sample."""
     require_page_capabilities(request, STATS)
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
-    context = {"it": deployment, "figures": figures(deployment)}
+    context = {"it": deployment, "figures": load_usage_rows(deployment)}
     return render(request, "deployments/stats_now.html", context)
 
 

@@ -8,14 +8,14 @@ from capabilities.models import Identity
 from capabilities.people.naming import format_qualified_name, make_owner_key, pick_by_owner, require_unique
 from capabilities.rules.refusal import Refusal, not_found
 from deployments import selectors as deployments
-from deployments.lifecycle.array import selectors as arrays
-from deployments.lifecycle.chain.selectors import Chained, chained_get
+from deployments.lifecycle import array_selectors as arrays
+from deployments.lifecycle.chain.selectors import ChainedWork, find_chained_work
 from deployments.models import Array, Deployment, Wait
 
 
-def get_predecessor(person: Identity, key: str) -> Chained:
+def get_predecessor(person: Identity, key: str) -> ChainedWork:
     """Return the deployment or array with this id or name. If one owner has both, it is the one that ran last."""
-    matches: list[Chained] = []
+    matches: list[ChainedWork] = []
     # The name of one's own schedule means its runs, also before the first one.
     own_kinds = (
         deployments.visible_to(person).filter(owner=person),
@@ -23,7 +23,7 @@ def get_predecessor(person: Identity, key: str) -> Chained:
         person.schedules.filter(service=None),
     )
     is_own = any(rows.filter(name=key).exists() for rows in own_kinds)
-    for get in (deployments.deployment_get, arrays.array_get):
+    for get in (deployments.deployment_get, arrays.get_array):
         try:
             matches.append(get(person, f"{person.did}/{key}" if is_own else key))
         except Refusal as refusal:
@@ -44,17 +44,17 @@ def get_predecessor(person: Identity, key: str) -> Chained:
     return predecessor
 
 
-def is_id(key: str, work: Chained) -> bool:
+def is_id(key: str, work: ChainedWork) -> bool:
     """Say whether a person has named the work by its id."""
     return key != work.name and work.pk.startswith(key)
 
 
-def find_current_predecessor(waiter: Chained, wait: Wait) -> Chained | None:
+def find_current_predecessor(waiter: ChainedWork, wait: Wait) -> ChainedWork | None:
     """Return the work that has the predecessor's owner and name now; None if it is deleted, and nothing has followed.
 
     Raise Refusal if several such deployments are unfinished.
     """
-    original = chained_get(wait.after)
+    original = find_chained_work(wait.after)
     if isinstance(original, Deployment) and original.delete_wanted:
         original = None
     if wait.after_owner is None:
@@ -71,11 +71,11 @@ def find_current_predecessor(waiter: Chained, wait: Wait) -> Chained | None:
     return original if is_earlier or namesake == waiter else namesake
 
 
-def get_end_time(work: Chained) -> datetime | None:
+def get_end_time(work: ChainedWork) -> datetime | None:
     """Return when the last run ended, which tells it from other runs; None while it is under way."""
     return work.ended_at if isinstance(work, Array) else work.completed_at
 
 
-def _rank_by_last_run(work: Chained) -> tuple[bool, datetime]:
+def _rank_by_last_run(work: ChainedWork) -> tuple[bool, datetime]:
     ended_at = get_end_time(work)
     return ended_at is None, ended_at or work.created_at

@@ -10,10 +10,10 @@ from django.db.models.functions import Coalesce
 from deployments.models import EXPECTED_TO_RUN, Array, Deployment, Wait
 from deployments.rules.states import PREPARING, ArrayState, Desired
 
-Chained = Deployment | Array
+ChainedWork = Deployment | Array
 
 
-def open_waits() -> QuerySet[Wait]:
+def list_open_waits() -> QuerySet[Wait]:
     """Return the waits, met or not, of the deployments and arrays that still wait."""
     return Wait.objects.filter(
         Q(deployment__awaits=True, deployment__status=PREPARING, deployment__desired=Desired.RUN)
@@ -21,20 +21,20 @@ def open_waits() -> QuerySet[Wait]:
     )
 
 
-def waits_of(key: str) -> QuerySet[Wait]:
+def list_waits_by_waiter(key: str) -> QuerySet[Wait]:
     """Return the waits of the deployment or array with this id; none if it no longer waits."""
-    return open_waits().filter(Q(deployment=key) | Q(array=key))
+    return list_open_waits().filter(Q(deployment=key) | Q(array=key))
 
 
-def chained_get(key: str) -> Chained | None:
+def find_chained_work(key: str) -> ChainedWork | None:
     """Return the deployment or the array with this id."""
     deployments, arrays = (model.objects.select_related("owner", "team") for model in (Deployment, Array))
     return deployments.filter(pk=key).first() or arrays.filter(pk=key).first()
 
 
-def waiters_due() -> set[str]:
+def list_due_waiters() -> set[str]:
     """Return the ids of those that wait for something that has ended, or only for room in their quota."""
-    waits = open_waits().annotate(waiter=Coalesce("deployment", "array"))
+    waits = list_open_waits().annotate(waiter=Coalesce("deployment", "array"))
     unmet = waits.filter(met=False)
     ended = unmet.exclude(after__in=Deployment.objects.filter(EXPECTED_TO_RUN).values("pk")).exclude(
         after__in=Array.objects.filter(state=ArrayState.RUNNING).values("pk")
@@ -43,7 +43,7 @@ def waiters_due() -> set[str]:
     return set(waits.filter(due).values_list("waiter", flat=True))
 
 
-def waiting_reason(waits: Iterable[Wait]) -> str:
+def describe_unmet_waits(waits: Iterable[Wait]) -> str:
     """Return the reason of work that has these waits; empty if all are met."""
     unmet = ", and ".join(str(wait) for wait in waits if not wait.met)
     return unmet and f"it waits until {unmet}"

@@ -14,28 +14,34 @@ from enum import Enum, auto
 from uuid import UUID
 
 from capabilities.models import Identity
-from deployments.lifecycle.content.earlier import (
+from deployments.lifecycle.content.files import BundleComparer
+from deployments.lifecycle.content.legacy_form import (
     adds_only_conditions,
-    in_earlier_form,
-    is_earlier,
-    on_earlier_nodes,
-    with_earlier_files,
+    has_legacy_form,
+    keep_legacy_files,
+    keep_legacy_form,
+    keep_legacy_nodes,
 )
-from deployments.lifecycle.content.files import Comparison
-from deployments.lifecycle.content.tags import Tags, built_again, follows_tag, has_tag, with_pin
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.content.tags import (
+    TagResolver,
+    follows_tag,
+    has_mutable_tag,
+    keep_image_pin,
+    was_image_rebuilt,
+)
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, Deployment, Version
 from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.rules.states import Desired
-from deployments.rules.versions import IN_PLACE, content_of
+from deployments.rules.versions import IN_PLACE_FIELDS, normalize_immutable_fields
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble, NodeSpec
-from deployments.spec.ensemble.secrets import secrets_of
+from deployments.spec.ensemble.secrets import list_allocation_secrets
 from deployments.spec.translate.compose import HEAD
-from deployments.storage.image.rules import Ran
-from deployments.storage.secret.given import changed_for
+from deployments.storage.image.rules import PinnedImage
+from deployments.storage.secret.issued_values import list_changed_secrets
 
 
-class Counts(Enum):
+class ChangeTriggers(Enum):
     """The things that count as a change beside the members of an allocation and the content of its files."""
 
     NOTHING = auto()  # as for `scale` and `move`
@@ -45,29 +51,30 @@ class Counts(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Revised:
+class RevisedEnsemble:
     """A next version. `causes` say why allocations change, where their members do not show it."""
 
     ensemble: Ensemble
     causes: Mapping[str, Sequence[str]]
 
 
-def pulled(owner: Identity, ensemble: Ensemble) -> Ensemble:
+def resolve_image_tags(owner: Identity, ensemble: Ensemble) -> Ensemble:
     """Return a first version with the images that its tags name now. Raise Refusal if a registry does not tell."""
-    tags = Tags(owner, _token())
+    tags = TagResolver(owner, _generate_revision())
     specs = {
-        name: tags.pinned(spec) if has_tag(spec) else spec for name, spec in ensemble.allocations.items()
+        name: tags.pin_image(spec) if has_mutable_tag(spec) else spec
+        for name, spec in ensemble.allocations.items()
     }
     return replace(ensemble, allocations=specs)
 
 
-def revised(
+def assign_revisions(
     deployment: Deployment,
     ensemble: Ensemble,
-    counts: Counts = Counts.SECRETS,
+    triggers: ChangeTriggers = ChangeTriggers.SECRETS,
     recreate: Collection[str] = (),
     name_owners: NameOwners = NO_OWNERS,
-) -> Revised:
+) -> RevisedEnsemble:
     """Return the ensemble as the next version stores it. Raise Refusal if a registry does not tell.
 
     The services in `recreate` change in any case.
@@ -75,30 +82,34 @@ def revised(
     versions = [deployment.version_id]
     if deployment.update_id is not None:  # the instances of that one may still run
         versions += deployment.updates.filter(pk=deployment.update_id).values_list("previous", flat=True)
-    revision = Revision(deployment, counts, name_owners)
-    wanted, *others = (revision.against(version, ensemble) for version in dict.fromkeys(versions))
+    revision = RevisionBuilder(deployment, triggers, name_owners)
+    wanted, *others = (
+        revision.compare_with_version(version, ensemble) for version in dict.fromkeys(versions)
+    )
     specs, causes = {}, {}
-    for name, given in ensemble.allocations.items():
-        compared = [one.allocations[name] for one in (wanted, *others)]
-        if given.service in recreate and any(one.same for one in compared):
-            compared = [Compared(compared[0].spec, causes=["somebody has asked for a new container"])]
-        same = next((one for one in compared if one.same), None)
-        specs[name] = same.spec if same else revision.new(given, compared[0].spec)
+    for name, submitted in ensemble.allocations.items():
+        compared = [comparison.allocations[name] for comparison in (wanted, *others)]
+        if submitted.service in recreate and any(comparison.same for comparison in compared):
+            compared = [
+                AllocationComparison(compared[0].spec, causes=["somebody has asked for a new container"])
+            ]
+        same = next((comparison for comparison in compared if comparison.same), None)
+        specs[name] = same.spec if same else revision.revise_allocation(submitted, compared[0].spec)
         if not same and compared[0].causes:
             causes[name] = compared[0].causes
-    if counts is not Counts.EARLIER_IMAGE:
-        specs |= _like_other_copies(specs, ensemble_in(deployment.version_id), revision.token)
-    made, before = (
+    if triggers is not ChangeTriggers.EARLIER_IMAGE:
+        specs |= _align_new_replicas(specs, load_version_ensemble(deployment.version_id), revision.token)
+    next_ensemble, before = (
         replace(ensemble, allocations=specs, nodes=wanted.nodes),
-        ensemble_in(deployment.version_id),
+        load_version_ensemble(deployment.version_id),
     )
-    if adds_only_conditions(made, before) and deployment.source.startswith(HEAD):
-        return Revised(before, causes)
-    return Revised(made, causes)
+    if adds_only_conditions(next_ensemble, before) and deployment.source.startswith(HEAD):
+        return RevisedEnsemble(before, causes)
+    return RevisedEnsemble(next_ensemble, causes)
 
 
 @dataclass(frozen=True, slots=True)
-class Compared:
+class AllocationComparison:
     """An allocation in the form that is closest to the one before, and whether it runs the same."""
 
     spec: AllocationSpec
@@ -107,138 +118,152 @@ class Compared:
 
 
 @dataclass(frozen=True, slots=True)
-class Against:
+class VersionComparison:
     """An ensemble as compared with one version."""
 
-    allocations: Mapping[str, Compared]
+    allocations: Mapping[str, AllocationComparison]
     nodes: Mapping[str, NodeSpec]
 
 
-class Revision:
+class RevisionBuilder:
     """The making of one version."""
 
-    def __init__(self, deployment: Deployment, counts: Counts, name_owners: NameOwners) -> None:
+    def __init__(self, deployment: Deployment, triggers: ChangeTriggers, name_owners: NameOwners) -> None:
         # A counter would not do: a version that is only tried has no number.
-        self.token = _token()
-        self._deployment, self._counts, self._name_owners = deployment, counts, name_owners
+        self.token = _generate_revision()
+        self._deployment, self._triggers, self._name_owners = deployment, triggers, name_owners
         stored = NameOwners.parse(deployment.name_owners).secrets
         self._reassigned = {
             name for name, owner in name_owners.secrets.items() if stored.get(name, owner) != owner
         }
-        self._files, self._tags = Comparison(deployment.owner), Tags(deployment.owner, self.token)
+        self._files, self._tags = BundleComparer(deployment.owner), TagResolver(deployment.owner, self.token)
         self._living: dict[tuple[str, str], list[Allocation]] = {}
         self._machines = set()
         for row in deployment.instances.exclude(desired=Desired.RETIRE).defer("spec"):
-            revision = ensemble_in(row.version_id).allocations[row.name].revision
+            revision = load_version_ensemble(row.version_id).allocations[row.name].revision
             self._living.setdefault((row.name, revision), []).append(row)
             self._machines.add(row.node_id)
 
-    def against(self, version: UUID, ensemble: Ensemble) -> Against:
+    def compare_with_version(self, version: UUID, ensemble: Ensemble) -> VersionComparison:
         """Compare each allocation with the one of the same name, or with another copy, in a version."""
         before, source = (
-            ensemble_in(version),
+            load_version_ensemble(version),
             Version.objects.values_list("source", flat=True).get(pk=version),
         )
-        olds = {spec.service: spec for spec in before.allocations.values()} | dict(before.allocations)
+        old_specs = {spec.service: spec for spec in before.allocations.values()} | dict(before.allocations)
         specs = {
-            name: self._adopted(spec, old, source)
-            if (old := olds.get(name) or olds.get(spec.service))
+            name: self._reuse_files_and_pin(spec, old, source)
+            if (old := old_specs.get(name) or old_specs.get(spec.service))
             else spec
             for name, spec in ensemble.allocations.items()
         }
         alike = replace(ensemble, allocations=specs)
-        if source.startswith(HEAD) and self._counts is not Counts.EARLIER_IMAGE:
-            if len(self._machines) < 2 or any(map(is_earlier, before.allocations.values())):
-                alike = on_earlier_nodes(alike, before)
-            alike = in_earlier_form(alike, before)
+        if source.startswith(HEAD) and self._triggers is not ChangeTriggers.EARLIER_IMAGE:
+            if len(self._machines) < 2 or any(map(has_legacy_form, before.allocations.values())):
+                alike = keep_legacy_nodes(alike, before)
+            alike = keep_legacy_form(alike, before)
         compared = {
-            name: self._compared(spec, ensemble.allocations[name], before.allocations.get(name))
+            name: self._compare_allocation(spec, ensemble.allocations[name], before.allocations.get(name))
             for name, spec in alike.allocations.items()
         }
-        return Against(
-            compared, {key: _in_order(one, before.nodes.get(key)) for key, one in alike.nodes.items()}
+        return VersionComparison(
+            compared,
+            {key: _keep_previous_order(node, before.nodes.get(key)) for key, node in alike.nodes.items()},
         )
 
-    def new(self, given: AllocationSpec, adopted: AllocationSpec) -> AllocationSpec:
+    def revise_allocation(self, submitted: AllocationSpec, adopted: AllocationSpec) -> AllocationSpec:
         """Return an allocation that changes. `adopted` has the files and the pin of the one before."""
-        if self._counts is Counts.EARLIER_IMAGE:
-            return given  # its revision tells the node which image it ran
-        spec = given if follows_tag(given) and self._counts is not Counts.NOTHING else adopted
-        if self._counts is Counts.TAGS and has_tag(given):
-            spec = self._tags.pinned(spec)
+        if self._triggers is ChangeTriggers.EARLIER_IMAGE:
+            return submitted  # its revision tells the node which image it ran
+        spec = (
+            submitted if follows_tag(submitted) and self._triggers is not ChangeTriggers.NOTHING else adopted
+        )
+        if self._triggers is ChangeTriggers.TAGS and has_mutable_tag(submitted):
+            spec = self._tags.pin_image(spec)
         return replace(spec, revision=self.token)
 
-    def _adopted(self, spec: AllocationSpec, old: AllocationSpec, source: str) -> AllocationSpec:
-        had = old.workload
-        workload = self._files.adopted(spec.workload, had)
-        if source.startswith(HEAD) and self._counts is not Counts.EARLIER_IMAGE:
+    def _reuse_files_and_pin(self, spec: AllocationSpec, old: AllocationSpec, source: str) -> AllocationSpec:
+        old_workload = old.workload
+        workload = self._files.reuse_identical_bundles(spec.workload, old_workload)
+        if source.startswith(HEAD) and self._triggers is not ChangeTriggers.EARLIER_IMAGE:
             workload = (
-                with_earlier_files(replace(spec, workload=with_pin(workload, had, source)), old, self._files)
+                keep_legacy_files(
+                    replace(spec, workload=keep_image_pin(workload, old_workload, source)), old, self._files
+                )
                 or workload
             )
         return replace(
             spec,
-            workload=workload if self._counts is Counts.EARLIER_IMAGE else with_pin(workload, had, source),
+            workload=workload
+            if self._triggers is ChangeTriggers.EARLIER_IMAGE
+            else keep_image_pin(workload, old_workload, source),
         )
 
-    def _compared(self, spec: AllocationSpec, given: AllocationSpec, old: AllocationSpec | None) -> Compared:
+    def _compare_allocation(
+        self, spec: AllocationSpec, submitted: AllocationSpec, old: AllocationSpec | None
+    ) -> AllocationComparison:
         if old is None:
-            return Compared(spec)
+            return AllocationComparison(spec)
         rows, causes = self._living.get((old.name, old.revision), []), []
-        if self._counts in (Counts.SECRETS, Counts.TAGS):
-            names = secrets_of(_with_login(spec, None)) & secrets_of(old)
-            changed = changed_for(self._deployment.owner, rows, names, self._name_owners)
+        if self._triggers in (ChangeTriggers.SECRETS, ChangeTriggers.TAGS):
+            names = list_allocation_secrets(_copy_registry_login(spec, None)) & list_allocation_secrets(old)
+            changed = list_changed_secrets(self._deployment.owner, rows, names, self._name_owners)
             causes += [f"the secret {name} has a new value" for name in sorted(changed - self._reassigned)]
             causes += [f"the secret {name} has another owner" for name in sorted(names & self._reassigned)]
-        if content_of(spec) != content_of(old):
-            return Compared(spec, causes=causes)
-        images = [Ran.parse(row.image) for row in rows if row.image]
-        if self._counts is Counts.TAGS and has_tag(given):
-            causes += self._tags.moved(spec, images)
-        if self._counts is Counts.SECRETS and built_again(spec, rows):
+        if normalize_immutable_fields(spec) != normalize_immutable_fields(old):
+            return AllocationComparison(spec, causes=causes)
+        images = [PinnedImage.parse(row.image) for row in rows if row.image]
+        if self._triggers is ChangeTriggers.TAGS and has_mutable_tag(submitted):
+            causes += self._tags.describe_moved_tags(spec, images)
+        if self._triggers is ChangeTriggers.SECRETS and was_image_rebuilt(spec, rows):
             causes.append(f"the image {spec.workload.image} was built again")
-        if self._counts is Counts.EARLIER_IMAGE and self._ran_another(spec, old, images):
+        if self._triggers is ChangeTriggers.EARLIER_IMAGE and self._ran_another_image(spec, old, images):
             causes.append("that version ran another image")
         if causes:
-            return Compared(spec, causes=causes)
-        in_place = {key: getattr(spec, key) for key in IN_PLACE}
+            return AllocationComparison(spec, causes=causes)
+        in_place = {key: getattr(spec, key) for key in IN_PLACE_FIELDS}
         if set(spec.depends_on) == set(old.depends_on):
             del in_place["depends_on"]
-        shared = {one.mount_destination for one in spec.volumes if one.shared}
-        volumes = tuple(replace(one, shared=one.mount_destination in shared) for one in old.volumes)
-        return Compared(_with_login(replace(old, volumes=volumes, **in_place), spec), same=True)
+        shared = {volume.mount_destination for volume in spec.volumes if volume.shared}
+        volumes = tuple(replace(volume, shared=volume.mount_destination in shared) for volume in old.volumes)
+        return AllocationComparison(
+            _copy_registry_login(replace(old, volumes=volumes, **in_place), spec), same=True
+        )
 
-    def _ran_another(self, spec: AllocationSpec, old: AllocationSpec, images: Sequence[Ran]) -> bool:
+    def _ran_another_image(
+        self, spec: AllocationSpec, old: AllocationSpec, images: Sequence[PinnedImage]
+    ) -> bool:
         if spec.revision == old.revision or not images:
             return False
         rows = self._deployment.instances.filter(name=spec.name).exclude(image="").order_by("-round")
         for image, revision in rows.values_list("image", "spec__revision"):
             if (revision or "") == spec.revision:
-                return Ran.parse(image).image_id not in {one.image_id for one in images}
+                return PinnedImage.parse(image).image_id not in {current.image_id for current in images}
         return False
 
 
-def _with_login(spec: AllocationSpec, of: AllocationSpec | None) -> AllocationSpec:
+def _copy_registry_login(spec: AllocationSpec, source: AllocationSpec | None) -> AllocationSpec:
     """Return an allocation with the registry login of another one, or without any."""
     return replace(
-        spec, workload=replace(spec.workload, registry_login=of.workload.registry_login if of else None)
+        spec,
+        workload=replace(spec.workload, registry_login=source.workload.registry_login if source else None),
     )
 
 
-def _like_other_copies(
+def _align_new_replicas(
     specs: Mapping[str, AllocationSpec], before: Ensemble, token: str
 ) -> dict[str, AllocationSpec]:
     """Return the new copies of services that stay as they are, with their revision: they get the same image."""
     staying = {spec.service: spec for spec in specs.values() if spec.revision != token}
-    found = {}
+    aligned = {}
     for name, spec in specs.items():
         if name not in before.allocations and spec.revision == token and (other := staying.get(spec.service)):
             workload = replace(spec.workload, image=other.workload.image, build=other.workload.build)
-            found[name] = replace(spec, workload=workload, revision=other.revision)
-    return found
+            aligned[name] = replace(spec, workload=workload, revision=other.revision)
+    return aligned
 
 
-def _in_order(node: NodeSpec, before: NodeSpec | None) -> NodeSpec:
+def _keep_previous_order(node: NodeSpec, before: NodeSpec | None) -> NodeSpec:
     """Return the node with the order of allocations and ports that it had, if it has the same ones."""
     if before is not None and sorted(node.allocations) == sorted(before.allocations):
         node = replace(node, allocations=before.allocations)
@@ -247,6 +272,6 @@ def _in_order(node: NodeSpec, before: NodeSpec | None) -> NodeSpec:
     return node
 
 
-def _token() -> str:
+def _generate_revision() -> str:
     """Return a new revision. The letter keeps YAML and SQLite's JSON from taking it for a number."""
     return f"r{secrets.token_hex(5)}"

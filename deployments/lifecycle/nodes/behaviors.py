@@ -5,8 +5,8 @@ from __future__ import annotations
 from pydantic import Field
 
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.nodes.services.drain import node_drain, node_work
-from deployments.lifecycle.nodes.services.removal import node_give_up
+from deployments.lifecycle.nodes.services.drain import count_node_work, start_node_drain
+from deployments.lifecycle.nodes.services.removal import remove_worker_node
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
 from node.actors.rules.phrases import ConditionalPhrase
@@ -73,7 +73,7 @@ def drain(call: Call, request: DrainRequest) -> DrainResponse:
         )
     stopping = 0
     if request.drain:
-        stopping = node_drain(
+        stopping = start_node_drain(
             call,
             reason=request.reason.strip(),
             stop=request.stop,
@@ -83,7 +83,7 @@ def drain(call: Call, request: DrainRequest) -> DrainResponse:
     else:
         clear_node_draining(call.node, actor=call.invoker.did)
     node = Node.objects.get(pk=call.node.pk)
-    allocations, deployments = node_work(node)
+    allocations, deployments = count_node_work(node)
     return DrainResponse(
         draining=node.draining_at is not None,
         drained=node.drained_at is not None,
@@ -120,4 +120,4 @@ class WorkerEndResponse(Message):
 )
 def workers_end(call: Call, request: WorkerEndRequest) -> WorkerEndResponse:
     """Remove a worker node that is away and will not come back."""
-    return WorkerEndResponse(node=call.node.name, allocations=node_give_up(call, force=request.force))
+    return WorkerEndResponse(node=call.node.name, allocations=remove_worker_node(call, force=request.force))

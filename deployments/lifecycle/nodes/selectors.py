@@ -11,7 +11,7 @@ from django.db.models.functions import Coalesce
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.version.selectors import wanted_in
+from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import Allocation, Deployment, Part
 from deployments.remote.rules.offline import describe_wait
 from deployments.rules import states
@@ -70,7 +70,7 @@ def find_offline_sleeper(deployment: Deployment) -> OfflineWork | None:
 
 
 def _may_wake_elsewhere(instance: Allocation) -> bool:
-    wanted = wanted_in(instance.version_id)[instance.name]
+    wanted = load_version_allocations(instance.version_id)[instance.name]
     is_given_up = instance.node.left_at is not None and not hasattr(instance.node, "onboarding")
     return wanted.fenced or wanted.restores or is_given_up
 

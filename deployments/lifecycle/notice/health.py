@@ -9,16 +9,16 @@ from django.core.cache import cache
 
 from deployments.models import STOPPING, Allocation
 from deployments.rules.states import AllocationStatus, HealthState
-from deployments.services.timeline import page_of
+from deployments.services.timeline import build_deployment_path
 from node.notice.rules.kinds import Kind
 from node.notice.services import mark_causes_resolved_except, notify_person
 
 PREFIX: Final = "unhealthy:"
-SEEN: Final = "unhealthy-since"
-STAYS: Final = timedelta(minutes=1)
+CACHE_KEY: Final = "unhealthy-since"
+UNHEALTHY_MIN_DURATION: Final = timedelta(minutes=1)
 
 
-def unhealthy_tell(now: datetime) -> None:
+def notify_of_unhealthy_services(now: datetime) -> None:
     """Tell of each allocation once, when all looks of a minute have found it unhealthy."""
     rows = Allocation.objects.filter(
         ~STOPPING,
@@ -28,19 +28,19 @@ def unhealthy_tell(now: datetime) -> None:
         deployment__site="",
         deployment__series="",
     )
-    ill = list(rows.select_related("deployment", "owner").only("name", "deployment__name", "owner"))
+    unhealthy = list(rows.select_related("deployment", "owner").only("name", "deployment__name", "owner"))
     # The report of another site does not say since when.
-    before = cache.get(SEEN, {})
-    since = {row.pk: before.get(row.pk, now.timestamp()) for row in ill}
+    before = cache.get(CACHE_KEY, {})
+    since = {row.pk: before.get(row.pk, now.timestamp()) for row in unhealthy}
     if since != before:
-        cache.set(SEEN, since, timeout=None)
-    for row in (row for row in ill if since[row.pk] <= (now - STAYS).timestamp()):
+        cache.set(CACHE_KEY, since, timeout=None)
+    for row in (row for row in unhealthy if since[row.pk] <= (now - UNHEALTHY_MIN_DURATION).timestamp()):
         notify_person(
             row.owner,
             Kind.FAILED,
             key=PREFIX + row.pk,
             title=f"{row.deployment.name} stays unhealthy",
             text=f"{row.name} runs, but fails its health check. Nothing restarts it.",
-            path=page_of(row.deployment_id),
+            path=build_deployment_path(row.deployment_id),
         )
     mark_causes_resolved_except(Kind.FAILED, keys=(PREFIX + key for key in since), prefix=PREFIX)

@@ -11,12 +11,12 @@ from datetime import datetime
 
 from capabilities.rules.product import DMS
 from deployments.lifecycle.nodes.selectors import OfflineWork, find_offline_work
-from deployments.lifecycle.notice.rules import NAMED_MOST
+from deployments.lifecycle.notice.rules import NAMES_SHOWN_MAX
 from deployments.models import Allocation
-from deployments.models.deployment import OF_ARRAY
-from deployments.remote.rules.leases import SILENT
+from deployments.models.deployment import ARRAY_SERIES_PREFIX
+from deployments.remote.rules.leases import LOST_TIMEOUT
 from deployments.rules import states
-from deployments.services.timeline import page_of
+from deployments.services.timeline import build_deployment_path
 from node.models import Node
 from node.notice.models import Notice
 from node.notice.rules.kinds import Kind
@@ -31,7 +31,7 @@ def notify_of_offline_machines(now: datetime) -> set[str]:
         deployment__status__in=states.LAUNCHED, deployment__site="", desired=states.Desired.RUN, leased=False
     )
     # An array runs such tasks again elsewhere.
-    instances = instances.exclude(deployment__series__startswith=OF_ARRAY).select_related(
+    instances = instances.exclude(deployment__series__startswith=ARRAY_SERIES_PREFIX).select_related(
         "deployment", "owner"
     )
     waiting = defaultdict[tuple[str, int], list[OfflineWork]](list)
@@ -39,7 +39,7 @@ def notify_of_offline_machines(now: datetime) -> set[str]:
         node = work.instance.node
         waiting[node.site if work.whole_site else str(node.pk), work.instance.owner_id].append(work)
     for (key, _), own_work in waiting.items():
-        if now - own_work[0].since > SILENT:  # a shorter absence may be a restart
+        if now - own_work[0].since > LOST_TIMEOUT:  # a shorter absence may be a restart
             _notify_owner(key, own_work, now)
     awaited = {key for key, _ in waiting}
     _notify_of_returns(awaited)
@@ -49,17 +49,17 @@ def notify_of_offline_machines(now: datetime) -> set[str]:
 def _notify_owner(key: str, own_work: Sequence[OfflineWork], now: datetime) -> None:
     first = own_work[0]
     names = list({work.instance.deployment_id: work.instance.deployment.name for work in own_work}.values())
-    listed = ", ".join(sorted(names)[:NAMED_MOST])
-    if len(names) > NAMED_MOST:
-        listed += f" and {len(names) - NAMED_MOST} more"
+    names_text = ", ".join(sorted(names)[:NAMES_SHOWN_MAX])
+    if len(names) > NAMES_SHOWN_MAX:
+        names_text += f" and {len(names) - NAMES_SHOWN_MAX} more"
     notify_person(
         first.instance.owner,
         Kind.SITE_LOST if first.whole_site else Kind.NODE_LOST,
         key=key,
         title=f"{first.instance.node.name} is offline",
-        text=f"It has been offline since {format_local_time(first.since, now)}. This work waits for it: {listed}. "
+        text=f"It has been offline since {format_local_time(first.since, now)}. This work waits for it: {names_text}. "
         f"To give up waiting, stop the work on its page or with {DMS} stop.",
-        path=page_of(first.instance.deployment_id) if len(names) == 1 else "/deployments/",
+        path=build_deployment_path(first.instance.deployment_id) if len(names) == 1 else "/deployments/",
     )
 
 

@@ -15,13 +15,15 @@ from deployments.spec.ensemble.model import AllocationSpec
 from deployments.spec.ensemble.problems import Problem
 from node.allowance.rules import DEFAULT_RIGHTS, EVERYBODY, AllowanceHint
 
-DROPPED: Final = ("AUDIT_WRITE", "MKNOD", "NET_RAW", "SYS_CHROOT")
+DROPPED_CAPABILITIES: Final = ("AUDIT_WRITE", "MKNOD", "NET_RAW", "SYS_CHROOT")
 # The path of the warnings. They have no line, because the placement causes them and not the text.
 PATH: Final = "rights"
-LACKS: Final = f"without {', '.join(DROPPED)} and with no-new-privileges, so chroot, sudo and ping may fail"
+RESTRICTIONS_TEXT: Final = (
+    f"without {', '.join(DROPPED_CAPABILITIES)} and with no-new-privileges, so chroot, sudo and ping may fail"
+)
 
 
-class Rights(StrEnum):
+class ContainerRights(StrEnum):
     """The set that an instance got when it was placed."""
 
     EARLIER = ""  # the tight set, which earlier releases gave to everybody
@@ -32,27 +34,27 @@ class Rights(StrEnum):
     @property
     def are_default(self) -> bool:
         """Whether this is Docker's default set."""
-        return self in (Rights.DEFAULT, Rights.ALLOWED)
+        return self in (ContainerRights.DEFAULT, ContainerRights.ALLOWED)
 
 
 MAY_BE_TIGHT: Final = Problem(
     PATH,
     0,
     0,
-    f"if another site runs them, containers get tight rights: they run {LACKS}",
+    f"if another site runs them, containers get tight rights: they run {RESTRICTIONS_TEXT}",
     f"its administrator lifts that with {AllowanceHint(EVERYBODY).format_command([DEFAULT_RIGHTS])}; "
     f"{DMS} plan shows where they would run",
 )
 
 
-def feels_rights(spec: AllocationSpec) -> bool:
+def is_affected_by_restrictions(spec: AllocationSpec) -> bool:
     """Say whether the two sets differ for an allocation."""
     return spec.executor == "docker" and not spec.workload.privileged
 
 
-def tight_warning(machine: str, way: AllowanceHint) -> Problem:
+def build_restriction_warning(machine: str, remedy: AllowanceHint) -> Problem:
     """Return the warning that containers have the tight set on a machine."""
-    said = f"containers have tight rights on {machine}: they run {LACKS}"
+    message = f"containers have tight rights on {machine}: they run {RESTRICTIONS_TEXT}"
     return Problem(
-        PATH, 0, 0, said, f"for Docker's default rights in the next version, {way.to(DEFAULT_RIGHTS)}"
+        PATH, 0, 0, message, f"for Docker's default rights in the next version, {remedy.to(DEFAULT_RIGHTS)}"
     )

@@ -9,7 +9,7 @@ from deployments.services.sleep import set_off_hours
 from deployments.spec.ensemble.model import Ensemble
 
 
-def hours_follow(deployment: Deployment, ensemble: Ensemble) -> None:
+def schedule_running_hours(deployment: Deployment, ensemble: Ensemble) -> None:
     """Store or delete the hours of a locked deployment, and make them due. A job follows its orchestrator instead."""
     if deployment.site or deployment.series or not ensemble.timing.hours:
         Schedule.objects.filter(service=deployment).delete()

@@ -13,79 +13,93 @@ from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation, Deployment, Update, Version
 from deployments.rules.events import EventKind
 from deployments.rules.states import ALLOCATION_TERMINAL, UPDATE_ENDED, Desired, Status, UpdateState
-from deployments.rules.versions import Wanted, only, outline
-from deployments.spec.ensemble.copies import in_order, services_of, with_copies
-from deployments.spec.ensemble.document import ensemble_of
+from deployments.rules.versions import DesiredAllocation, build_desired_allocations, extract_allocations
+from deployments.spec.ensemble.document import deserialize_ensemble
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble
+from deployments.spec.ensemble.replica_expansion import apply_replica_counts, group_by_service, sort_replicas
 
-KEPT = 128
+CACHE_SIZE = 128
 
 
-@lru_cache(maxsize=KEPT)
-def ensemble_in(version_id: UUID) -> Ensemble:
+@lru_cache(maxsize=CACHE_SIZE)
+def load_version_ensemble(version_id: UUID) -> Ensemble:
     """Return the ensemble of a version."""
-    return ensemble_of(Version.objects.values_list("ensemble", flat=True).get(pk=version_id))
+    return deserialize_ensemble(Version.objects.values_list("ensemble", flat=True).get(pk=version_id))
 
 
-def readable(version_id: UUID) -> Ensemble | None:
+def find_readable_ensemble(version_id: UUID) -> Ensemble | None:
     """Return the ensemble of a version, or None if it cannot be read. Such work must still be shown and stopped."""
     try:
-        return ensemble_in(version_id)
+        return load_version_ensemble(version_id)
     except ValueError:
         return None
 
 
-@lru_cache(maxsize=KEPT)
-def wanted_in(version_id: UUID) -> Mapping[str, Wanted]:
+@lru_cache(maxsize=CACHE_SIZE)
+def load_version_allocations(version_id: UUID) -> Mapping[str, DesiredAllocation]:
     """Return the allocations of a version, by name."""
-    return outline(ensemble_in(version_id))
+    return build_desired_allocations(load_version_ensemble(version_id))
 
 
-def ensemble_now(deployment: Deployment) -> Ensemble:
+def load_scaled_ensemble(deployment: Deployment) -> Ensemble:
     """Return the wanted version of a deployment with only the copies that its load asks for."""
-    ensemble = ensemble_in(deployment.version_id)
-    return with_copies(ensemble, deployment.copies) if ensemble.autoscaled else ensemble
+    ensemble = load_version_ensemble(deployment.version_id)
+    return apply_replica_counts(ensemble, deployment.copies) if ensemble.autoscaled else ensemble
 
 
-def wanted_now(deployment: Deployment, version_id: UUID | None = None) -> Mapping[str, Wanted]:
-    """Return the allocations of `ensemble_now`, or those that the deployment would have in another version."""
-    ensemble = ensemble_in(version_id := version_id or deployment.version_id)
-    return outline(with_copies(ensemble, deployment.copies)) if ensemble.autoscaled else wanted_in(version_id)
+def load_scaled_allocations(
+    deployment: Deployment, version_id: UUID | None = None
+) -> Mapping[str, DesiredAllocation]:
+    """Return the allocations of `load_scaled_ensemble`, or those that the deployment would have in another version."""
+    ensemble = load_version_ensemble(version_id := version_id or deployment.version_id)
+    return (
+        build_desired_allocations(apply_replica_counts(ensemble, deployment.copies))
+        if ensemble.autoscaled
+        else load_version_allocations(version_id)
+    )
 
 
-def sleep_after_s(deployment: Deployment) -> float:
+def load_sleep_timeout_s(deployment: Deployment) -> float:
     """Return the time without use after which a deployment sleeps, 0 for never. Runs of a series never do."""
-    ensemble = readable(deployment.version_id) if deployment.on_demand and not deployment.series else None
+    ensemble = (
+        find_readable_ensemble(deployment.version_id)
+        if deployment.on_demand and not deployment.series
+        else None
+    )
     return ensemble.sleep_after_s if ensemble else 0.0
 
 
-def copies_placed(deployment: Deployment) -> dict[str, int]:
+def count_placed_replicas(deployment: Deployment) -> dict[str, int]:
     """Return for each service the number of the last wanted copy that has an instance."""
     names = set(deployment.instances.exclude(desired=Desired.RETIRE).values_list("name", flat=True))
     return {
         service: max(
-            (number for number, spec in enumerate(in_order(copies), 1) if spec.name in names), default=0
+            (number for number, spec in enumerate(sort_replicas(replicas), 1) if spec.name in names),
+            default=0,
         )
-        for service, copies in services_of(ensemble_now(deployment)).items()
+        for service, replicas in group_by_service(load_scaled_ensemble(deployment)).items()
     }
 
 
-def ensembles_of(rows: Iterable[Allocation]) -> list[Ensemble]:
+def load_instance_ensembles(rows: Iterable[Allocation]) -> list[Ensemble]:
     """Return what these instances run: for each round, its version with only their allocations."""
     names: dict[tuple[UUID, int], list[str]] = {}
     for row in rows:
         names.setdefault((row.version_id, row.round), []).append(row.name)
-    return [only(ensemble_in(version_id), listed) for (version_id, _), listed in names.items()]
+    return [
+        extract_allocations(load_version_ensemble(version_id), round_names)
+        for (version_id, _), round_names in names.items()
+    ]
 
 
-def versions_in_use(deployments: QuerySet[Deployment]) -> QuerySet[Version]:
+def list_versions_in_use(deployments: QuerySet[Deployment]) -> QuerySet[Version]:
     """Return the versions that these deployments want, and those to which their updates may go back."""
     return Version.objects.filter(
         Q(pk__in=deployments.values("version")) | Q(pk__in=deployments.values("update__previous"))
     )
 
 
-def earlier_in_use(deployments: QuerySet[Deployment]) -> Iterator[tuple[str, AllocationSpec]]:
+def iter_outdated_specs(deployments: QuerySet[Deployment]) -> Iterator[tuple[str, AllocationSpec]]:
     """Yield what instances of other versions run or may start again, each with its deployment."""
     rows = Allocation.objects.filter(deployment__in=deployments).exclude(version=F("deployment__version"))
     rows = rows.exclude(desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL)
@@ -93,7 +107,7 @@ def earlier_in_use(deployments: QuerySet[Deployment]) -> Iterator[tuple[str, All
         yield deployment, AllocationSpec.load(spec, name=name)
 
 
-def versions_kept(deployments: QuerySet[Deployment]) -> QuerySet[Version]:
+def list_retained_versions(deployments: QuerySet[Deployment]) -> QuerySet[Version]:
     """Return the last versions of each of these deployments. Those that never were up do not count."""
     failed = Update.objects.filter(state__in=UPDATE_ENDED - {UpdateState.DONE})
     rows = Version.objects.filter(deployment__in=deployments).exclude(pk__in=failed.values("version"))
@@ -102,7 +116,7 @@ def versions_kept(deployments: QuerySet[Deployment]) -> QuerySet[Version]:
     return Version.objects.filter(pk__in=last.values("pk"))
 
 
-def has_run(deployment: Deployment) -> bool:
+def has_ever_run(deployment: Deployment) -> bool:
     """Say whether a deployment has ever been Running. `running_at` tells only of its last start."""
     if deployment.running_at is not None:
         return True

@@ -7,7 +7,7 @@ import uuid
 from django.db import models
 from django.utils import timezone
 
-from deployments.rules.states import TransferState, choices_of
+from deployments.rules.states import TransferState, build_enum_choices
 
 
 class Transfer(models.Model):
@@ -66,7 +66,10 @@ class Transfer(models.Model):
         max_length=255, blank=True, default="", db_default="", help_text="The ensemble node that it recovers."
     )
     state = models.CharField(
-        max_length=10, choices=choices_of(TransferState), default=TransferState.COPYING.value, db_index=True
+        max_length=10,
+        choices=build_enum_choices(TransferState),
+        default=TransferState.COPYING.value,
+        db_index=True,
     )
     total_bytes = models.BigIntegerField(default=0, help_text="The content of the source's files.")
     sent_bytes = models.BigIntegerField(default=0, help_text="The content that all passes have sent.")

@@ -7,14 +7,14 @@ from typing import Final
 
 from django.db.models import Case, CharField, Count, Q, QuerySet, Value, When
 
-from deployments.lifecycle.array.rules.words import progress
 from deployments.models import Array
+from deployments.operations.array.rules.progress import format_task_counts
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import ArrayState, Status
 from node.pages.rules.meters import MeterSegment
 
 # The state that a deployment would have in its place. Lists filter, count and sort both by it.
-SHOWN: Final = Case(
+ARRAY_DISPLAY_STATE: Final = Case(
     When(state=ArrayState.COMPLETED, then=Value(Status.COMPLETED.value)),
     When(state=ArrayState.FAILED, then=Value(Status.FAILED.value)),
     When(state=ArrayState.CANCELLED, then=Value(Outcome.CANCELLED.value)),
@@ -36,38 +36,49 @@ class ArrayLine:
     @property
     def counts(self) -> dict[str, int]:
         """The number of its tasks in each state that some have, in the order of the bar."""
-        it = self.array
-        every = {
-            "done": it.done,
-            "failed": it.failed,
-            "cancelled": it.cancelled,
-            "running": it.running,
-            "waiting": it.waiting,
+        array = self.array
+        by_state = {
+            "done": array.done,
+            "failed": array.failed,
+            "cancelled": array.cancelled,
+            "running": array.running,
+            "waiting": array.waiting,
         }
-        return {state: count for state, count in every.items() if count}
+        return {state: count for state, count in by_state.items() if count}
 
     @property
     def progress(self) -> str:
         """Its numbers in words."""
-        it = self.array
-        return progress(it.total, done=it.done, failed=it.failed, cancelled=it.cancelled, running=it.running)
+        array = self.array
+        return format_task_counts(
+            array.total,
+            done=array.done,
+            failed=array.failed,
+            cancelled=array.cancelled,
+            running=array.running,
+        )
 
     @property
     def segments(self) -> list[MeterSegment]:
         """The parts of its bar."""
-        found, start = [], 0.0
+        segments, start = [], 0.0
         for state, count in self.counts.items():
             width = 100 * count / self.array.total
-            found.append(MeterSegment(state, round(start, 2), round(width, 2)))
+            segments.append(MeterSegment(state, round(start, 2), round(width, 2)))
             start += width
-        return found
+        return segments
 
 
-def array_lines(rows: QuerySet[Array], most: int | None = None) -> list[ArrayLine]:
-    """Return the lines of the first `most` arrays, in one query."""
-    return [ArrayLine(row, row.shown) for row in rows.select_related("owner").annotate(shown=SHOWN)[:most]]
+def list_array_lines(rows: QuerySet[Array], limit: int | None = None) -> list[ArrayLine]:
+    """Return the lines of the first `limit` arrays, in one query."""
+    return [
+        ArrayLine(row, row.shown)
+        for row in rows.select_related("owner").annotate(shown=ARRAY_DISPLAY_STATE)[:limit]
+    ]
 
 
-def array_totals(rows: QuerySet[Array]) -> dict[str, int]:
+def count_arrays_by_state(rows: QuerySet[Array]) -> dict[str, int]:
     """Return the number of arrays in each state that people see."""
-    return dict(rows.order_by().annotate(shown=SHOWN).values_list("shown").annotate(Count("pk")))
+    return dict(
+        rows.order_by().annotate(shown=ARRAY_DISPLAY_STATE).values_list("shown").annotate(Count("pk"))
+    )

@@ -18,27 +18,38 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
 from deployments.access.logs.query import LogQuery
-from deployments.access.sharing.checks import CheckedStream, capability_refused
-from deployments.lifecycle.allocation.logs import DOWNLOADS, LOGS, Followed
-from deployments.lifecycle.array.selectors import array_get
+from deployments.access.sharing.checks import CheckedStream, find_capability_refusal
+from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.lifecycle.allocation.logs import DOWNLOADS, LOGS, ThreadedChunkStream
+from deployments.lifecycle.array_selectors import get_array
 from deployments.models import Allocation, Array
-from deployments.outside import OUTSIDE
 from deployments.rules.states import TaskState
-from deployments.spec.ensemble.document import ensemble_of
-from deployments.spec.formats.archives import BUFFER_BYTES, END, Sieve, filled, gathered, stored
-from deployments.storage.files.services import results_source
+from deployments.spec.ensemble.document import deserialize_ensemble
+from deployments.spec.formats.archives import (
+    BUFFER_BYTES,
+    END,
+    ArchiveFilter,
+    coalesce_chunks,
+    open_archive_file,
+    round_up_to_blocks,
+)
+from deployments.storage.files.services import get_results_source
 
 ENDED: Final = (TaskState.DONE, TaskState.FAILED)
 BATCH: Final = 200
 
 
-def archive_answer(array: Array, identity: Identity) -> HttpResponseBase:
+def build_array_archive_response(array: Array, identity: Identity) -> HttpResponseBase:
     """Return the archive of the tasks that are done or have failed. Raise Refusal."""
-    check = partial(_refused, key=array.pk)
+    check = partial(_find_access_refusal, key=array.pk)
     if refusal := check(identity):
         raise refusal
-    left = threading.Event()
-    chunks = Followed(gathered(_entries(array, left.is_set)), left, DOWNLOADS.acquire((identity.pk,)))
+    disconnected = threading.Event()
+    chunks = ThreadedChunkStream(
+        coalesce_chunks(_iter_archive_entries(array, disconnected.is_set)),
+        disconnected,
+        DOWNLOADS.acquire((identity.pk,)),
+    )
     response = CheckedStream(chunks, check=check, content_type="application/x-tar")
     name = f"{slugify(array.name) or 'array'}.tar"
     response.headers["Content-Disposition"] = content_disposition_header(True, name) or ""
@@ -46,21 +57,21 @@ def archive_answer(array: Array, identity: Identity) -> HttpResponseBase:
     return response
 
 
-def _refused(identity: Identity, key: str) -> Refusal | None:
+def _find_access_refusal(identity: Identity, key: str) -> Refusal | None:
     """Return why the identity may not read the logs and the files of the tasks, or None."""
     for path in (LOGS, EXEC):
         try:
-            array_get(identity, key, to=path)
+            get_array(identity, key, to=path)
         except Refusal as refusal:
             return refusal
-        if lacking := capability_refused(identity, path):
-            return lacking
+        if capability_refusal := find_capability_refusal(identity, path):
+            return capability_refusal
     return None
 
 
-def _entries(array: Array, stopped: Callable[[], bool]) -> Iterator[bytes]:
+def _iter_archive_entries(array: Array, stopped: Callable[[], bool]) -> Iterator[bytes]:
     ended = array.tasks.filter(state__in=ENDED).exclude(deployment=None).order_by("index")
-    several = len(ensemble_of(array.ensemble).allocations) > 1
+    several = len(deserialize_ensemble(array.ensemble).allocations) > 1
     tries = list(ended.values_list("index", "deployment"))
     for start in range(0, len(tries), BATCH):
         indices = {key: index for index, key in tries[start : start + BATCH]}
@@ -70,29 +81,36 @@ def _entries(array: Array, stopped: Callable[[], bool]) -> Iterator[bytes]:
         ):
             folder = f"{indices[row.deployment_id]}{f'/{row.name}' if several else ''}"
             for stream in ("stdout", "stderr"):
-                yield from _log(row, stream, f"{folder}/{stream}.log", stopped)
-            yield from _results(row, f"{folder}/results".encode())
+                yield from _iter_log_entry(row, stream, f"{folder}/{stream}.log", stopped)
+            yield from _iter_result_entries(row, f"{folder}/results".encode())
     yield END
 
 
-def _log(allocation: Allocation, stream: str, name: str, stopped: Callable[[], bool]) -> Iterator[bytes]:
+def _iter_log_entry(
+    allocation: Allocation, stream: str, name: str, stopped: Callable[[], bool]
+) -> Iterator[bytes]:
     """Yield the entry of a log. Its header needs the size first, so a long log waits on the disk."""
-    assert OUTSIDE.logs is not None
-    with tempfile.SpooledTemporaryFile(BUFFER_BYTES, dir=str(settings.DMS_HOME.path("work"))) as held:
+    assert WORKER_INTERFACES.logs is not None
+    with tempfile.SpooledTemporaryFile(BUFFER_BYTES, dir=str(settings.DMS_HOME.path("work"))) as spool:
         try:
-            for chunk in OUTSIDE.logs.read(allocation.pk, LogQuery(stream=stream), stopped=stopped):
-                held.write(chunk)
+            for chunk in WORKER_INTERFACES.logs.read(allocation.pk, LogQuery(stream=stream), stopped=stopped):
+                spool.write(chunk)
         except Refusal as refusal:
-            held.write(f"dms: {refusal.detail}\n".encode())
+            spool.write(f"dms: {refusal.detail}\n".encode())
         entry = tarfile.TarInfo(name)
-        entry.size, entry.mtime = held.tell(), int((allocation.ended_at or allocation.created_at).timestamp())
+        entry.size, entry.mtime = (
+            spool.tell(),
+            int((allocation.ended_at or allocation.created_at).timestamp()),
+        )
         yield entry.tobuf(tarfile.PAX_FORMAT)
-        held.seek(0)
-        yield from iter(partial(held.read, BUFFER_BYTES), b"")
-        yield bytes(filled(entry.size) - entry.size)
+        spool.seek(0)
+        yield from iter(partial(spool.read, BUFFER_BYTES), b"")
+        yield bytes(round_up_to_blocks(entry.size) - entry.size)
 
 
-def _results(allocation: Allocation, folder: bytes) -> Iterator[bytes]:
-    if allocation.declared.results and (path := results_source().path(allocation)):
-        with stored(path) as archive:
-            yield from Sieve(lambda name: folder + b"/" + name.removeprefix(b"./")).entries(archive)
+def _iter_result_entries(allocation: Allocation, folder: bytes) -> Iterator[bytes]:
+    if allocation.parsed_spec.results and (path := get_results_source().path(allocation)):
+        with open_archive_file(path) as archive:
+            yield from ArchiveFilter(lambda name: folder + b"/" + name.removeprefix(b"./")).filter_entries(
+                archive
+            )

@@ -12,8 +12,8 @@ from django.core.paginator import Page
 from django.db.models import Q
 
 from capabilities.paging import KeyPaginator
-from deployments.lifecycle.array.rules.grid import Grid
 from deployments.models import Allocation, ArrayTask
+from deployments.operations.array.rules.grid import ParameterGrid
 from deployments.pages.arrays.lines import ArrayLine
 from deployments.rules.states import TaskState
 from node.pages.storage_lists import PAGE_ROWS, SEARCH_MAX
@@ -46,17 +46,19 @@ class TaskRow:
     @property
     def machines(self) -> list[tuple[str, str]]:
         """Each of its machines with its site, once."""
-        return list(dict.fromkeys((one.machine, one.site) for one in self.places))
+        return list(dict.fromkeys((allocation.machine, allocation.site) for allocation in self.places))
 
     @property
     def started_at(self) -> datetime | None:
         """When its last try began to run."""
-        return min((one.started_at for one in self.places if one.started_at), default=None)
+        return min(
+            (allocation.started_at for allocation in self.places if allocation.started_at), default=None
+        )
 
     @property
     def ended_at(self) -> datetime | None:
         """When its last try has ended; None while a part of it runs."""
-        ends = [one.ended_at for one in self.places if one.ended_at]
+        ends = [allocation.ended_at for allocation in self.places if allocation.ended_at]
         return max(ends) if ends and len(ends) == len(self.places) else None
 
 
@@ -70,11 +72,11 @@ class TaskPage:
     search: str
 
 
-def task_page(line: ArrayLine, asked: Mapping[str, str]) -> TaskPage:
-    """Return the page that the parameters in `asked` describe: state, q (an index, or a part of a line), page."""
-    state = asked.get("state", "") if asked.get("state") in set(TaskState) - {TaskState.QUEUED} else ""
+def load_task_page(line: ArrayLine, query: Mapping[str, str]) -> TaskPage:
+    """Return the page that the parameters in `query` describe: state, q (an index, or a part of a line), page."""
+    state = query.get("state", "") if query.get("state") in set(TaskState) - {TaskState.QUEUED} else ""
     # PostgreSQL refuses a text with a null character.
-    search = asked.get("q", "").replace("\x00", "").strip()[:SEARCH_MAX]
+    search = query.get("q", "").replace("\x00", "").strip()[:SEARCH_MAX]
     rows = line.array.tasks.order_by("index")
     if state:
         rows = rows.filter(state__in=WAITING if state == TaskState.WAITING else [state])
@@ -84,17 +86,17 @@ def task_page(line: ArrayLine, asked: Mapping[str, str]) -> TaskPage:
     pages = KeyPaginator(rows, PAGE_ROWS)
     if not search:
         pages.count = line.counts.get(state, 0) if state else line.array.total
-    page = pages.get_page(asked.get("page", "1"))
-    places = _places([task.deployment_id for task in page if task.deployment_id])
-    grid = Grid(line.array.grid)
-    shown = [TaskRow(task, places[task.deployment_id], grid.values(task.index)) for task in page]
-    return TaskPage(shown, page, state, search)
+    page = pages.get_page(query.get("page", "1"))
+    places = _load_task_allocations([task.deployment_id for task in page if task.deployment_id])
+    grid = ParameterGrid(line.array.grid)
+    task_rows = [TaskRow(task, places[task.deployment_id], grid.get_combination(task.index)) for task in page]
+    return TaskPage(task_rows, page, state, search)
 
 
-def _places(deployments: list[str]) -> defaultdict[str | None, list[TaskAllocation]]:
-    found, names = defaultdict[str | None, list[TaskAllocation]](list), SiteNames()
+def _load_task_allocations(deployments: list[str]) -> defaultdict[str | None, list[TaskAllocation]]:
+    by_deployment, names = defaultdict[str | None, list[TaskAllocation]](list), SiteNames()
     rows = Allocation.objects.filter(deployment__in=deployments, current=True).order_by()
     columns = ("deployment", "node__name", "node__site", "started_at", "ended_at")
     for deployment, machine, site, started_at, ended_at in rows.values_list(*columns):
-        found[deployment].append(TaskAllocation(machine, names.name(site), started_at, ended_at))
-    return found
+        by_deployment[deployment].append(TaskAllocation(machine, names.name(site), started_at, ended_at))
+    return by_deployment

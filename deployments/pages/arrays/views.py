@@ -17,13 +17,13 @@ from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
 from deployments.lifecycle.allocation.logs import LOGS
-from deployments.lifecycle.array.selectors import arrays_visible_to, lacks_on
-from deployments.lifecycle.array.services import array_watched
+from deployments.lifecycle.array_selectors import arrays_visible_to, describe_array_access_denial
 from deployments.models import Array
-from deployments.pages.arrays.lines import array_lines
-from deployments.pages.arrays.results import archive_answer
-from deployments.pages.arrays.tasks import task_page
-from deployments.spec.ensemble.document import ensemble_of
+from deployments.operations.array.services import mark_array_watched
+from deployments.pages.arrays.lines import list_array_lines
+from deployments.pages.arrays.results import build_array_archive_response
+from deployments.pages.arrays.tasks import load_task_page
+from deployments.spec.ensemble.document import deserialize_ensemble
 from node.actors.invocation import can_invoke
 from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
@@ -51,26 +51,30 @@ def array_page(request: HttpRequest, array: str) -> HttpResponse:
     """Show the progress of an array, and a page of its tasks."""
     require_page_capabilities(request, INFO)
     identity = get_caller_identity(request)
-    lines = array_lines(arrays_visible_to(identity).filter(pk=array).defer(None).select_related("team"))
+    lines = list_array_lines(arrays_visible_to(identity).filter(pk=array).defer(None).select_related("team"))
     if not lines:
         raise Http404("no such array")
-    line, it = lines[0], lines[0].array
+    line, array_row = lines[0], lines[0].array
     if request.headers.get("X-Live") != "hidden":  # a tab in the background fetches its changes, too
-        array_watched(it, identity, timezone.now())
+        mark_array_watched(array_row, identity, timezone.now())
     context = {
-        "it": it,
+        "it": array_row,
         "line": line,
-        "tasks": task_page(line, request.GET.dict()),
+        "tasks": load_task_page(line, request.GET.dict()),
         "may": {
-            key: can_invoke(identity, one) and not lacks_on(identity, it, one) for key, one in PATHS.items()
+            key: can_invoke(identity, behavior_path)
+            and not describe_array_access_denial(identity, array_row, behavior_path)
+            for key, behavior_path in PATHS.items()
         },
-        "has_results": any(spec.results for spec in ensemble_of(it.ensemble).allocations.values()),
-        "again": it.failed + it.cancelled if it.ended or not it.stopping else 0,
+        "has_results": any(
+            spec.results for spec in deserialize_ensemble(array_row.ensemble).allocations.values()
+        ),
+        "again": array_row.failed + array_row.cancelled if array_row.ended or not array_row.stopping else 0,
     }
     return render(request, "deployments/array/page.html", context)
 
 
-def _array(request: HttpRequest, key: str) -> Array:
+def _get_array_or_404(request: HttpRequest, key: str) -> Array:
     return get_object_or_404(arrays_visible_to(get_caller_identity(request)), pk=key)
 
 
@@ -80,7 +84,7 @@ def array_results(request: HttpRequest, array: str) -> HttpResponseBase:
     """Download the logs and results of the tasks."""
     require_page_capabilities(request, LOGS, EXEC)
     with flash_refusals(request):
-        return archive_answer(_array(request, array), get_caller_identity(request))
+        return build_array_archive_response(_get_array_or_404(request, array), get_caller_identity(request))
     return redirect("array", array)
 
 
@@ -88,10 +92,10 @@ def array_results(request: HttpRequest, array: str) -> HttpResponseBase:
 @login_required
 def array_cancel(request: HttpRequest, array: str) -> HttpResponse:
     """Cancel the tasks that wait, and stop those that run."""
-    it = _array(request, array)
+    array_row = _get_array_or_404(request, array)
     with flash_refusals(request):
-        invoke_as_user(request, CANCEL, {"ID": it.pk})
-        messages.info(request, f"{it.name} is stopping.")
+        invoke_as_user(request, CANCEL, {"ID": array_row.pk})
+        messages.info(request, f"{array_row.name} is stopping.")
     return redirect("array", array)
 
 
@@ -99,17 +103,19 @@ def array_cancel(request: HttpRequest, array: str) -> HttpResponse:
 @login_required
 def array_retry(request: HttpRequest, array: str) -> HttpResponse:
     """Run the failed and cancelled tasks again, or ask first because of their price."""
-    it = _array(request, array)
+    array_row = _get_array_or_404(request, array)
     try:
-        again = invoke_as_user(request, RETRY, {"ID": it.pk, "Agreed": bool(request.POST.get("agreed"))})[
-            "Again"
-        ]
+        retried_count = invoke_as_user(
+            request, RETRY, {"ID": array_row.pk, "Agreed": bool(request.POST.get("agreed"))}
+        )["Again"]
     except Refusal as refusal:
-        if refusal.code == ABOVE_LIMIT and it.owner_id == get_caller_identity(request).pk:
-            return render(request, "deployments/array/price.html", {"it": it, "question": refusal.detail})
+        if refusal.code == ABOVE_LIMIT and array_row.owner_id == get_caller_identity(request).pk:
+            return render(
+                request, "deployments/array/price.html", {"it": array_row, "question": refusal.detail}
+            )
         messages.error(request, refusal.detail_with_hint)
     else:
-        messages.info(request, f"{it.name} runs {format_count(again, 'task')} again.")
+        messages.info(request, f"{array_row.name} runs {format_count(retried_count, 'task')} again.")
     return redirect("array", array)
 
 
@@ -117,10 +123,10 @@ def array_retry(request: HttpRequest, array: str) -> HttpResponse:
 @login_required
 def array_delete(request: HttpRequest, array: str) -> HttpResponse:
     """Delete an ended array."""
-    it = _array(request, array)
+    array_row = _get_array_or_404(request, array)
     with flash_refusals(request):
-        invoke_as_user(request, DELETE, {"ID": it.pk})
-        messages.info(request, f"{it.name} is deleted.")
+        invoke_as_user(request, DELETE, {"ID": array_row.pk})
+        messages.info(request, f"{array_row.name} is deleted.")
         return redirect("deployments")
     return redirect("array", array)
 

@@ -5,17 +5,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from deployments.lifecycle.change.selectors import Entry, entries_of, listed
-from deployments.lifecycle.version.selectors import wanted_in, wanted_now
+from deployments.lifecycle.version.selectors import load_scaled_allocations, load_version_allocations
 from deployments.models import Allocation, Deployment, Update
-from deployments.rules.states import GOING_BACK, Desired, UpdateState
+from deployments.operations.change.selectors import Entry, build_history_entries, defer_version_documents
+from deployments.rules.states import ROLLBACK_STATES, Desired, UpdateState
 
 STEPS_SHOWN = 30
 FAILED = (UpdateState.UNDOING, UpdateState.UNDONE, UpdateState.HALTED)
 
 
 @dataclass(frozen=True, slots=True)
-class Turn:
+class ReplacementProgress:
     """How far the replacement of one allocation is: the name of a state, and more words."""
 
     name: str
@@ -24,12 +24,12 @@ class Turn:
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
+class UpdateProgress:
     """A version with its update. One that is under way has `turns`."""
 
     entry: Entry
     under_way: bool
-    turns: list[Turn]
+    turns: list[ReplacementProgress]
     total: int = 0
     done: int = 0
 
@@ -41,7 +41,7 @@ class Progress:
     @property
     def back(self) -> bool:
         """Whether it goes back now."""
-        return self.state in GOING_BACK
+        return self.state in ROLLBACK_STATES
 
     @property
     def paused(self) -> bool:
@@ -55,7 +55,7 @@ class Progress:
 
 
 @dataclass(frozen=True, slots=True)
-class Moving:
+class MoveProgress:
     """A move that is under way or has failed. `instance` is the one that did not get ready."""
 
     under_way: bool
@@ -68,61 +68,75 @@ class Moving:
     total_bytes: int
 
 
-def moving_of(deployment: Deployment, move: Update) -> Moving | None:
+def find_move_progress(deployment: Deployment, move: Update) -> MoveProgress | None:
     """Return how far a move is; None if it is over and has not failed."""
     under_way, failed = deployment.update_id == move.pk, move.state in FAILED
     if not (under_way or failed):
         return None
     transfers = list(move.transfers.all())
-    return Moving(
+    return MoveProgress(
         under_way=under_way,
-        back=move.state in GOING_BACK,
+        back=move.state in ROLLBACK_STATES,
         failed=failed,
         reason=move.reason or deployment.reason,
         reasons=move.reasons,
         instance=move.failed.instance_id if move.failed else "",
-        sent_bytes=sum(one.sent_bytes for one in transfers),
-        total_bytes=sum(one.total_bytes for one in transfers),
+        sent_bytes=sum(transfer.sent_bytes for transfer in transfers),
+        total_bytes=sum(transfer.total_bytes for transfer in transfers),
     )
 
 
-def progress_of(deployment: Deployment, update: Update, rows: list[Allocation]) -> Progress | None:
+def find_update_progress(
+    deployment: Deployment, update: Update, rows: list[Allocation]
+) -> UpdateProgress | None:
     """Return how far an update is; None if it is over and has not failed. `rows` are the instances."""
     under_way = deployment.update_id == update.pk
     if not (under_way or (update.state in FAILED and deployment.version_id == update.previous_id)):
         return None
-    [entry] = entries_of(listed(deployment.versions.filter(pk=update.version_id)))
+    [entry] = build_history_entries(defer_version_documents(deployment.versions.filter(pk=update.version_id)))
     if not under_way:
-        return Progress(entry, False, [])
-    wanted = wanted_now(deployment)
-    other = wanted_now(
+        return UpdateProgress(entry, False, [])
+    wanted = load_scaled_allocations(deployment)
+    other = load_scaled_allocations(
         deployment, update.version_id if deployment.version_id == update.previous_id else update.previous_id
     )
     live = [row for row in rows if row.desired != Desired.RETIRE and (row.current or not row.spare)]
-    turns = []
+    replacements = []
     for name in {**wanted, **other}:
         own = [row for row in live if row.name == name]
         if name not in wanted:
-            turns.append(
-                Turn(name, "waiting", "it ends once the others are up")
+            replacements.append(
+                ReplacementProgress(name, "waiting", "it ends once the others are up")
                 if own
-                else Turn(name, "done", "removed")
+                else ReplacementProgress(name, "done", "removed")
             )
         elif name not in other or other[name].hash != wanted[name].hash:
-            new = (row for row in own if wanted_in(row.version_id)[name].hash == wanted[name].hash)
-            turns.append(_turn(name, max(new, key=lambda row: (row.current, row.round), default=None)))
-    turns.sort(key=lambda one: one.state == "done")
-    return Progress(entry, True, turns[:STEPS_SHOWN], len(turns), sum(one.state == "done" for one in turns))
+            new = (
+                row for row in own if load_version_allocations(row.version_id)[name].hash == wanted[name].hash
+            )
+            replacements.append(
+                _build_replacement_progress(
+                    name, max(new, key=lambda row: (row.current, row.round), default=None)
+                )
+            )
+    replacements.sort(key=lambda replacement: replacement.state == "done")
+    return UpdateProgress(
+        entry,
+        True,
+        replacements[:STEPS_SHOWN],
+        len(replacements),
+        sum(replacement.state == "done" for replacement in replacements),
+    )
 
 
-def _turn(name: str, row: Allocation | None) -> Turn:
+def _build_replacement_progress(name: str, row: Allocation | None) -> ReplacementProgress:
     if row is None:
-        return Turn(name, "waiting", "for its turn")
+        return ReplacementProgress(name, "waiting", "for its turn")
     if row.status == Allocation.Status.FAILED:
-        return Turn(name, "failed", row.why)
+        return ReplacementProgress(name, "failed", row.why)
     if row.current and (row.up_at or row.status == Allocation.Status.COMPLETED):
-        return Turn(name, "done")
+        return ReplacementProgress(name, "done")
     if row.desired in (Desired.HOLD, Desired.STANDBY):
-        return Turn(name, "waiting" if row.prepared_at else "starting", row.awaits)
+        return ReplacementProgress(name, "waiting" if row.prepared_at else "starting", row.awaits)
     beside = "" if row.current else "beside the one that serves"
-    return Turn(name, "starting", row.restart_why or row.progress or beside)
+    return ReplacementProgress(name, "starting", row.restart_why or row.progress or beside)

@@ -6,18 +6,18 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from deployments.lifecycle.change.rules.difference import Difference, Fate, Item
-from deployments.lifecycle.change.selectors import Entry, entries_of, listed
 from deployments.models import Deployment
-from deployments.pages.rules.texts import merged
-from deployments.spec.ensemble.parse import parse
+from deployments.operations.change.rules.difference import Difference, Fate, Item
+from deployments.operations.change.selectors import Entry, build_history_entries, defer_version_documents
+from deployments.pages.rules.text_diff import merge_three_way
+from deployments.spec.ensemble.parse import parse_ensemble
 
 _NUMBER = re.compile(r"-[0-9]+$")
 _ORDER = (Fate.CHANGES, Fate.COMES, Fate.GOES, Fate.STAYS)
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class DifferenceLine:
     """The copies of a service to which the same happens."""
 
     names: list[str]
@@ -25,7 +25,7 @@ class Line:
 
 
 @dataclass(frozen=True, slots=True)
-class Draft:
+class VersionDraft:
     """A text, and the number of the version from which somebody began it.
 
     `overtaken` is the version that has become the wanted one since. With `combined`, the text has its changes, too.
@@ -38,28 +38,30 @@ class Draft:
     combined: bool = False
 
 
-def lines_of(difference: Difference) -> list[Line]:
+def group_difference_lines(difference: Difference) -> list[DifferenceLine]:
     """Return the lines of a difference's table, with those that stay as they are at its end."""
-    found: dict[Item, Line] = {}
-    for item in sorted(difference.allocations, key=lambda one: (_ORDER.index(one.fate), not one.members)):
+    lines: dict[Item, DifferenceLine] = {}
+    for item in sorted(
+        difference.allocations, key=lambda change: (_ORDER.index(change.fate), not change.members)
+    ):
         alike = replace(item, name=_NUMBER.sub("", item.name))
-        found.setdefault(alike, Line([], item)).names.append(item.name)
-    return list(found.values())
+        lines.setdefault(alike, DifferenceLine([], item)).names.append(item.name)
+    return list(lines.values())
 
 
-def gaps_in(lines: Iterable[Line]) -> list[str]:
+def list_allocations_with_gap(lines: Iterable[DifferenceLine]) -> list[str]:
     """Return the allocations that end before their successors start."""
     return [name for line in lines if line.item.gap for name in line.names]
 
 
-def rebased(deployment: Deployment, draft: Draft) -> Draft:
+def rebase_draft(deployment: Deployment, draft: VersionDraft) -> VersionDraft:
     """Return the draft as one of the wanted version. It takes in the changes of that, if they are at other lines."""
     wanted = deployment.version
     if draft.base == wanted.number:
         return draft
-    [entry] = entries_of(listed(deployment.versions.filter(pk=wanted.pk)))
+    [entry] = build_history_entries(defer_version_documents(deployment.versions.filter(pk=wanted.pk)))
     # A higher base has failed. Its changes are what the draft is about, so they must not be merged away.
     base = deployment.versions.filter(number=draft.base, number__lt=wanted.number).first()
-    text = merged(base.source, draft.text, wanted.source) if base else None
-    combined = text is not None and parse(text).ensemble is not None
-    return Draft(text if text and combined else draft.text, wanted.number, entry, draft.base, combined)
+    text = merge_three_way(base.source, draft.text, wanted.source) if base else None
+    combined = text is not None and parse_ensemble(text).ensemble is not None
+    return VersionDraft(text if text and combined else draft.text, wanted.number, entry, draft.base, combined)

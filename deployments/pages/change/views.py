@@ -12,20 +12,30 @@ from django.views.decorators.http import require_http_methods, require_POST, req
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.change import selectors
-from deployments.lifecycle.change.messages import NUMBER_MAX, ChangePlanResponse
-from deployments.lifecycle.change.selectors import UPDATE
-from deployments.lifecycle.version.selectors import ensemble_in
-from deployments.lifecycle.version.services import next_number
+from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.lifecycle.version.services import compute_next_version_number
 from deployments.models import Deployment, Version
-from deployments.pages.allowances import give_posted, lacking_in_text
-from deployments.pages.change.forms import ServiceForm, forms_for, forms_sent, written_into
-from deployments.pages.change.review import Draft, gaps_in, lines_of, rebased
-from deployments.pages.editor import converted, problems_of
-from deployments.pages.rules.texts import text_difference
-from deployments.pages.tabs.head import Head
-from deployments.placement.consent.views import accept_posted
-from deployments.selectors import lacks_on, visible_to
+from deployments.operations.change import selectors
+from deployments.operations.change.messages import NUMBER_MAX, ChangePlanResponse
+from deployments.operations.change.selectors import UPDATE
+from deployments.pages.allowances import grant_posted_allowances, list_grantable_from_source
+from deployments.pages.change.forms import (
+    ServiceForm,
+    apply_service_forms,
+    bind_service_forms,
+    build_service_forms,
+)
+from deployments.pages.change.review import (
+    VersionDraft,
+    group_difference_lines,
+    list_allocations_with_gap,
+    rebase_draft,
+)
+from deployments.pages.editor import convert_to_ensemble_text, list_editor_problems
+from deployments.pages.rules.text_diff import compute_text_difference
+from deployments.pages.tabs.header import DeploymentHeader
+from deployments.placement.consent.views import accept_posted_sites
+from deployments.selectors import describe_access_denial, visible_to
 from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import (
     flash_refusals,
@@ -42,13 +52,13 @@ VERSIONS_SHOWN = 25
 RECENT_SHOWN = 5
 
 
-def allowed(request: HttpRequest, pk: str, path: str) -> Deployment:
+def get_permitted_deployment(request: HttpRequest, pk: str, path: str) -> Deployment:
     """Return a deployment of this site on which the person may invoke the behavior `path`."""
     require_page_capabilities(request, path)
     identity = get_caller_identity(request)
     deployment = get_object_or_404(visible_to(identity).filter(site=""), pk=pk)
-    if why := lacks_on(identity, deployment, path):
-        raise PermissionDenied(f"You may not do this with {deployment.name}: {why}.")
+    if reason := describe_access_denial(identity, deployment, path):
+        raise PermissionDenied(f"You may not do this with {deployment.name}: {reason}.")
     return deployment
 
 
@@ -56,53 +66,55 @@ def allowed(request: HttpRequest, pk: str, path: str) -> Deployment:
 @login_required
 def deployment_change(request: HttpRequest, pk: str) -> HttpResponse:
     """Show form and text of the next version. A POST reviews it, applies it, or comes back to it."""
-    deployment = allowed(request, pk, UPDATE)
+    deployment = get_permitted_deployment(request, pk, UPDATE)
     if request.method != "POST":
-        version = _version(deployment, request.GET.get("from")) or deployment.version
-        return _editor(request, deployment, Draft(version.source, deployment.version.number))
+        version = _find_requested_version(deployment, request.GET.get("from")) or deployment.version
+        return _render_editor(request, deployment, VersionDraft(version.source, deployment.version.number))
     text = request.POST.get("source", "").replace("\r\n", "\n")
-    draft = Draft(text, _number(request.POST.get("base")) or deployment.version.number)
+    draft = VersionDraft(text, _parse_version_number(request.POST.get("base")) or deployment.version.number)
     if "edit" in request.POST:
-        return _editor(request, deployment, draft)
-    sent = forms_sent(request.POST)
+        return _render_editor(request, deployment, draft)
+    bound_forms = bind_service_forms(request.POST)
     try:
-        give_posted(request, deployment.owner)
-        accept_posted(request)
-        edited = written_into(converted(text, deployment.name), sent)
+        grant_posted_allowances(request, deployment.owner)
+        accept_posted_sites(request)
+        edited = apply_service_forms(convert_to_ensemble_text(text, deployment.name), bound_forms)
         if edited is None:
-            return _editor(request, deployment, draft, forms=sent)
-        draft = Draft(edited, draft.base)
+            return _render_editor(request, deployment, draft, forms=bound_forms)
+        draft = VersionDraft(edited, draft.base)
         refusal = None
         if "apply" in request.POST:
             refusal = _apply(request, deployment, UPDATE, {"EnsembleID": pk, "Ensemble": draft.text})
             if refusal is None:
                 return redirect("deployment", pk=pk)
             deployment.refresh_from_db()
-        draft = rebased(deployment, draft)
-        return _review(request, deployment, draft, {"Ensemble": draft.text}, refusal)
-    except Refusal as fault:
+        draft = rebase_draft(deployment, draft)
+        return _render_review(request, deployment, draft, {"Ensemble": draft.text}, refusal)
+    except Refusal as error:
         # The editor begins from the same base, so that the next review names what has overtaken it.
-        return _editor(request, deployment, Draft(draft.text, draft.since or draft.base), refusal=fault)
+        return _render_editor(
+            request, deployment, VersionDraft(draft.text, draft.since or draft.base), refusal=error
+        )
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
 @login_required
 def deployment_rollback(request: HttpRequest, pk: str, number: int) -> HttpResponse:
     """Review the way back to a version. A POST goes back."""
-    deployment = allowed(request, pk, ROLLBACK)
-    version = _version(deployment, str(number)) or deployment.version
+    deployment = get_permitted_deployment(request, pk, ROLLBACK)
+    version = _find_requested_version(deployment, str(number)) or deployment.version
     refusal = None
     if "accept" in request.POST:
         with flash_refusals(request):
-            accept_posted(request)
+            accept_posted_sites(request)
     elif request.method == "POST":
         refusal = _apply(request, deployment, ROLLBACK, {"ID": pk, "To": version.number})
         if refusal is None:
             return redirect("deployment", pk=pk)
         deployment.refresh_from_db()
     with flash_refusals(request):
-        draft = Draft(version.source, deployment.version.number)
-        return _review(request, deployment, draft, {"To": version.number}, refusal)
+        draft = VersionDraft(version.source, deployment.version.number)
+        return _render_review(request, deployment, draft, {"To": version.number}, refusal)
     return redirect("deployment-versions", pk=pk)
 
 
@@ -111,11 +123,11 @@ def deployment_rollback(request: HttpRequest, pk: str, number: int) -> HttpRespo
 def deployment_update(request: HttpRequest, pk: str) -> HttpResponse:
     """Promote or cancel the update that the page has shown."""
     deployment = get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
-    act, shown = request.POST.get("act", ""), _number(request.POST.get("version"))
+    act, shown = request.POST.get("act", ""), _parse_version_number(request.POST.get("version"))
     with flash_refusals(request):
         if act not in UPDATE_ACTS:
             raise Refusal("invalid_request", f"there is no action {act[:20]!r}", hint="promote or cancel")
-        course = selectors.course_of(deployment)
+        course = selectors.find_active_update(deployment)
         if course is not None and shown not in (None, course.version):
             raise Refusal(
                 CONFLICT, f"the update is one to version {course.version} by now", hint="Look at it first."
@@ -129,25 +141,29 @@ def deployment_update(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def deployment_versions(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the history, and the difference between two versions; by default, what the wanted one has changed."""
-    deployment, identity = allowed(request, pk, HISTORY), get_caller_identity(request)
+    deployment, identity = get_permitted_deployment(request, pk, HISTORY), get_caller_identity(request)
     require_page_capabilities(request, DIFFERENCE)
     versions = deployment.versions.order_by("-number")
-    page = Paginator(selectors.listed(versions), VERSIONS_SHOWN).get_page(request.GET.get("page"))
-    after = _version(deployment, request.GET.get("after")) or deployment.version
-    before = _version(deployment, request.GET.get("before")) or selectors.version_below(after)
-    difference = selectors.difference_between(identity, before, after)
-    readable = all(selectors.may_read(identity, one) for one in (before, after) if one)
+    page = Paginator(selectors.defer_version_documents(versions), VERSIONS_SHOWN).get_page(
+        request.GET.get("page")
+    )
+    after = _find_requested_version(deployment, request.GET.get("after")) or deployment.version
+    before = _find_requested_version(
+        deployment, request.GET.get("before")
+    ) or selectors.find_comparison_version(after)
+    difference = selectors.diff_versions(identity, before, after)
+    readable = all(selectors.may_read_version(identity, version) for version in (before, after) if version)
     context = {
         "it": deployment,
-        "head": Head(request, deployment, "versions"),
+        "head": DeploymentHeader(request, deployment, "versions"),
         "page": page,
-        "entries": selectors.entries_of(page.object_list),
+        "entries": selectors.build_history_entries(page.object_list),
         "numbers": list(versions.values_list("number", flat=True)),
         "before": before,
         "after": after,
         "difference": difference,
-        "lines": lines_of(difference),
-        "text": text_difference(before.source if before else "", after.source) if readable else None,
+        "lines": group_difference_lines(difference),
+        "text": compute_text_difference(before.source if before else "", after.source) if readable else None,
     }
     return render(request, "deployments/change/versions.html", context)
 
@@ -159,48 +175,48 @@ def _apply(
     form = request.POST
     options = {
         "Note": form.get("note", "").strip(),
-        "BaseVersion": _number(form.get("base")),
+        "BaseVersion": _parse_version_number(form.get("base")),
         "Canary": int(bool(form.get("canary"))),
         "Agreed": bool(form.get("agreed")),
     }
     try:
-        answer = invoke_as_user(request, path, payload | options)
+        response = invoke_as_user(request, path, payload | options)
     except Refusal as refusal:
         return refusal
-    if not answer["Changed"]:
-        messages.info(request, f"Nothing differs: {deployment.name} stays at version {answer['Version']}.")
+    if not response["Changed"]:
+        messages.info(request, f"Nothing differs: {deployment.name} stays at version {response['Version']}.")
     return None
 
 
-def _review(
+def _render_review(
     request: HttpRequest,
     deployment: Deployment,
-    draft: Draft,
-    asked: dict[str, object],
+    draft: VersionDraft,
+    payload: dict[str, object],
     refusal: Refusal | None,
 ) -> HttpResponse:
-    plan = invoke_as_user_typed(request, f"{UPDATE}/plan", {"ID": deployment.pk} | asked)
+    plan = invoke_as_user_typed(request, f"{UPDATE}/plan", {"ID": deployment.pk} | payload)
     assert isinstance(plan, ChangePlanResponse)
-    lines = lines_of(plan.difference)
-    wanted = ensemble_in(deployment.version_id).allocations
-    recent = selectors.listed(deployment.versions.order_by("-number"))[:RECENT_SHOWN]
+    lines = group_difference_lines(plan.difference)
+    wanted = load_version_ensemble(deployment.version_id).allocations
+    recent = selectors.defer_version_documents(deployment.versions.order_by("-number"))[:RECENT_SHOWN]
     # The review says these two in its own words.
-    told = refusal and (refusal.code == ABOVE_LIMIT or (refusal.code == CONFLICT and draft.overtaken))
+    is_explained = refusal and (refusal.code == ABOVE_LIMIT or (refusal.code == CONFLICT and draft.overtaken))
     context = {
         "it": deployment,
-        "head": Head(request, deployment, "change", alone=True),
+        "head": DeploymentHeader(request, deployment, "change", alone=True),
         "draft": draft,
         "plan": plan,
-        "rollback_to": asked.get("To"),
-        "number": next_number(deployment),
+        "rollback_to": payload.get("To"),
+        "number": compute_next_version_number(deployment),
         "difference": plan.difference,
         "lines": lines,
-        "gaps": gaps_in(lines),
+        "gaps": list_allocations_with_gap(lines),
         "runs": deployment.running_at is not None and deployment.completed_at is None,
         "has_copies": any(name in wanted and wanted[name].copy_of for name in plan.difference.starting),
-        "text": text_difference(deployment.version.source, draft.text),
-        "entries": selectors.entries_of(recent),
-        "refusal": None if told else refusal,
+        "text": compute_text_difference(deployment.version.source, draft.text),
+        "entries": selectors.build_history_entries(recent),
+        "refusal": None if is_explained else refusal,
         "sent": request.POST,
         "consent": plan.consent if deployment.owner_id == get_caller_identity(request).pk else None,
     }
@@ -209,27 +225,27 @@ def _review(
     )
 
 
-def _editor(
+def _render_editor(
     request: HttpRequest,
     deployment: Deployment,
-    draft: Draft,
+    draft: VersionDraft,
     *,
     forms: list[ServiceForm] | None = None,
     refusal: Refusal | None = None,
 ) -> HttpResponse:
-    shown = forms_for(draft.text) if forms is None else forms
+    shown = build_service_forms(draft.text) if forms is None else forms
     # The card of a service leads to its form alone.
     only = [form for form in shown if form.service == request.POST.get("only", request.GET.get("only"))]
     context = {
         "it": deployment,
-        "head": Head(request, deployment, "change", alone=True),
+        "head": DeploymentHeader(request, deployment, "change", alone=True),
         "draft": draft,
         "source": draft.text,
         "forms": only or shown,
         "only": only[0].service if only else "",
         "refusal": refusal,
-        "problems": problems_of(draft.text, refusal) if refusal else [],
-        "lacking": lacking_in_text(request, draft.text, deployment.owner)
+        "problems": list_editor_problems(draft.text, refusal) if refusal else [],
+        "lacking": list_grantable_from_source(request, draft.text, deployment.owner)
         if refusal and refusal.code == "confinement"
         else [],
         "sent": request.POST,
@@ -238,14 +254,16 @@ def _editor(
     return render(request, "deployments/change/change.html", context, status=status)
 
 
-def _number(text: str | None) -> int | None:
+def _parse_version_number(text: str | None) -> int | None:
     return int(text) if text and text.isdecimal() and len(text) < 11 and 0 < int(text) <= NUMBER_MAX else None
 
 
-def _version(deployment: Deployment, asked: str | None) -> Version | None:
+def _find_requested_version(deployment: Deployment, number_text: str | None) -> Version | None:
     """Return the version with this number, or None if none is asked for."""
-    if not asked:
+    if not number_text:
         return None
-    if (found := deployment.versions.filter(number=_number(asked) or 0).first()) is None:
+    if (
+        version := deployment.versions.filter(number=_parse_version_number(number_text) or 0).first()
+    ) is None:
         raise Http404(f"{deployment.name} has no such version, or no longer keeps it")
-    return found
+    return version

@@ -8,12 +8,18 @@ from pydantic import Field
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from deployments.pages.form.draft import Draft, in_fields, named, offered, renewed
+from deployments.pages.form.draft import (
+    DeploymentDraft,
+    find_form_draft,
+    find_refreshed_draft,
+    find_site_template,
+    load_site_templates,
+)
 from deployments.selectors import visible_to
-from deployments.spec.template.catalogue import Card
-from deployments.spec.template.folder import own_folder
-from deployments.spec.template.library import cards, matching
-from deployments.spec.template.rules import Kind, Template, some_of
+from deployments.spec.template.catalogue import TemplateCard
+from deployments.spec.template.folder import fetch_template_folder
+from deployments.spec.template.library import list_template_cards, search_template_cards
+from deployments.spec.template.rules import Kind, Template, summarize_template_names
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 
@@ -92,26 +98,33 @@ class FillResponse(Message):
 def templates_list(call: Call, request: TemplatesRequest) -> TemplatesResponse:
     """List the templates for new deployments."""
     if request.name:
-        template = _template(request.name)
-        return TemplatesResponse(templates=[_view(Card.of(template), template)])
-    ours, matches = offered(), matching(cards(own_folder()), request.search)
-    listed = (card for card in matches if request.group.lower() in ("", card.group))
-    return TemplatesResponse(templates=[_view(card, ours.get(card.name)) for card in listed])
+        template = _require_template(request.name)
+        return TemplatesResponse(
+            templates=[_build_template_view(TemplateCard.from_template(template), template)]
+        )
+    local_templates, matches = (
+        load_site_templates(),
+        search_template_cards(list_template_cards(fetch_template_folder()), request.search),
+    )
+    group_cards = (card for card in matches if request.group.lower() in ("", card.group))
+    return TemplatesResponse(
+        templates=[_build_template_view(card, local_templates.get(card.name)) for card in group_cards]
+    )
 
 
 @behavior("/dms/node/deployment/plan/template", request=FillRequest, response=FillResponse)
 def template_fill(call: Call, request: FillRequest) -> FillResponse:
     """Return the ensemble that a template yields with these values. Nothing is deployed."""
-    template = _template(request.name)
+    template = _require_template(request.name)
     if unknown := sorted(request.values.keys() - template.defaults.keys()):
         text, hint = (
             f"{template.name} has no field {unknown[0][:60]!r}",
             f"it has {', '.join(template.defaults)}",
         )
         raise Refusal("invalid_value", text, status=422, hint=hint)
-    draft = Draft(call.invoker, template, template.defaults | request.values)
+    draft = DeploymentDraft(call.invoker, template, template.defaults | request.values)
     if request.update:
-        draft = _as_deployed(draft).changed(request.values)
+        draft = _load_deployed_draft(draft).with_field_values(request.values)
     typed = draft.typed.union(request.values)
     draft = replace(draft, sleep_after=request.sleep_after or draft.sleep_after, typed=typed)
     return FillResponse(
@@ -122,29 +135,37 @@ def template_fill(call: Call, request: FillRequest) -> FillResponse:
     )
 
 
-def _as_deployed(draft: Draft) -> Draft:
+def _load_deployed_draft(draft: DeploymentDraft) -> DeploymentDraft:
     """Return the template with the values of the owner's deployment that has the draft's name."""
     owner, name = draft.owner, draft.values.get("name", "")
     rows = visible_to(owner).filter(owner=owner, name=name, site="")
     if (deployment := rows.order_by("-created_at").first()) is None:
         raise not_found("deployment", name)
-    deployed = renewed(owner, deployment.source) or in_fields(owner, deployment.source, draft.template.name)
+    deployed = find_refreshed_draft(owner, deployment.source) or find_form_draft(
+        owner, deployment.source, draft.template.name
+    )
     if deployed is None or deployed.template.name != draft.template.name:
-        said = f"the text of {name} is not one of the template {draft.template.name}"
-        raise Refusal("invalid_value", said, status=422, hint=f"{DMS} apply changes any deployment")
-    return deployed.changed({"name": name})
+        message = f"the text of {name} is not one of the template {draft.template.name}"
+        raise Refusal("invalid_value", message, status=422, hint=f"{DMS} apply changes any deployment")
+    return deployed.with_field_values({"name": name})
 
 
-def _template(name: str) -> Template:
-    if template := named(name):
+def _require_template(name: str) -> Template:
+    if template := find_site_template(name):
         return template
     refusal = not_found("template", name)
-    similar = [card.name for card in matching(cards(own_folder()), name)]
-    refusal.hint = f"the site has {some_of(similar)}" if similar else f"{DMS} site template show lists all"
+    similar = [
+        card.name for card in search_template_cards(list_template_cards(fetch_template_folder()), name)
+    ]
+    refusal.hint = (
+        f"the site has {summarize_template_names(similar)}"
+        if similar
+        else f"{DMS} site template show lists all"
+    )
     raise refusal
 
 
-def _view(card: Card, template: Template | None) -> TemplateView:
+def _build_template_view(card: TemplateCard, template: Template | None) -> TemplateView:
     return TemplateView(
         name=card.name,
         about=card.about,

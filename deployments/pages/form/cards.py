@@ -7,9 +7,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from deployments.pages.form import rules
-from deployments.pages.form.draft import Draft
+from deployments.pages.form.draft import DeploymentDraft
 from deployments.placement.bids.rules.signed import GpuKind
-from deployments.placement.services.choice import Priced
+from deployments.placement.services.choice import PricedBid
 from node.capability.rules.money import InvalidSettingError, Rates
 from node.machine.rules.quantities import GIB
 from node.machine.rules.resources import Gpu, Resources
@@ -19,7 +19,7 @@ from node.machine.rules.resources import Gpu, Resources
 class CardTile:
     """One kind of card on all machines, and the size that asks for it. `price` is that of the whole size."""
 
-    size: rules.Size
+    size: rules.SizePreset
     name: str
     memory_bytes: int = 0
     free: int = 0
@@ -27,11 +27,11 @@ class CardTile:
     price: str = ""
 
 
-def list_card_tiles(draft: Draft, bids: Iterable[Priced]) -> list[CardTile]:
+def list_card_tiles(draft: DeploymentDraft, bids: Iterable[PricedBid]) -> list[CardTile]:
     """Return a tile for each kind of card that the bidding machines offer, the smallest first."""
-    if rules.GPU_SIZE not in rules.sizes_of(draft.template):
+    if rules.GPU_SIZE not in rules.list_size_presets(draft.template):
         return []
-    offers = defaultdict[tuple[int, str], list[tuple[GpuKind, Priced]]](list)
+    offers = defaultdict[tuple[int, str], list[tuple[GpuKind, PricedBid]]](list)
     for bid in {bid.node.peer_id: bid for bid in bids}.values():
         for kind in bid.terms.gpus:
             offers[kind.vram_bytes, kind.name].append((kind, bid))
@@ -59,7 +59,7 @@ def list_card_tiles(draft: Draft, bids: Iterable[Priced]) -> list[CardTile]:
     return tiles
 
 
-def _describe_lowest_price(size: rules.Size, bids: Sequence[Priced]) -> str:
+def _describe_lowest_price(size: rules.SizePreset, bids: Sequence[PricedBid]) -> str:
     """Return nothing where prices cannot be compared. A machine of this site costs its people nothing."""
     if any(not bid.node.site or not (bid.terms.rates or bid.terms.price) for bid in bids):
         return "No charge"

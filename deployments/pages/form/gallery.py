@@ -11,11 +11,11 @@ from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import render
 from django.views.decorators.http import require_safe
 
-from deployments.access.browse.answers import ALONE
+from deployments.access.browse.responses import SANDBOX_CSP
 from deployments.pages.form.page import ICONS
 from deployments.spec.template.catalogue import LOGO_TYPES
-from deployments.spec.template.folder import own_folder
-from deployments.spec.template.library import cards, logo_file, matching
+from deployments.spec.template.folder import fetch_template_folder
+from deployments.spec.template.library import find_logo_file, list_template_cards, search_template_cards
 
 CARDS_A_PAGE: Final = 48
 
@@ -25,7 +25,7 @@ CARDS_A_PAGE: Final = 48
 def gallery(request: HttpRequest) -> HttpResponse:
     """Show the templates that match a search, by groups."""
     search, group = request.GET.get("q", "")[:200], request.GET.get("group", "")
-    matches = matching(cards(own_folder()), search)
+    matches = search_template_cards(list_template_cards(fetch_template_folder()), search)
     shown = [(card, ICONS.get(card.name, "box")) for card in matches if group in ("", card.group)]
     context = {
         "search": search,
@@ -42,10 +42,10 @@ def gallery(request: HttpRequest) -> HttpResponse:
 @login_required
 def logo(request: HttpRequest, catalogue: str, name: str) -> HttpResponse:
     """Return a logo. An SVG can have scripts and links, so a browser may use it only as a picture."""
-    if (file := logo_file(own_folder(), catalogue, name)) is None:
+    if (file := find_logo_file(fetch_template_folder(), catalogue, name)) is None:
         raise Http404
     headers = {
-        "Content-Security-Policy": f"{ALONE}; style-src 'unsafe-inline'; img-src data:",
+        "Content-Security-Policy": f"{SANDBOX_CSP}; style-src 'unsafe-inline'; img-src data:",
         "Content-Disposition": "attachment",
         "X-Content-Type-Options": "nosniff",
         "Cache-Control": "private, max-age=86400",

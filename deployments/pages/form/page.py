@@ -13,25 +13,25 @@ from django.utils import timezone
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.access.sharing.teams import own_teams
-from deployments.lifecycle.schedule.rules import CHOICES, in_zone, recurrence_of
-from deployments.pages.editor import converted
-from deployments.pages.examples import examples
+from deployments.access.sharing.teams import list_permitted_teams
+from deployments.operations.schedule.rules import CHOICES, format_times_in_zone, parse_valid_recurrence
+from deployments.pages.editor import convert_to_ensemble_text
+from deployments.pages.examples import load_examples
 from deployments.pages.form import rules
-from deployments.pages.form.asking import RecentBids
-from deployments.pages.form.draft import FORM, Draft, offered
-from deployments.pages.form.many import ARRAY_NEW, Many
-from deployments.pages.form.places import SizeOffer, machine_name
-from deployments.pages.form.summary import Options, Planner
-from deployments.spec.ensemble import parse
-from deployments.spec.ensemble.keywords import keywords
+from deployments.pages.form.array_fields import ARRAY_NEW, ArrayFields
+from deployments.pages.form.draft import FORM, DeploymentDraft, load_site_templates
+from deployments.pages.form.machine_choices import SizeOffer, resolve_machine_name
+from deployments.pages.form.recent_bids import RecentBids
+from deployments.pages.form.summary import DeployFormOptions, DraftPlanner
+from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.keywords import list_keyword_groups
 from deployments.spec.ensemble.model import Timing
 from deployments.spec.ensemble.parse import has_schedule
-from deployments.spec.template.folder import own_folder
-from deployments.spec.template.library import FIRST, catalogued
-from deployments.spec.template.rules import FOLDER, MORE, Field, Kind, Template
-from deployments.storage.secret.selectors import usable_by
-from deployments.storage.volume.told import names_there
+from deployments.spec.template.folder import fetch_template_folder
+from deployments.spec.template.library import FIRST, list_catalogue_cards
+from deployments.spec.template.rules import FOLDER, MORE, Kind, Template, TemplateField
+from deployments.storage.secret.selectors import load_usable_secrets
+from deployments.storage.volume.descriptions import list_existing_volume_names
 from node.actors.invocation import can_invoke
 from node.models import Peer
 from node.selectors import get_own_site_name
@@ -65,7 +65,7 @@ OF_FILES: Final = (Kind.PATHS, Kind.MOUNTS, Kind.VOLUME, Kind.SECRET)
 
 
 @dataclass(frozen=True, slots=True)
-class Tile:
+class TemplateTile:
     """A template with its icon."""
 
     template: Template
@@ -78,84 +78,98 @@ class Tile:
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class FieldRow:
     """A field with its value, and what is wrong with that."""
 
-    field: Field
+    field: TemplateField
     value: str
     fault: Refusal | None = None
 
 
-def answers(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) -> dict[str, object]:
-    """Return the summary, the sizes and the machines. `asks`: other sites may be asked, which takes time."""
+def build_summary_context(
+    request: HttpRequest, draft: DeploymentDraft, options: DeployFormOptions, *, may_request: bool
+) -> dict[str, object]:
+    """Return the summary, the sizes and the machines. `may_request`: other sites may be asked, which takes time."""
     identity = get_caller_identity(request)
     context: dict[str, object] = {
         "asked": draft,
         "options": options,
         "glyph": ICONS.get(draft.template.name, "box") if draft.mode == FORM else "code",
-        "where": rules.first_of(draft.template, Kind.NODE),
-        "takes_secrets": any(one.kind in (Kind.VARIABLES, Kind.SECRET) for one in draft.template.fields),
+        "where": rules.get_first_field_name(draft.template, Kind.NODE),
+        "takes_secrets": any(
+            form_field.kind in (Kind.VARIABLES, Kind.SECRET) for form_field in draft.template.fields
+        ),
         "site_name": get_own_site_name(),
-        "sizes": [SizeOffer(size) for size in rules.sizes_of(draft.template)],
+        "sizes": [SizeOffer(size) for size in rules.list_size_presets(draft.template)],
         "wrong": draft.fault.members.get("field", "") if draft.fault else "",
     }
-    context |= _of_array(options.many, draft)
-    context |= _foreseen(options)
+    context |= _build_array_context(options.many, draft)
+    context |= _build_schedule_context(options)
     with suppress(Refusal):
-        words = options.words if options.when else [*options.words, "--wait"]
-        context["command"] = rules.command_for(draft.ensemble(), words)
+        arguments = options.words if options.when else [*options.words, "--wait"]
+        context["command"] = rules.format_deploy_command(draft.ensemble(), arguments)
     if not can_invoke(identity, PLAN):
         return context
-    planner = Planner(identity, options, RecentBids(asks=asks))
-    context |= {"summary": planner.summary(draft), "own_only": planner.own_only}
+    planner = DraftPlanner(identity, options, RecentBids(may_request=may_request))
+    context |= {"summary": planner.summarize(draft), "own_only": planner.own_only}
     if draft.mode == FORM:
-        places = planner.places(draft) if rules.first_of(draft.template, Kind.NODE) else []
-        context |= {"sizes": planner.sizes(draft), "cards": planner.list_cards(draft), "places": places}
+        places = (
+            planner.list_machine_choices(draft)
+            if rules.get_first_field_name(draft.template, Kind.NODE)
+            else []
+        )
+        context |= {
+            "sizes": planner.list_size_offers(draft),
+            "cards": planner.list_cards(draft),
+            "places": places,
+        }
     return context | {"pending": bool(planner.bids.unasked)}
 
 
-def _of_array(many: Many, draft: Draft) -> dict[str, object]:
+def _build_array_context(array_fields: ArrayFields, draft: DeploymentDraft) -> dict[str, object]:
     """Return the form's array in words, or what is wrong with it."""
-    if not many:
+    if not array_fields:
         return {}
     ensemble = None
     with suppress(Refusal):  # the summary tells the faults of the text
-        ensemble = parse(converted(draft.source())).ensemble
+        ensemble = parse_ensemble(convert_to_ensemble_text(draft.source())).ensemble
     try:
-        return {"many": many, "many_told": many.told(ensemble)}
+        return {"many": array_fields, "many_told": array_fields.describe(ensemble)}
     except Refusal as refusal:
-        return {"many": many, "many_fault": refusal}
+        return {"many": array_fields, "many_fault": refusal}
 
 
-def _foreseen(options: Options) -> dict[str, object]:
+def _build_schedule_context(options: DeployFormOptions) -> dict[str, object]:
     """Return the form's schedule in words with its next times, or what is wrong with it."""
     if not options.when:
         return {}
     try:
-        found = recurrence_of(Timing(options.when, time_zone=options.time_zone))
+        recurrence = parse_valid_recurrence(Timing(options.when, time_zone=options.time_zone))
     except Refusal as refusal:
         return {"when_fault": refusal}
     return {
-        "when_words": found.words,
-        "when_next": in_zone(found.list_next_due(timezone.now(), 3), found.zone),
+        "when_words": recurrence.words,
+        "when_next": format_times_in_zone(recurrence.list_next_due(timezone.now(), 3), recurrence.zone),
     }
 
 
-def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) -> dict[str, object]:
-    """Return the context of the whole page; see `answers` for `asks`."""
+def build_form_context(
+    request: HttpRequest, draft: DeploymentDraft, options: DeployFormOptions, *, may_request: bool
+) -> dict[str, object]:
+    """Return the context of the whole page; see `answers` for `may_request`."""
     identity = get_caller_identity(request)
-    tiles = _tiles(draft)
-    usable = sorted({row.full_name for row in usable_by(identity).found.values()})
+    tiles = _list_tiles(draft)
+    usable = sorted({row.full_name for row in load_usable_secrets(identity).found.values()})
     context: dict[str, object] = {
         "tiles": tiles[:TILES],
         "more_tiles": tiles[TILES:],
         "more_count": sum(not tile.template.catalogue for tile in tiles)
-        + len(catalogued(own_folder()))
+        + len(list_catalogue_cards(fetch_template_folder()))
         - TILES,
         "may_deploy": can_invoke(identity, NEW),
         "may_array": can_invoke(identity, ARRAY_NEW),
         "may_set_secret": can_invoke(identity, SECRET_SET),
-        "teams": own_teams(identity, NEW),
+        "teams": list_permitted_teams(identity, NEW),
         "pooled": Peer.objects.exists(),
         "secrets": usable,
         "may_schedule": can_invoke(identity, SCHEDULE_SET),
@@ -165,43 +179,49 @@ def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) ->
         "and_on": f"&{urlencode({'on': on})}" if (on := draft.pinned or draft.machine) else "",
     }
     if draft.mode == FORM:
-        context |= _rows(draft, sent=request.method == "POST") | {"volumes": sorted(names_there(identity))}
+        context |= _group_field_rows(draft, sent=request.method == "POST") | {
+            "volumes": sorted(list_existing_volume_names(identity))
+        }
     else:
-        context |= {"source": draft.text, "examples": examples(), "keywords": keywords()}
-        context["machine_name"] = draft.machine and machine_name(draft.machine)
-    return context | answers(request, draft, options, asks=asks)
+        context |= {"source": draft.text, "examples": load_examples(), "keywords": list_keyword_groups()}
+        context["machine_name"] = draft.machine and resolve_machine_name(draft.machine)
+    return context | build_summary_context(request, draft, options, may_request=may_request)
 
 
-def _tiles(draft: Draft) -> list[Tile]:
+def _list_tiles(draft: DeploymentDraft) -> list[TemplateTile]:
     """Return all templates. The chosen one is among the first, which are in view."""
     order = {name: number for number, name in enumerate(ICONS)}
-    found = sorted(offered().values(), key=lambda one: order.get(one.name, len(order)))
-    found += [draft.template] if draft.template.catalogue else []
-    if draft.template in found[TILES:]:
-        found.remove(draft.template)
-        found.insert(TILES - 1, draft.template)
-    return [Tile(one, ICONS.get(one.name, "box")) for one in found]
+    ordered = sorted(
+        load_site_templates().values(), key=lambda template: order.get(template.name, len(order))
+    )
+    ordered += [draft.template] if draft.template.catalogue else []
+    if draft.template in ordered[TILES:]:
+        ordered.remove(draft.template)
+        ordered.insert(TILES - 1, draft.template)
+    return [TemplateTile(template, ICONS.get(template.name, "box")) for template in ordered]
 
 
-def _rows(draft: Draft, *, sent: bool) -> dict[str, object]:
+def _group_field_rows(draft: DeploymentDraft, *, sent: bool) -> dict[str, object]:
     """Return the fields in groups. An empty one is no fault until the form was `sent`."""
-    template, fault = draft.template, draft.fault if sent or not draft.unfilled else None
-    groups: dict[str, list[Row]] = {"first": [], "amounts": [], "files": [], "more": []}
-    amounts, where = rules.amounts_of(template), rules.first_of(template, Kind.NODE)
-    for one in template.fields:
-        group = "more" if one.category == MORE else "files" if one.kind in OF_FILES else "first"
-        own = fault if fault and fault.members.get("field") == one.name else None
-        if one.name != where:
-            groups["amounts" if one in amounts else group].append(Row(one, draft.values[one.name], own))
+    template, error = draft.template, draft.fault if sent or not draft.unfilled else None
+    groups: dict[str, list[FieldRow]] = {"first": [], "amounts": [], "files": [], "more": []}
+    amounts, where = rules.list_resource_fields(template), rules.get_first_field_name(template, Kind.NODE)
+    for form_field in template.fields:
+        group = "more" if form_field.category == MORE else "files" if form_field.kind in OF_FILES else "first"
+        field_error = error if error and error.members.get("field") == form_field.name else None
+        if form_field.name != where:
+            groups["amounts" if form_field in amounts else group].append(
+                FieldRow(form_field, draft.values[form_field.name], field_error)
+            )
     in_view = len(groups["first"]) + len(groups["files"]) + bool(amounts) + bool(where)
-    secret_field = draft.values.get(rules.first_of(template, Kind.SECRET))
+    secret_field = draft.values.get(rules.get_first_field_name(template, Kind.SECRET))
     folder_in_view = not template.head and in_view + (secret_field is not None) < ROWS_OPEN
     changed = any(row.fault or row.value.strip() != row.field.default for row in groups["more"])
     return {
         "rows": groups,
         "folder_in_view": folder_in_view,
         "more_open": changed or draft.secrets or (draft.values.get(FOLDER) and not folder_in_view),
-        "secret_variables": bool(rules.first_of(template, Kind.VARIABLES)),
+        "secret_variables": bool(rules.get_first_field_name(template, Kind.VARIABLES)),
         "secret_field": secret_field,
         "secrets_in_view": secret_field is not None,
     }

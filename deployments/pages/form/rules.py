@@ -10,7 +10,7 @@ from enum import Enum
 from typing import Final
 
 from capabilities.rules.product import DMS
-from deployments.spec.template.rules import RESOURCES, Field, Kind, Template
+from deployments.spec.template.rules import RESOURCES, Kind, Template, TemplateField
 from node.pages.rules.formats import format_count
 
 CUSTOM: Final = "own"
@@ -40,7 +40,7 @@ class Fit(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Size:
+class SizePreset:
     """Amounts that people choose with one click. Memory and disk are in GiB."""
 
     key: str
@@ -62,88 +62,96 @@ class Size:
 
 
 # All sizes fit the default offer of a PC with 32 GB, and this one also that of a PC with 16 GB.
-GPU_SIZE: Final = Size("gpu", "GPU", 4, 7, 50, gpus="1")
+GPU_SIZE: Final = SizePreset("gpu", "GPU", 4, 7, 50, gpus="1")
 SIZES: Final = (
-    Size("small", "Small", 1, 2, 5),
-    Size("medium", "Medium", 4, 8, 20),
-    Size("large", "Large", 8, 14, 100),
+    SizePreset("small", "Small", 1, 2, 5),
+    SizePreset("medium", "Medium", 4, 8, 20),
+    SizePreset("large", "Large", 8, 14, 100),
     GPU_SIZE,
 )
 
 
-def amounts_of(template: Template) -> list[Field]:
+def list_resource_fields(template: Template) -> list[TemplateField]:
     """Return the fields that a size fills in; none unless the template asks for cores and memory."""
-    found = [one for one in template.fields if one.category == RESOURCES and one.name in AMOUNTS]
-    return found if {"cores", "ram"} <= {one.name for one in found} else []
+    resource_fields = [
+        form_field
+        for form_field in template.fields
+        if form_field.category == RESOURCES and form_field.name in AMOUNTS
+    ]
+    return resource_fields if {"cores", "ram"} <= {form_field.name for form_field in resource_fields} else []
 
 
-def sizes_of(template: Template) -> list[Size]:
+def list_size_presets(template: Template) -> list[SizePreset]:
     """Return the sizes that the template has the fields for."""
-    names = {one.name for one in amounts_of(template)}
+    names = {form_field.name for form_field in list_resource_fields(template)}
     return [size for size in SIZES if names and (size.gpus == NO_GPUS or "gpus" in names)]
 
 
-def make_card_size(template: Template, card: str) -> Size:
+def make_card_size(template: Template, card: str) -> SizePreset:
     """Return the GPU size with one card of a kind, and with at least the template's own memory."""
     own_ram = template.defaults.get("ram", "")
     ram = max(GPU_SIZE.ram, int(own_ram) if own_ram.isdecimal() else 0)
     return replace(GPU_SIZE, key=CARD_PREFIX + card, title=card, ram=ram, gpus=card)
 
 
-def find_size(template: Template, key: str) -> Size | None:
+def find_size(template: Template, key: str) -> SizePreset | None:
     """Return the size that somebody has chosen; None for a custom one."""
-    sizes = sizes_of(template)
+    sizes = list_size_presets(template)
     if key.startswith(CARD_PREFIX) and GPU_SIZE in sizes:
         return make_card_size(template, key.removeprefix(CARD_PREFIX))
     return next((size for size in sizes if size.key == key), None)
 
 
-def amounts_in(template: Template, size: Size) -> dict[str, str]:
+def build_size_values(template: Template, size: SizePreset) -> dict[str, str]:
     """Return the values that a size gives to the fields of the template."""
-    return {one.name: size.values[one.name] for one in amounts_of(template)}
+    return {form_field.name: size.values[form_field.name] for form_field in list_resource_fields(template)}
 
 
-def size_in(template: Template, values: Mapping[str, str]) -> str:
+def match_size_key(template: Template, values: Mapping[str, str]) -> str:
     """Return the key of the size that has these amounts, or `CUSTOM`."""
-    same = (size.key for size in sizes_of(template) if amounts_in(template, size).items() <= values.items())
+    same = (
+        size.key
+        for size in list_size_presets(template)
+        if build_size_values(template, size).items() <= values.items()
+    )
     return next(same, CUSTOM)
 
 
-def variable_for(secret: str) -> str:
+def derive_secret_variable(secret: str) -> str:
     """Return the name of the variable that holds a chosen secret."""
     return re.sub(r"\W", "_", secret.rpartition("/")[2])
 
 
-def with_secrets(variables: str, secrets: Iterable[str]) -> str:
+def append_secret_lines(variables: str, secrets: Iterable[str]) -> str:
     """Return the text of a field of variables with a line for each secret."""
-    return "\n".join([variables, *(f"{variable_for(name)}=${{secret:{name}}}" for name in secrets)])
+    return "\n".join([variables, *(f"{derive_secret_variable(name)}=${{secret:{name}}}" for name in secrets)])
 
 
-def without_secrets(variables: str) -> tuple[str, tuple[str, ...]]:
-    """Take the lines of `with_secrets` out of a text. Return the rest, and the names of their secrets."""
+def split_secret_lines(variables: str) -> tuple[str, tuple[str, ...]]:
+    """Take the lines of `append_secret_lines` out of a text. Return the rest, and the names of their secrets."""
     rest, secrets = [], []
     for line in variables.split("\n"):
-        if (found := _ONLY_A_SECRET.fullmatch(line)) and found[1] == variable_for(found[2]):
-            secrets.append(found[2])
+        if (match := _ONLY_A_SECRET.fullmatch(line)) and match[1] == derive_secret_variable(match[2]):
+            secrets.append(match[2])
         else:
             rest.append(line)
     return "\n".join(rest), tuple(secrets)
 
 
-def completed(values: Mapping[str, str]) -> dict[str, str]:
+def derive_name_and_type(values: Mapping[str, str]) -> dict[str, str]:
     """Return the values for an image with what follows from the others: its name, and whether it is a task."""
     image = values.get("image", "").strip().partition("@")[0].rpartition("/")[2].partition(":")[0]
     is_task = values.get("command", "").strip() and not values.get("port", "").strip()
     derived = {"name": image, "type": "task" if is_task else "service"}
-    return {**values, **{key: one for key, one in derived.items() if not values.get(key, "x").strip()}}
+    return {**values, **{key: value for key, value in derived.items() if not values.get(key, "x").strip()}}
 
 
-def first_of(template: Template, kind: Kind) -> str:
+def get_first_field_name(template: Template, kind: Kind) -> str:
     """Return the name of the template's first field of this kind; empty if it has none."""
-    return next((one.name for one in template.fields if one.kind is kind), "")
+    return next((form_field.name for form_field in template.fields if form_field.kind is kind), "")
 
 
-def command_for(source: str, options: Sequence[str]) -> str:
+def format_deploy_command(source: str, options: Sequence[str]) -> str:
     """Return the lines for a shell that deploy this text."""
     text, end = source.replace("\r\n", "\n").rstrip("\n"), "END"
     while end in text.split("\n"):

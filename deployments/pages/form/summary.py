@@ -9,33 +9,33 @@ from dataclasses import dataclass, field, replace
 from capabilities.models import Identity, Team
 from capabilities.people.services import get_visible_team
 from capabilities.rules.refusal import Refusal
-from deployments.given import read_given
-from deployments.pages.editor import translated
+from deployments.pages.editor import translate_if_compose
 from deployments.pages.form import rules
-from deployments.pages.form.asking import RecentBids
+from deployments.pages.form.array_fields import ArrayFields
 from deployments.pages.form.cards import CardTile, list_card_tiles
-from deployments.pages.form.draft import Draft
-from deployments.pages.form.many import Many
-from deployments.pages.form.places import (
+from deployments.pages.form.draft import DeploymentDraft
+from deployments.pages.form.machine_choices import (
     MachineChoice,
     SizeOffer,
-    fit_of,
-    lent_places,
-    own_places,
-    size_offer,
+    build_size_offer,
+    classify_fit,
+    iter_lent_machine_choices,
+    list_own_machine_choices,
 )
+from deployments.pages.form.recent_bids import RecentBids
 from deployments.pages.form.rules import Fit
-from deployments.placement.bids.services.bidding import demand_of
+from deployments.placement.bids.services.bidding import compute_demand
 from deployments.placement.consent.rules import Machines
-from deployments.placement.consent.selectors import allowed_sites_for
-from deployments.placement.plan.services import Plan, plan
-from deployments.placement.services.choice import price_offered
-from deployments.rules.reasons import sentence
-from deployments.spec.ensemble import Problem, parse
-from deployments.spec.ensemble.secrets import names_in
-from deployments.storage.secret.rules.generated import is_generated
-from deployments.storage.secret.selectors import usable_by
-from deployments.storage.volume.told import Told, volumes_told
+from deployments.placement.consent.selectors import resolve_allowed_sites
+from deployments.placement.plan.services import PlacementPlan, plan_placement
+from deployments.placement.services.choice import parse_bid_price
+from deployments.rules.reasons import describe_reason
+from deployments.spec.ensemble import Problem, parse_ensemble
+from deployments.spec.ensemble.secrets import list_ensemble_secrets
+from deployments.storage.secret.rules.generated import is_generated_secret
+from deployments.storage.secret.selectors import load_usable_secrets
+from deployments.storage.volume.descriptions import VolumeDescription, describe_volumes
+from deployments.submission.submitted_file import parse_submitted_file
 from node.capability.rules.money import HourlyTotal, parse_money_or_none
 from node.machine.rules.resources import sum_resource_amounts
 from node.machine.services.hardware import usage_of
@@ -47,12 +47,12 @@ NOTES_MAX = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
+class DeployFormOptions:
     """The choices that people make beside the ensemble."""
 
     name: str = ""
     team: str = ""
-    many: Many = Many()
+    many: ArrayFields = ArrayFields()
     after: tuple[str, ...] = ()
     any_end: bool = False
     queue: bool = False
@@ -64,10 +64,12 @@ class Options:
     if_missed: str = ""
 
     @property
-    def times(self) -> dict[str, str]:
+    def schedule_fields(self) -> dict[str, str]:
         """The members of a request for a schedule; none without `when`."""
         chosen = {"TimeZone": self.time_zone, "IfRunning": self.if_running, "IfMissed": self.if_missed}
-        return {"When": self.when} | {key: one for key, one in chosen.items() if one} if self.when else {}
+        return (
+            {"When": self.when} | {key: value for key, value in chosen.items() if value} if self.when else {}
+        )
 
     @property
     def words(self) -> list[str]:
@@ -80,39 +82,39 @@ class Options:
                 "--if-running": self.if_running,
                 "--if-missed": self.if_missed,
             }
-        given = [word for name, value in values.items() if value for word in (name, value)]
-        given += (
+        arguments = [word for name, value in values.items() if value for word in (name, value)]
+        arguments += (
             word for name in self.after for word in ("--after-end" if self.any_end else "--after", name)
         )
-        return [*given, *self.many.words, *(name for name, wanted in flags.items() if wanted)]
+        return [*arguments, *self.many.words, *(name for name, wanted in flags.items() if wanted)]
 
 
 @dataclass(frozen=True, slots=True)
-class Note:
+class SummaryNote:
     """One reason why work does not fit or cannot be deployed, and what would help."""
 
     text: str
     hint: str = ""
 
 
-def _note(problem: Problem, *, lines: bool) -> Note:
+def _build_note(problem: Problem, *, lines: bool) -> SummaryNote:
     """Say where a problem is: at its line, or by the name of its member for people who see only fields."""
     where = f"line {problem.line}" if lines and problem.line else problem.path.rpartition(".")[2]
-    return Note(f"{where}: {problem.message}" if where else problem.message, problem.hint)
+    return SummaryNote(f"{where}: {problem.message}" if where else problem.message, problem.hint)
 
 
 @dataclass(frozen=True, slots=True)
-class Summary:
+class DraftSummary:
     """The forecast for the draft. Without a `plan` it has a fault, which the `notes` name."""
 
     fit: Fit
-    notes: Sequence[Note] = ()
-    plan: Plan | None = None
+    notes: Sequence[SummaryNote] = ()
+    plan: PlacementPlan | None = None
     machines: Sequence[str] = ()
     # Each with whether it is another site.
     owners: Sequence[tuple[str, bool]] = ()
     size: str = ""
-    volumes: Sequence[Told] = ()
+    volumes: Sequence[VolumeDescription] = ()
     missing_secrets: Sequence[str] = ()
 
     # The sum for the machines of other sites. Those of this site cost its people nothing.
@@ -125,135 +127,174 @@ class Summary:
 
 
 @dataclass(slots=True)
-class Planner:
+class DraftPlanner:
     """Plans the variants of one person's draft for one request."""
 
     owner: Identity
-    options: Options
+    options: DeployFormOptions
     bids: RecentBids
     # Why no other site is offered, if the person or their team has chosen that for all their work.
     own_only: str = field(init=False)
     _team: Team | None = field(init=False, default=None)
-    _made: dict[str, Plan] = field(init=False, default_factory=dict)
+    _made: dict[str, PlacementPlan] = field(init=False, default_factory=dict)
 
     def __post_init__(self) -> None:
         with suppress(Refusal):  # "Deploy" says what is wrong with the team
             self._team = get_visible_team(self.owner, self.options.team) if self.options.team else None
-        self.own_only = allowed_sites_for(
+        self.own_only = resolve_allowed_sites(
             self.owner, Machines.ACCEPTED, self._team.pk if self._team else None
         ).own_only
 
     @property
-    def lent(self) -> bool:
+    def can_use_other_sites(self) -> bool:
         """Whether machines of other sites come into question."""
         return not (self.own_only or self.options.own_machines)
 
-    def summary(self, draft: Draft) -> Summary:
+    def summarize(self, draft: DeploymentDraft) -> DraftSummary:
         """Return what would happen if the person deployed the draft now."""
         if draft.fault:
-            return Summary(
-                Fit.UNFILLED if draft.unfilled else Fit.WRONG, [Note(draft.fault.detail, draft.fault.hint)]
+            return DraftSummary(
+                Fit.UNFILLED if draft.unfilled else Fit.WRONG,
+                [SummaryNote(draft.fault.detail, draft.fault.hint)],
             )
         source = draft.source()
         if not source.strip():
-            return Summary(Fit.UNFILLED, [Note("It needs a compose file, or the text of a deployment.")])
+            return DraftSummary(
+                Fit.UNFILLED, [SummaryNote("It needs a compose file, or the text of a deployment.")]
+            )
         try:
-            made = self._plan(draft.ensemble())
+            draft_plan = self._plan(draft.ensemble())
         except Refusal as refusal:
-            errors = (translated(source) or parse(source)).errors
-            notes = [_note(one, lines=draft.text is not None) for one in errors]
-            return Summary(Fit.WRONG, notes[:NOTES_MAX] or [Note(refusal.detail, refusal.hint)])
-        found, ensemble = self._placed(made), made.trial.ensemble
-        unknown = names_in(ensemble) - usable_by(self.owner).found.keys()
-        if missing := sorted(name for name in unknown if not is_generated(name)):
-            return replace(found, fit=Fit.WRONG, missing_secrets=missing)
-        return found
+            errors = (translate_if_compose(source) or parse_ensemble(source)).errors
+            notes = [_build_note(problem, lines=draft.text is not None) for problem in errors]
+            return DraftSummary(Fit.WRONG, notes[:NOTES_MAX] or [SummaryNote(refusal.detail, refusal.hint)])
+        summary, ensemble = self._summarize_plan(draft_plan), draft_plan.trial.ensemble
+        unknown = list_ensemble_secrets(ensemble) - load_usable_secrets(self.owner).found.keys()
+        if missing := sorted(name for name in unknown if not is_generated_secret(name)):
+            return replace(summary, fit=Fit.WRONG, missing_secrets=missing)
+        return summary
 
-    def _placed(self, made: Plan) -> Summary:
-        ensemble = made.trial.ensemble
-        needed = sum_resource_amounts(demand_of(ensemble).parts)
+    def _summarize_plan(self, draft_plan: PlacementPlan) -> DraftSummary:
+        ensemble = draft_plan.trial.ensemble
+        needed = sum_resource_amounts(compute_demand(ensemble).parts)
         amounts = [
             f"{format_core_number(needed.cpu_centicores)} {'core' if needed.cpu_centicores == 100 else 'cores'}",
             f"{format_gib(needed.ram_bytes)} GiB",
             f"{format_gib(needed.disk_bytes)} GiB disk",
             *([format_count(len(needed.gpus), "GPU")] if needed.gpus else []),
         ]
-        fit = fit_of(made, complete=not self.bids.unasked)
-        if ensemble.edges and fit in (Fit.WAITS, Fit.NOWHERE) and self.lent and Peer.objects.exists():
+        fit = classify_fit(draft_plan, complete=not self.bids.unasked)
+        if (
+            ensemble.edges
+            and fit in (Fit.WAITS, Fit.NOWHERE)
+            and self.can_use_other_sites
+            and Peer.objects.exists()
+        ):
             fit = Fit.UNKNOWN
         # A machine that was not chosen has nothing to say.
         lines = (
             []
             if fit in (Fit.ASKING, Fit.UNKNOWN)
-            else [one for one in made.reasons if one["check"] != "peer"]
+            else [line for line in draft_plan.reasons if line["check"] != "peer"]
         )
         notes = dict.fromkeys(
-            Note(
-                sentence(one) if one["check"] == "answer" else f"{one['peer']}: {sentence(one)}", one["hint"]
+            SummaryNote(
+                describe_reason(line)
+                if line["check"] == "answer"
+                else f"{line['peer']}: {describe_reason(line)}",
+                line["hint"],
             )
-            for one in lines
+            for line in lines
         )
-        placements = made.placements if made.placeable else []
-        standbys = [one for listed in made.trial.standbys.values() for one in listed if one.node.site]
-        prices = [parse_money_or_none(one["price"]) for one in placements if one["site"]]
-        here = get_own_site_name()
-        return Summary(
+        placements = draft_plan.placements if draft_plan.placeable else []
+        standbys = [
+            bid
+            for standby_bids in draft_plan.trial.standbys.values()
+            for bid in standby_bids
+            if bid.node.site
+        ]
+        prices = [parse_money_or_none(placement["price"]) for placement in placements if placement["site"]]
+        site_name = get_own_site_name()
+        return DraftSummary(
             fit,
             list(notes)[:NOTES_MAX],
-            made,
-            machines=list(dict.fromkeys(one["peer"] for one in placements)),
-            owners=list(dict.fromkeys((one["site_name"] or here, bool(one["site"])) for one in placements)),
+            draft_plan,
+            machines=list(dict.fromkeys(placement["peer"] for placement in placements)),
+            owners=list(
+                dict.fromkeys(
+                    (placement["site_name"] or site_name, bool(placement["site"])) for placement in placements
+                )
+            ),
             size=" · ".join(amounts),
-            volumes=volumes_told(self.owner, ensemble, made.trial.deployment.name),
-            price=HourlyTotal.from_prices([*prices, *map(price_offered, standbys)] if placements else ()),
+            volumes=describe_volumes(self.owner, ensemble, draft_plan.trial.deployment.name),
+            price=HourlyTotal.from_prices([*prices, *map(parse_bid_price, standbys)] if placements else ()),
         )
 
-    def sizes(self, draft: Draft) -> list[SizeOffer]:
+    def list_size_offers(self, draft: DeploymentDraft) -> list[SizeOffer]:
         """Return the sizes of the draft's template, each with whether it fits on some machine."""
         plans = {
-            size: self._anywhere(draft.changed(rules.amounts_in(draft.template, size)))
-            for size in rules.sizes_of(draft.template)
+            size: self._plan_unpinned(draft.with_field_values(rules.build_size_values(draft.template, size)))
+            for size in rules.list_size_presets(draft.template)
         }
-        return [size_offer(size, made, complete=not self.bids.unasked) for size, made in plans.items()]
+        return [
+            build_size_offer(size, draft_plan, complete=not self.bids.unasked)
+            for size, draft_plan in plans.items()
+        ]
 
-    def list_cards(self, draft: Draft) -> list[CardTile]:
+    def list_cards(self, draft: DeploymentDraft) -> list[CardTile]:
         """Return the kinds of GPUs on the machines that have bid for any plan so far."""
-        return list_card_tiles(draft, (bid for made in self._made.values() for bid in made.trial.bids))
-
-    def places(self, draft: Draft) -> list[MachineChoice]:
-        """Return the machines that the person can choose, those of this site first."""
-        made = self._anywhere(draft) or self._anywhere(draft.changed(draft.template.samples))
-        found = (
-            [*own_places(made), *(lent_places(made, self.bids.unasked) if self.lent else ())] if made else []
+        return list_card_tiles(
+            draft, (bid for draft_plan in self._made.values() for bid in draft_plan.trial.bids)
         )
-        if draft.pinned and draft.pinned not in {one.peer_id for one in found}:
+
+    def list_machine_choices(self, draft: DeploymentDraft) -> list[MachineChoice]:
+        """Return the machines that the person can choose, those of this site first."""
+        draft_plan = self._plan_unpinned(draft) or self._plan_unpinned(
+            draft.with_field_values(draft.template.samples)
+        )
+        choices = (
+            [
+                *list_own_machine_choices(draft_plan),
+                *(
+                    iter_lent_machine_choices(draft_plan, self.bids.unasked)
+                    if self.can_use_other_sites
+                    else ()
+                ),
+            ]
+            if draft_plan
+            else []
+        )
+        if draft.pinned and draft.pinned not in {choice.peer_id for choice in choices}:
             # The choice stays in view until the person makes another one.
             name = "The machine that you chose"
-            found.append(
+            choices.append(
                 MachineChoice(peer_id=draft.pinned, name=name, fit=Fit.NOT_THERE, why="it is not on offer")
             )
-        return found
+        return choices
 
-    def _anywhere(self, draft: Draft) -> Plan | None:
+    def _plan_unpinned(self, draft: DeploymentDraft) -> PlacementPlan | None:
         """Plan the draft for any machine. While another field has a fault, the template's defaults stand in."""
-        amounts = {one.name: draft.values[one.name] for one in rules.amounts_of(draft.template)}
-        for one in (draft, draft.changed(draft.template.samples | amounts)):
+        amounts = {
+            form_field.name: draft.values[form_field.name]
+            for form_field in rules.list_resource_fields(draft.template)
+        }
+        for variant in (draft, draft.with_field_values(draft.template.samples | amounts)):
             try:
-                return self._plan(one.anywhere().source())
+                return self._plan(variant.without_machine().source())
             except Refusal:
                 continue
         return None
 
-    def _plan(self, source: str) -> Plan:
+    def _plan(self, source: str) -> PlacementPlan:
         if source not in self._made:
-            node, given = host_node(), read_given(source)
-            self._made[source] = plan(
+            node, submitted = host_node(), parse_submitted_file(source)
+            self._made[source] = plan_placement(
                 owner=self.owner,
                 node=node,
-                ensemble=given,
+                ensemble=submitted,
                 usage=usage_of(node),
                 # Other sites would have to measure the edges, and nothing remembers those answers.
-                own_site=bool(given.parsed.required().edges),
+                own_site=bool(submitted.parsed.require_ensemble().edges),
                 name=self.options.name,
                 replace_same=self.options.replace,
                 queue_wanted=self.options.queue,

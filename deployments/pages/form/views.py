@@ -14,34 +14,54 @@ from django.views.decorators.http import require_POST
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.chain.rules import after_members
-from deployments.lifecycle.schedule.rules import same_times
-from deployments.pages.allowances import BUTTON, give_posted, lacking_in_text, names_allowance
-from deployments.pages.editor import problems_of, translated
-from deployments.pages.examples import examples
-from deployments.pages.form.draft import FORM, TEXT, Draft, begun, in_fields, posted, renewed
-from deployments.pages.form.many import ARRAY_NEW, Many, lines_in
-from deployments.pages.form.page import NEW, PLAN, SCHEDULE_SET, SECRET_SET, answers, page
-from deployments.pages.form.repository import text_of_repository
-from deployments.pages.form.summary import Options
+from deployments.lifecycle.chain.rules import parse_after_options
+from deployments.operations.schedule.rules import has_same_times
+from deployments.pages.allowances import (
+    BUTTON,
+    grant_posted_allowances,
+    has_allowance_reason,
+    list_grantable_from_source,
+)
+from deployments.pages.editor import list_editor_problems, translate_if_compose
+from deployments.pages.examples import load_examples
+from deployments.pages.form.array_fields import ARRAY_NEW, ArrayFields, read_nonblank_lines
+from deployments.pages.form.draft import (
+    FORM,
+    TEXT,
+    DeploymentDraft,
+    find_form_draft,
+    find_refreshed_draft,
+    read_posted_draft,
+    start_draft,
+)
+from deployments.pages.form.page import (
+    NEW,
+    PLAN,
+    SCHEDULE_SET,
+    SECRET_SET,
+    build_form_context,
+    build_summary_context,
+)
+from deployments.pages.form.repository import translate_repository
+from deployments.pages.form.summary import DeployFormOptions
 from deployments.placement.consent.rules import CONSENT_NEEDED, Machines
-from deployments.placement.consent.selectors import allowed_sites_for
-from deployments.placement.consent.views import accept_posted
+from deployments.placement.consent.selectors import resolve_allowed_sites
+from deployments.placement.consent.views import accept_posted_sites
 from deployments.rules import states
 from deployments.selectors import visible_to
-from deployments.spec.ensemble import Parsed, Problem, parse
+from deployments.spec.ensemble import EnsembleParseResult, Problem, parse_ensemble
 from deployments.spec.ensemble.parse import has_schedule
-from deployments.spec.ensemble.secrets import names_in
+from deployments.spec.ensemble.secrets import list_ensemble_secrets
 from deployments.spec.template.rules import FOLDER
-from deployments.spec.translate.allowed import with_one_command
-from deployments.storage.secret.selectors import usable_by
-from deployments.storage.secret.services import secrets_missing
+from deployments.spec.translate.allowance_notes import merge_allowance_notes
+from deployments.storage.secret.selectors import load_usable_secrets
+from deployments.storage.secret.services import list_missing_secrets
 from node.capability.rules.money import ABOVE_LIMIT
 from node.machine.rules.ledger import STORED
 from node.pages.requests import invoke_as_user
 
 PLAN_ORDER = ("needed", "free", "allocated", "committed", *STORED, "used_by_others", "onboarded")
-PLAN_WORDS = {
+PLAN_LABELS = {
     "needed": "needed in total",
     "volumes": "held by volumes",
     "images": "held by images",
@@ -55,23 +75,23 @@ PLAN_WORDS = {
 def deployment_new(request: HttpRequest) -> HttpResponse:
     """Show the fields or the editor; a POST does what the pressed button says, and by default deploys."""
     if request.method != "POST":
-        return _begin(request)
+        return _render_initial_form(request)
     form = request.POST
     try:
-        draft = posted(get_caller_identity(request), form)
+        draft = read_posted_draft(get_caller_identity(request), form)
     except Refusal as refusal:
         messages.error(request, refusal.detail_with_hint)
         return redirect(request.path)
     try:
-        draft = _with_new_secret(request, draft)
+        draft = _store_posted_secret(request, draft)
     except Refusal as refusal:
-        return _shown(
+        return _render_form(
             request, draft, status=refusal.status, secret_refusal=refusal, secret_name=form.get("secret-name")
         )
     if act := form.get("act"):
-        return _edited(request, draft, act)
+        return _handle_form_action(request, draft, act)
     planning = "plan" in form or (BUTTON in form and "planned" in form)
-    return _plan(request, draft) if planning else _deploy(request, draft)
+    return _render_plan(request, draft) if planning else _deploy(request, draft)
 
 
 @require_POST
@@ -79,11 +99,13 @@ def deployment_new(request: HttpRequest) -> HttpResponse:
 def deployment_summary(request: HttpRequest) -> HttpResponse:
     """Return the parts of the page that answer the form as it is now."""
     try:
-        draft = posted(get_caller_identity(request), request.POST)
+        draft = read_posted_draft(get_caller_identity(request), request.POST)
     except Refusal as refusal:
         return HttpResponse(refusal.detail_with_hint, status=refusal.status, content_type="text/plain")
     return render(
-        request, "deployments/form/answers.html", answers(request, draft, _options(request), asks=True)
+        request,
+        "deployments/form/answers.html",
+        build_summary_context(request, draft, _read_options(request), may_request=True),
     )
 
 
@@ -92,36 +114,38 @@ def deployment_summary(request: HttpRequest) -> HttpResponse:
 def deployment_check(request: HttpRequest) -> JsonResponse:
     """Return the errors and warnings for the text in the editor, with their lines, without deploying it."""
     source = request.POST.get("source", "")
-    done = translated(source)
-    if done is None:
-        parsed = parse(source)
+    translation = translate_if_compose(source)
+    if translation is None:
+        parsed = parse_ensemble(source)
         # A next version has the secrets of its owner, who may be somebody else.
-        missing = {} if "base" in request.POST else _missing_secrets(request, parsed, source)
+        missing = {} if "base" in request.POST else _check_missing_secrets(request, parsed, source)
         return JsonResponse(parsed.document() | missing)
-    differs = [problem.document() for problem in with_one_command(done).not_carried]
-    errors = [problem.document() for problem in done.errors]
+    differs = [problem.document() for problem in merge_allowance_notes(translation).not_carried]
+    errors = [problem.document() for problem in translation.errors]
     return JsonResponse({"valid": not errors, "errors": errors, "warnings": differs})
 
 
-def _missing_secrets(request: HttpRequest, parsed: Parsed, source: str) -> dict[str, object]:
+def _check_missing_secrets(
+    request: HttpRequest, parsed: EnsembleParseResult, source: str
+) -> dict[str, object]:
     """Return the errors about missing secrets in a valid text, each at the first line with the name."""
-    if parsed.ensemble is None or parsed.faults:
+    if parsed.ensemble is None or parsed.all_errors:
         return {}
-    names = sorted(names_in(parsed.ensemble))
-    found = []
+    names = sorted(list_ensemble_secrets(parsed.ensemble))
+    errors = []
     for reason in (
-        secrets_missing(get_caller_identity(request), {name: [name] for name in names}) if names else ()
+        list_missing_secrets(get_caller_identity(request), {name: [name] for name in names}) if names else ()
     ):
         line = source[: source.find(reason.path)].count("\n") + 1
         # This page needs no command to make a secret.
         hint = re.sub("set it: .*", 'add it under "Secrets"', reason.hint)
-        found.append(Problem("", line, 1, reason.message, hint).document())
-    return {"valid": False, "errors": found} if found else {}
+        errors.append(Problem("", line, 1, reason.message, hint).document())
+    return {"valid": False, "errors": errors} if errors else {}
 
 
-def _begin(request: HttpRequest) -> HttpResponse:
+def _render_initial_form(request: HttpRequest) -> HttpResponse:
     query, identity = request.GET, get_caller_identity(request)
-    draft = begun(identity, query.get("template", "")).on(query.get("on", ""))
+    draft = start_draft(identity, query.get("template", "")).pin_to_machine(query.get("on", ""))
     if again := query.get("again"):
         # A job of another site is only a part of an ensemble, so it cannot be deployed again.
         rows = (
@@ -144,74 +168,83 @@ def _begin(request: HttpRequest) -> HttpResponse:
         runs = row.owner_id == identity.pk and (
             row.paused or (row.status in states.UNFINISHED and not row.stopping)
         )
-        newest = renewed(identity, row.source)
-        fields = newest if "newest" in query else in_fields(identity, row.source)
+        newest = find_refreshed_draft(identity, row.source)
+        fields = newest if "newest" in query else find_form_draft(identity, row.source)
         draft = (
             fields if fields and fields.values.get("name") == row.name else replace(draft, text=row.source)
         )
         # The copy belongs to no team, so it needs the choice itself to stay on this site.
-        stays = bool(allowed_sites_for(row.owner, Machines(row.machines), row.team_id).own_only)
-        return _shown(
+        stays = bool(resolve_allowed_sites(row.owner, Machines(row.machines), row.team_id).own_only)
+        return _render_form(
             request,
             draft,
-            Options(name=row.name if runs else "", replace=runs, own_machines=stays),
+            DeployFormOptions(name=row.name if runs else "", replace=runs, own_machines=stays),
             outdated=row.pk if newest and not fields else "",
         )
     if key := query.get("schedule"):
-        return _of_schedule(request, draft, key)
-    if example := next((one for one in examples() if one.name == query.get("example")), None):
-        return _shown(request, replace(draft, text=example.source))
+        return _render_schedule_form(request, draft, key)
+    if example := next(
+        (candidate for candidate in load_examples() if candidate.name == query.get("example")), None
+    ):
+        return _render_form(request, replace(draft, text=example.source))
     if query.get("start"):
-        return _shown(request, replace(draft, text=""))
-    return _edited(request, draft, TEXT) if query.get("mode") == TEXT else _shown(request, draft)
+        return _render_form(request, replace(draft, text=""))
+    return (
+        _handle_form_action(request, draft, TEXT)
+        if query.get("mode") == TEXT
+        else _render_form(request, draft)
+    )
 
 
-def _of_schedule(request: HttpRequest, draft: Draft, key: str) -> HttpResponse:
+def _render_schedule_form(request: HttpRequest, draft: DeploymentDraft, key: str) -> HttpResponse:
     """Show the ensemble of one of the person's schedules, to replace it. Times that its text has stay there."""
     row = get_object_or_404(get_caller_identity(request).schedules.filter(service=None, one_off={}), pk=key)
-    fields, written = in_fields(get_caller_identity(request), row.source), parse(row.source).ensemble
+    fields, written = (
+        find_form_draft(get_caller_identity(request), row.source),
+        parse_ensemble(row.source).ensemble,
+    )
     draft = fields if fields and fields.values.get("name") == row.name else replace(draft, text=row.source)
-    options = Options(
+    options = DeployFormOptions(
         name=row.name,
         team=str(row.team or ""),
         replace=True,
         own_machines=row.machines == Machines.OWN,
-        when="" if written and same_times(written.timing, row.timing) else row.when,
+        when="" if written and has_same_times(written.timing, row.timing) else row.when,
         time_zone=row.time_zone,
         if_running=row.if_running,
         if_missed=row.if_missed,
     )
-    return _shown(request, draft, options)
+    return _render_form(request, draft, options)
 
 
-def _edited(request: HttpRequest, draft: Draft, act: str) -> HttpResponse:
+def _handle_form_action(request: HttpRequest, draft: DeploymentDraft, act: str) -> HttpResponse:
     """Answer a button that changes only the page."""
     if act == TEXT:
         if draft.fault and not draft.unfilled:
-            return _refused(request, draft, draft.fault)
+            return _render_refusal(request, draft, draft.fault)
         draft = replace(draft, text="" if draft.fault else draft.source(), machine="")
     elif act == "git":
         try:
-            text = text_of_repository(request, request.POST.get("address", ""))
+            text = translate_repository(request, request.POST.get("address", ""))
         except Refusal as refusal:
-            return _shown(request, draft, status=refusal.status, git_refusal=refusal)
+            return _render_form(request, draft, status=refusal.status, git_refusal=refusal)
         draft = replace(draft, text=text)
     elif act == FORM and draft.text is not None:
-        fields = in_fields(draft.owner, draft.text, draft.template.name)
+        fields = find_form_draft(draft.owner, draft.text, draft.template.name)
         if fields is None and draft.text.strip():
-            return _shown(request, draft, apart=True)
-        fields = fields or begun(draft.owner, draft.template.name)
+            return _render_form(request, draft, apart=True)
+        fields = fields or start_draft(draft.owner, draft.template.name)
         draft = replace(fields, sleep_after=draft.sleep_after or fields.sleep_after)
     elif act == "discard-text":
         draft = replace(draft, text=None)
     elif act == "remove-folder":
-        draft = draft.changed({FOLDER: ""})
+        draft = draft.with_field_values({FOLDER: ""})
     elif act == "secret":
-        return _shown(request, draft, secret_stored=request.POST["secret-name"])
-    return _shown(request, draft)
+        return _render_form(request, draft, secret_stored=request.POST["secret-name"])
+    return _render_form(request, draft)
 
 
-def _with_new_secret(request: HttpRequest, draft: Draft) -> Draft:
+def _store_posted_secret(request: HttpRequest, draft: DeploymentDraft) -> DeploymentDraft:
     """Store the secret in the form, whichever button has sent it: the page never sends a value back."""
     form = request.POST
     name, value = form.get("secret-name", "").strip(), form.get("secret-value", "")
@@ -219,8 +252,8 @@ def _with_new_secret(request: HttpRequest, draft: Draft) -> Draft:
         return draft
     if not (name and value):
         raise Refusal("invalid_request", "a secret needs a name and a value", status=422)
-    known = usable_by(get_caller_identity(request)).found.get(name)
-    if known and not known.team_id:
+    existing = load_usable_secrets(get_caller_identity(request)).found.get(name)
+    if existing and not existing.team_id:
         hint = "choose it here, or change its value on the page Secrets"
         raise Refusal("secret_exists", f"you have a secret {name} already", status=409, hint=hint)
     # Browsers send line breaks as CR LF, which no key file has.
@@ -228,14 +261,14 @@ def _with_new_secret(request: HttpRequest, draft: Draft) -> Draft:
     return draft.with_secret(stored["Name"])
 
 
-def _options(request: HttpRequest) -> Options:
+def _read_options(request: HttpRequest) -> DeployFormOptions:
     form = request.POST
-    return Options(
+    return DeployFormOptions(
         # The fields have a name of their own.
         name="" if form.get("mode") == FORM else form.get("running", ""),
         team=form.get("team", ""),
-        many=Many.posted(form),
-        after=lines_in(form, "after"),
+        many=ArrayFields.from_post(form),
+        after=read_nonblank_lines(form, "after"),
         any_end=bool(form.get("any_end")),
         queue=bool(form.get("queue")),
         replace=bool(form.get("replace")),
@@ -247,95 +280,110 @@ def _options(request: HttpRequest) -> Options:
     )
 
 
-def _payload(request: HttpRequest, draft: Draft) -> dict[str, object]:
-    options = _options(request)
+def _build_payload(request: HttpRequest, draft: DeploymentDraft) -> dict[str, object]:
+    options = _read_options(request)
     return {
         "Ensemble": draft.ensemble(),
         "Name": options.name,
         "Queue": options.queue,
         "Replace": options.replace,
         "Team": options.team,
-        "After": after_members(options.after, any_end=options.any_end),
+        "After": parse_after_options(options.after, any_end=options.any_end),
         "Agreed": bool(request.POST.get("agreed")),
     } | ({"Machines": Machines.OWN} if options.own_machines else {})
 
 
-def _deploy(request: HttpRequest, draft: Draft) -> HttpResponse:
+def _deploy(request: HttpRequest, draft: DeploymentDraft) -> HttpResponse:
     try:
-        payload = _payload(request, draft)
-        give_posted(request, get_caller_identity(request))
-        accept_posted(request)
-        options = _options(request)
-        if options.times or has_schedule(str(payload["Ensemble"])):
-            return _schedule(request, payload | options.times, options.many)
+        payload = _build_payload(request, draft)
+        grant_posted_allowances(request, get_caller_identity(request))
+        accept_posted_sites(request)
+        options = _read_options(request)
+        if options.schedule_fields or has_schedule(str(payload["Ensemble"])):
+            return _save_schedule(request, payload | options.schedule_fields, options.many)
         if options.many:
             return _run_array(request, payload, options.many)
-        answer = invoke_as_user(request, NEW, payload)
+        response = invoke_as_user(request, NEW, payload)
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
-            return _shown(request, draft, question=refusal.detail)
+            return _render_form(request, draft, question=refusal.detail)
         if refusal.code == CONSENT_NEEDED:
-            return _shown(request, draft, consent=refusal.members["consent"])
-        return _refused(request, draft, refusal)
-    return redirect("deployment", answer["EnsembleID"])
+            return _render_form(request, draft, consent=refusal.members["consent"])
+        return _render_refusal(request, draft, refusal)
+    return redirect("deployment", response["EnsembleID"])
 
 
-def _run_array(request: HttpRequest, payload: dict[str, object], many: Many) -> HttpResponse:
+def _run_array(request: HttpRequest, payload: dict[str, object], array_fields: ArrayFields) -> HttpResponse:
     """Submit the ensemble as an array, whose tasks always wait in the queue. Raise Refusal."""
-    options = _options(request)
+    options = _read_options(request)
     if options.replace:
         hint = 'empty the fields of "Array", or let the running deployment go on'
         raise Refusal(
             "invalid_array", "an array cannot take the place of a deployment", status=422, hint=hint
         )
     shared = {key: value for key, value in payload.items() if key not in ("Queue", "Replace")}
-    return redirect("array", invoke_as_user(request, ARRAY_NEW, shared | many.members)["Array"]["ID"])
+    return redirect(
+        "array", invoke_as_user(request, ARRAY_NEW, shared | array_fields.request_fields)["Array"]["ID"]
+    )
 
 
-def _schedule(request: HttpRequest, payload: dict[str, object], many: Many) -> HttpResponse:
+def _save_schedule(
+    request: HttpRequest, payload: dict[str, object], array_fields: ArrayFields
+) -> HttpResponse:
     """Store the ensemble as a schedule. Raise Refusal."""
-    if many:
+    if array_fields:
         hint = 'empty the fields of "Array" or of "Schedule"'
         raise Refusal("invalid_array", "an array cannot have a schedule", status=422, hint=hint)
     if payload.pop("After"):
         hint = 'empty the fields of "After" or of "Schedule"'
         raise Refusal("invalid_request", "a schedule cannot wait for other work", status=422, hint=hint)
     del payload["Queue"]  # every run waits for room
-    answer = invoke_as_user(request, SCHEDULE_SET, {"Machines": Machines.ACCEPTED} | payload)
-    for warning in answer["Warnings"]:
+    response = invoke_as_user(request, SCHEDULE_SET, {"Machines": Machines.ACCEPTED} | payload)
+    for warning in response["Warnings"]:
         messages.warning(request, warning)
-    return redirect("schedule", answer["Schedule"]["ID"])
+    return redirect("schedule", response["Schedule"]["ID"])
 
 
-def _plan(request: HttpRequest, draft: Draft) -> HttpResponse:
+def _render_plan(request: HttpRequest, draft: DeploymentDraft) -> HttpResponse:
     identity = get_caller_identity(request)
     try:
-        give_posted(request, identity)
-        answer = invoke_as_user(request, PLAN, _payload(request, draft))
+        grant_posted_allowances(request, identity)
+        response = invoke_as_user(request, PLAN, _build_payload(request, draft))
     except Refusal as refusal:
-        return _refused(request, draft, refusal)
-    amounts = [(f"{item['subject']} needs", item["needed"]) for item in answer["allocations"]]
-    amounts += [(PLAN_WORDS.get(name, name), answer["totals"][name]) for name in PLAN_ORDER]
-    lacking = lacking_in_text(request, draft.source(), identity) if names_allowance(answer["reasons"]) else []
-    if not any(one["site"] for one in answer["placements"]):
-        answer["price"] = {}  # the machines of this site cost its people nothing
-    return _shown(request, draft, plan=answer, plan_amounts=amounts, lacking=lacking)
+        return _render_refusal(request, draft, refusal)
+    amounts = [(f"{item['subject']} needs", item["needed"]) for item in response["allocations"]]
+    amounts += [(PLAN_LABELS.get(name, name), response["totals"][name]) for name in PLAN_ORDER]
+    missing_allowances = (
+        list_grantable_from_source(request, draft.source(), identity)
+        if has_allowance_reason(response["reasons"])
+        else []
+    )
+    if not any(placement["site"] for placement in response["placements"]):
+        response["price"] = {}  # the machines of this site cost its people nothing
+    return _render_form(request, draft, plan=response, plan_amounts=amounts, lacking=missing_allowances)
 
 
-def _refused(request: HttpRequest, draft: Draft, refusal: Refusal) -> HttpResponse:
+def _render_refusal(request: HttpRequest, draft: DeploymentDraft, refusal: Refusal) -> HttpResponse:
     source = "" if draft.fault else draft.source()
-    lacking = (
-        lacking_in_text(request, source, get_caller_identity(request))
+    missing_allowances = (
+        list_grantable_from_source(request, source, get_caller_identity(request))
         if refusal.code == "confinement"
         else []
     )
-    problems = [] if draft.fault else problems_of(source, refusal)
-    return _shown(request, draft, status=refusal.status, refusal=refusal, problems=problems, lacking=lacking)
+    problems = [] if draft.fault else list_editor_problems(source, refusal)
+    return _render_form(
+        request, draft, status=refusal.status, refusal=refusal, problems=problems, lacking=missing_allowances
+    )
 
 
-def _shown(
-    request: HttpRequest, draft: Draft, options: Options | None = None, *, status: int = 200, **more: object
+def _render_form(
+    request: HttpRequest,
+    draft: DeploymentDraft,
+    options: DeployFormOptions | None = None,
+    *,
+    status: int = 200,
+    **more: object,
 ) -> HttpResponse:
-    options = options or _options(request)
-    context = page(request, draft, options, asks="plan" in more) | more
+    options = options or _read_options(request)
+    context = build_form_context(request, draft, options, may_request="plan" in more) | more
     return render(request, "deployments/new.html", context, status=status)

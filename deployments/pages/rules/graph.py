@@ -10,7 +10,7 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from deployments.pages.rules.graph_routes import Point, Span, lay
+from deployments.pages.rules.graph_routes import Point, Span, lay_out_graph
 
 LINE = 19
 HEAD = 52
@@ -25,7 +25,7 @@ CORNER = 7
 
 
 @dataclass(frozen=True, slots=True)
-class Member:
+class VertexAllocation:
     """An allocation in the box of its ensemble node: its name and state."""
 
     name: str
@@ -39,11 +39,11 @@ class Vertex:
     name: str
     place: str
     state: str
-    parts: tuple[Member, ...] = ()
+    parts: tuple[VertexAllocation, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class GraphEdge:
     """An edge: its limits and the measured values.
 
     `rtt_ms` is None if the latency was not measured; `error` then holds the reason, if known.
@@ -109,7 +109,7 @@ class Box:
     vertex: Vertex
     x: int
     y: int
-    parts: tuple[tuple[int, Member], ...]
+    parts: tuple[tuple[int, VertexAllocation], ...]
     more: int
     more_y: int
 
@@ -118,7 +118,7 @@ class Box:
 class Curve:
     """The curve of an edge: an SVG path along `points`, and the position of its label."""
 
-    way: Way
+    way: GraphEdge
     path: str
     points: tuple[Point, ...]
     label: str
@@ -138,18 +138,22 @@ class Drawing:
     curves: tuple[Curve, ...]
 
 
-def draw(vertices: Sequence[Vertex], ways: Sequence[Way], *, columns: int, box_width: int) -> Drawing:
+def draw_ensemble_graph(
+    vertices: Sequence[Vertex], edges: Sequence[GraphEdge], *, columns: int, box_width: int
+) -> Drawing:
     """Draw an ensemble in at most `columns` columns."""
     lines = min(LINES_SHOWN, max((len(vertex.parts) for vertex in vertices), default=0))
     height = HEAD + LINE * lines
     across = max(1, min(columns, len(vertices)))
     places = {vertex.name: divmod(number, across) for number, vertex in enumerate(vertices)}
     drawn = [
-        way for way in ways if way.source in places and way.target in places and way.source != way.target
+        edge
+        for edge in edges
+        if edge.source in places and edge.target in places and edge.source != edge.target
     ]
-    labels = [way.label if len(ways) <= LABELS_MAX else str(way.number) for way in drawn]
-    ends = [sorted((places[way.source], places[way.target])) for way in drawn]
-    plan = lay(
+    labels = [edge.label if len(edges) <= LABELS_MAX else str(edge.number) for edge in drawn]
+    ends = [sorted((places[edge.source], places[edge.target])) for edge in drawn]
+    plan = lay_out_graph(
         [
             Span(upper, lower, LETTER * (len(label) + 1))
             for (upper, lower), label in zip(ends, labels, strict=True)
@@ -165,32 +169,32 @@ def draw(vertices: Sequence[Vertex], ways: Sequence[Way], *, columns: int, box_w
         box_width=box_width,
         box_height=height,
         boxes=tuple(
-            _box(vertex, plan.xs[places[vertex.name][1]], plan.ys[places[vertex.name][0]])
+            _build_box(vertex, plan.xs[places[vertex.name][1]], plan.ys[places[vertex.name][0]])
             for vertex in vertices
         ),
         curves=tuple(
-            Curve(way, _path(route.points), route.points, label, *route.label)
-            for way, label, route in zip(drawn, labels, plan.routes, strict=True)
+            Curve(edge, _format_svg_path(route.points), route.points, label, *route.label)
+            for edge, label, route in zip(drawn, labels, plan.routes, strict=True)
         ),
     )
 
 
-def _box(vertex: Vertex, x: int, y: int) -> Box:
+def _build_box(vertex: Vertex, x: int, y: int) -> Box:
     shown = vertex.parts if len(vertex.parts) <= LINES_SHOWN else vertex.parts[: LINES_SHOWN - 1]
     rows = tuple((y + HEAD + LINE * line, part) for line, part in enumerate(shown))
     return Box(vertex, x, y, rows, len(vertex.parts) - len(shown), y + HEAD + LINE * len(shown))
 
 
-def _path(points: Sequence[Point]) -> str:
+def _format_svg_path(points: Sequence[Point]) -> str:
     """Return the SVG path along right-angled points, with round corners."""
     parts = [f"M{points[0][0]:g} {points[0][1]:g}"]
     for before, corner, after in zip(points, points[1:], points[2:], strict=False):
-        begin, end = _toward(corner, before), _toward(corner, after)
+        begin, end = _compute_corner_start(corner, before), _compute_corner_start(corner, after)
         parts.append("L{:g} {:g} Q{:g} {:g} {:g} {:g}".format(*begin, *corner, *end))
     return " ".join([*parts, f"L{points[-1][0]:g} {points[-1][1]:g}"])
 
 
-def _toward(corner: Point, other: Point) -> Point:
+def _compute_corner_start(corner: Point, other: Point) -> Point:
     """Return the point between `corner` and `other` where the round part of the corner begins."""
     length = abs(corner[0] - other[0]) + abs(corner[1] - other[1])
     part = min(CORNER, length / 2) / length if length else 0

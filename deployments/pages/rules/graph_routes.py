@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 Point = tuple[float, float]
 # The row and column of a box.
-Place = tuple[int, int]
+GridCell = tuple[int, int]
 
 MARGIN = 12
 GAP_X = 36
@@ -28,13 +28,13 @@ ASIDE = 14
 class Span:
     """An edge to route: its upper box (in one row, the left one), its other box, and the width of its label."""
 
-    upper: Place
-    lower: Place
+    upper: GridCell
+    lower: GridCell
     label_width: int
 
 
 @dataclass(frozen=True, slots=True)
-class Route:
+class EdgeRoute:
     """The route of an edge: its corners from box to box, and the middle of its label."""
 
     points: tuple[Point, ...]
@@ -42,14 +42,14 @@ class Route:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class GraphLayout:
     """The positions of the columns and rows, the size of the drawing, and the routes."""
 
     xs: tuple[int, ...]
     ys: tuple[int, ...]
     width: int
     height: int
-    routes: tuple[Route, ...]
+    routes: tuple[EdgeRoute, ...]
 
 
 @dataclass(slots=True)
@@ -62,20 +62,26 @@ class _Stretch:
     lane: int = 0
 
 
-def lay(spans: Sequence[Span], *, rows: int, columns: int, box_width: int, box_height: int) -> Plan:
+def lay_out_graph(
+    spans: Sequence[Span], *, rows: int, columns: int, box_width: int, box_height: int
+) -> GraphLayout:
     """Return the positions of the boxes and the routes between them."""
-    downs = _downs(spans, columns)
-    _lanes([down for down in downs if down])
-    widths = [_width(gap, columns, downs) for gap in range(columns + 1)]
+    downs = _route_vertical_stretches(spans, columns)
+    _assign_lanes([down for down in downs if down])
+    widths = [_compute_gap_width(gap, columns, downs) for gap in range(columns + 1)]
     xs = []
     at = MARGIN + widths[0]
     for width in widths[1:]:
         xs.append(at)
         at += box_width + width
-    leave, enter = _ports(spans, downs, xs, box_width)
+    leave, enter = _compute_endpoints(spans, downs, xs, box_width)
     acrosses = []
     for number, (span, down) in enumerate(zip(spans, downs, strict=True)):
-        stops = [leave[number], *([_down_x(down, xs, widths, box_width)] if down else []), enter[number]]
+        stops = [
+            leave[number],
+            *([_compute_lane_x(down, xs, widths, box_width)] if down else []),
+            enter[number],
+        ]
         gaps = [span.upper[0], span.lower[0] - 1] if down else [span.upper[0]]
         acrosses.append(
             [
@@ -88,12 +94,18 @@ def lay(spans: Sequence[Span], *, rows: int, columns: int, box_width: int, box_h
         spare = span.label_width - (part.last - part.first)
         if spare > 0:
             part.first, part.last = part.first - spare / 2, part.last + spare / 2
-    _lanes([part for parts in acrosses for part in parts])
-    ys, bottoms, height = _down_the_page(rows, box_height, [part for parts in acrosses for part in parts])
+    _assign_lanes([part for parts in acrosses for part in parts])
+    ys, bottoms, height = _compute_row_positions(
+        rows, box_height, [part for parts in acrosses for part in parts]
+    )
     routes = []
     for number, (span, down, parts) in enumerate(zip(spans, downs, acrosses, strict=True)):
         heights = [bottoms[part.gap] + ASIDE + LANE_Y * part.lane for part in parts]
-        stops = [leave[number], *([_down_x(down, xs, widths, box_width)] if down else []), enter[number]]
+        stops = [
+            leave[number],
+            *([_compute_lane_x(down, xs, widths, box_width)] if down else []),
+            enter[number],
+        ]
         end = bottoms[span.lower[0]] if span.upper[0] == span.lower[0] else ys[span.lower[0]]
         points = [(stops[0], float(bottoms[span.upper[0]]))]
         for index, y in enumerate(heights):
@@ -101,34 +113,34 @@ def lay(spans: Sequence[Span], *, rows: int, columns: int, box_width: int, box_h
         points.append((stops[-1], float(end)))
         on = labelled[number]
         label = ((on.first + on.last) / 2, bottoms[on.gap] + ASIDE + LANE_Y * on.lane + 4.0)
-        routes.append(Route(tuple(dict.fromkeys(points)), label))
-    return Plan(tuple(xs), tuple(ys), at + MARGIN, height, tuple(routes))
+        routes.append(EdgeRoute(tuple(dict.fromkeys(points)), label))
+    return GraphLayout(tuple(xs), tuple(ys), at + MARGIN, height, tuple(routes))
 
 
-def _downs(spans: Sequence[Span], columns: int) -> list[_Stretch | None]:
+def _route_vertical_stretches(spans: Sequence[Span], columns: int) -> list[_Stretch | None]:
     """Return for each edge its part along a gap between columns. It is None if no row lies between the boxes."""
     load = [0] * (columns + 1)
-    found: list[_Stretch | None] = []
+    stretches: list[_Stretch | None] = []
     for span in spans:
-        (top, one), (bottom, other) = span.upper, span.lower
+        (top, upper_column), (bottom, lower_column) = span.upper, span.lower
         if bottom - top < 2:
-            found.append(None)
+            stretches.append(None)
             continue
 
-        def far(gap: int, one: int = one, other: int = other) -> float:
+        def distance(gap: int, upper_column: int = upper_column, lower_column: int = lower_column) -> float:
             # The middle of a box is at column + 0.5. A crowded gap counts as further away.
-            return abs(gap - one - 0.5) + abs(gap - other - 0.5) + load[gap] / 4
+            return abs(gap - upper_column - 0.5) + abs(gap - lower_column - 0.5) + load[gap] / 4
 
-        gap = min(range(columns + 1), key=far)
+        gap = min(range(columns + 1), key=distance)
         load[gap] += 1
-        found.append(_Stretch(gap, top, bottom - 1))
-    return found
+        stretches.append(_Stretch(gap, top, bottom - 1))
+    return stretches
 
 
-def _lanes(stretches: Sequence[_Stretch]) -> None:
+def _assign_lanes(stretches: Sequence[_Stretch]) -> None:
     """Give each stretch the first lane of its gap that is free between its ends."""
     taken: dict[tuple[int, int], float] = {}
-    for stretch in sorted(stretches, key=lambda one: (one.first, one.last)):
+    for stretch in sorted(stretches, key=lambda candidate: (candidate.first, candidate.last)):
         lane = 0
         while taken.get((stretch.gap, lane), float("-inf")) >= stretch.first:
             lane += 1
@@ -136,42 +148,44 @@ def _lanes(stretches: Sequence[_Stretch]) -> None:
         taken[stretch.gap, lane] = stretch.last
 
 
-def _width(gap: int, columns: int, downs: Sequence[_Stretch | None]) -> int:
+def _compute_gap_width(gap: int, columns: int, downs: Sequence[_Stretch | None]) -> int:
     lanes = max((down.lane + 1 for down in downs if down and down.gap == gap), default=0)
     outer = gap in (0, columns)
     return max(0 if outer else GAP_X, LANE_X * (lanes + 1) if lanes else 0)
 
 
-def _down_x(down: _Stretch, xs: Sequence[int], widths: Sequence[int], box_width: int) -> float:
+def _compute_lane_x(down: _Stretch, xs: Sequence[int], widths: Sequence[int], box_width: int) -> float:
     begin = xs[down.gap] - widths[down.gap] if down.gap < len(xs) else xs[-1] + box_width
     return float(begin + LANE_X * (down.lane + 1))
 
 
-def _ports(
+def _compute_endpoints(
     spans: Sequence[Span], downs: Sequence[_Stretch | None], xs: Sequence[int], box_width: int
 ) -> tuple[list[float], list[float]]:
     """Return where each route leaves its upper box and enters the other one, spread over the sides of the boxes.
 
     Routes that leave a box and those that enter the box below are spread together, so that they do not overlap.
     """
-    sides: dict[Place, list[tuple[float, int, str]]] = {}
+    sides: dict[GridCell, list[tuple[float, int, str]]] = {}
     for number, (span, down) in enumerate(zip(spans, downs, strict=True)):
         goes = down.gap - 0.5 if down else 0.0
         for end, place, other in (("leave", span.upper, span.lower), ("enter", span.lower, span.upper)):
             below = end == "leave" or span.upper[0] == span.lower[0]
             side = (place[0] if below else place[0] - 1, place[1])
             sides.setdefault(side, []).append((goes if down else float(other[1]), number, end))
-    found: dict[tuple[int, str], float] = {}
+    positions: dict[tuple[int, str], float] = {}
     for (_, column), ends in sides.items():
         for index, (_, number, end) in enumerate(sorted(ends), start=1):
-            found[number, end] = round(xs[column] + box_width * index / (len(ends) + 1), 1)
+            positions[number, end] = round(xs[column] + box_width * index / (len(ends) + 1), 1)
     return (
-        [found[number, "leave"] for number in range(len(spans))],
-        [found[number, "enter"] for number in range(len(spans))],
+        [positions[number, "leave"] for number in range(len(spans))],
+        [positions[number, "enter"] for number in range(len(spans))],
     )
 
 
-def _down_the_page(rows: int, box_height: int, parts: Sequence[_Stretch]) -> tuple[list[int], list[int], int]:
+def _compute_row_positions(
+    rows: int, box_height: int, parts: Sequence[_Stretch]
+) -> tuple[list[int], list[int], int]:
     """Return where each row of boxes begins and ends, and the height of the drawing."""
     ys, bottoms = [], []
     at = MARGIN

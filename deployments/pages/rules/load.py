@@ -14,7 +14,7 @@ HEIGHT: Final = 28
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ReplicaReading:
     """One measured value of one copy, `age_s` seconds ago."""
 
     copy: str
@@ -23,7 +23,7 @@ class Reading:
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
+class ServiceLoad:
     """`used` is None if nothing was measured lately. `curve` has the points of an SVG line whose top is the limit."""
 
     used: float | None
@@ -36,15 +36,15 @@ class Load:
         return self.used is not None and 0 < 0.9 * self.limit <= self.used
 
 
-def load_of(readings: Iterable[Reading], limit: float, fresh_s: float) -> Load:
+def compute_service_load(readings: Iterable[ReplicaReading], limit: float, fresh_s: float) -> ServiceLoad:
     """Return the load of a service from the readings of its copies. Only those of the last `fresh_s` are current."""
-    newest: dict[str, Reading] = {}
+    newest: dict[str, ReplicaReading] = {}
     steps: dict[int, dict[str, list[float]]] = {}
-    for one in sorted(readings, key=lambda one: -one.age_s):
-        newest[one.copy] = one
-        steps.setdefault(int(one.age_s // STEP_S), {}).setdefault(one.copy, []).append(one.value)
-    current = [one.value for one in newest.values() if one.age_s <= fresh_s]
-    sums = {step: sum(map(fmean, copies.values())) for step, copies in steps.items()}
+    for reading in sorted(readings, key=lambda reading: -reading.age_s):
+        newest[reading.copy] = reading
+        steps.setdefault(int(reading.age_s // STEP_S), {}).setdefault(reading.copy, []).append(reading.value)
+    current = [reading.value for reading in newest.values() if reading.age_s <= fresh_s]
+    sums = {step: sum(map(fmean, replicas.values())) for step, replicas in steps.items()}
     top = max([limit, *sums.values()])
     curve = ""
     if current and len(sums) > 1 and top:
@@ -53,4 +53,4 @@ def load_of(readings: Iterable[Reading], limit: float, fresh_s: float) -> Load:
             f"{WIDTH * (first - step) / (first - last):.1f},{HEIGHT - 1 - (HEIGHT - 2) * total / top:.1f}"
             for step, total in sums.items()
         )
-    return Load(sum(current) if current else None, limit, curve)
+    return ServiceLoad(sum(current) if current else None, limit, curve)

@@ -24,7 +24,7 @@ _REACHED: dict[str, int] = {
 }
 
 
-class Happened(Protocol):
+class TimelineEvent(Protocol):
     """The members of an event that this module reads."""
 
     at: datetime
@@ -33,7 +33,7 @@ class Happened(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class LaunchStep:
     """One step. Its `state` is done, active, failed or waiting; `seconds` is None until it begins."""
 
     number: int
@@ -48,41 +48,49 @@ class Step:
         return TITLES[self.name]
 
 
-def starts(created: datetime, bids_at: datetime | None, events: Sequence[Happened]) -> list[datetime | None]:
+def compute_step_start_times(
+    created: datetime, bids_at: datetime | None, events: Sequence[TimelineEvent]
+) -> list[datetime | None]:
     """Return when each step began. A repeated step counts from its last start, and all after a new start."""
-    begun: list[datetime | None] = [created, bids_at, None, None, None]
+    start_times: list[datetime | None] = [created, bids_at, None, None, None]
     for event in events:
         if event.kind == EventKind.STATUS and event.data.get("from") in states.TERMINAL:
-            begun = [event.at, bids_at if bids_at and bids_at > event.at else event.at, event.at, None, None]
+            start_times = [
+                event.at,
+                bids_at if bids_at and bids_at > event.at else event.at,
+                event.at,
+                None,
+                None,
+            ]
         target = event.data.get("to") if event.kind == EventKind.STATUS else None
         if target == states.COMMITTING:
-            begun[2] = event.at
+            start_times[2] = event.at
         elif target == states.PROVISIONING:
-            begun[3] = event.at
+            start_times[3] = event.at
         elif target == states.RUNNING:
-            begun[4] = event.at
-    return begun
+            start_times[4] = event.at
+    return start_times
 
 
-def steps(
+def build_launch_steps(
     *,
     status: str,
     created: datetime,
     bids_at: datetime | None,
     ended: datetime | None,
-    events: Sequence[Happened],
+    events: Sequence[TimelineEvent],
     notes: dict[str, str],
     now: datetime,
-) -> list[Step]:
+) -> list[LaunchStep]:
     """Return the five steps. In a failed deployment, the last step that began is the failed one."""
-    begun = starts(created, bids_at, events)
+    start_times = compute_step_start_times(created, bids_at, events)
     over = status in states.TERMINAL
-    reached = max(index for index, at in enumerate(begun) if at is not None)
+    reached = max(index for index, at in enumerate(start_times) if at is not None)
     if status in _REACHED and status not in {states.COMPLETED, states.SHUTTING_DOWN}:
         reached = max(_REACHED[status], min(reached, 1) if status == states.PREPARING else 0)
     result = []
     for index, name in enumerate(STEPS):
-        at = begun[index]
+        at = start_times[index]
         if index > reached or (at is None and index >= reached):
             state = "active" if index == reached else "waiting"
         elif index < reached:
@@ -92,21 +100,21 @@ def steps(
         else:
             state = "done" if status in {states.RUNNING, states.COMPLETED} else "active"
         following = next(
-            (later for later in begun[index + 1 :] if later is not None and at and later >= at), None
+            (later for later in start_times[index + 1 :] if later is not None and at and later >= at), None
         )
         end = following or (ended if over else now)
         seconds = (
             (end - at).total_seconds() if at is not None and end is not None and index <= reached else None
         )
-        result.append(Step(index + 1, name, state, notes.get(name, ""), seconds))
+        result.append(LaunchStep(index + 1, name, state, notes.get(name, ""), seconds))
     return result
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class TimelineLine:
     """One line of the timeline: an event, the time since the submission, and a colour."""
 
-    event: Happened
+    event: TimelineEvent
     offset: str
     colour: str
 
@@ -114,7 +122,7 @@ class Line:
 _COLOURS: dict[str, str] = {states.FAILED: "red", states.RUNNING: "green", states.COMPLETED: "green"}
 
 
-def timeline(created: datetime, events: Sequence[Happened]) -> list[Line]:
+def build_timeline(created: datetime, events: Sequence[TimelineEvent]) -> list[TimelineLine]:
     """Return the lines of the timeline, oldest first."""
     lines = []
     for event in events:
@@ -124,5 +132,5 @@ def timeline(created: datetime, events: Sequence[Happened]) -> list[Line]:
         colour = _COLOURS.get(target) or ("red" if bad else "blue")
         if event.data.get("status") in {"running", "completed"}:
             colour = "green"
-        lines.append(Line(event, f"+{after:.1f} s" if after < 100 else "", colour))
+        lines.append(TimelineLine(event, f"+{after:.1f} s" if after < 100 else "", colour))
     return lines

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from deployments.rules.failures import ENDED_THERE, OF_THE_MACHINE, Cause
+from deployments.rules.failures import ENDED_BY_PROVIDER, MACHINE_CAUSES, Cause
 
 CHANGE: Final = "change"
 LOG: Final = "log"
@@ -14,10 +14,10 @@ START: Final = "start"
 # The program has ended by itself, and only its log says why.
 _IN_THE_LOG: Final = frozenset({Cause.EXIT_CODE, Cause.UNHEALTHY, Cause.BUILD_FAILED, "health"})
 # Nothing is wrong with the deployment, so a second try may pass.
-_PASSING: Final = frozenset(
+_TRANSIENT: Final = frozenset(
     {
-        *OF_THE_MACHINE,
-        *ENDED_THERE,
+        *MACHINE_CAUSES,
+        *ENDED_BY_PROVIDER,
         Cause.KILLED,
         Cause.GONE,
         Cause.NODE_LOST,
@@ -36,9 +36,9 @@ _CHANGES: Final[Mapping[str, str]] = {
 }
 
 
-def remedy_for(checks: Iterable[str]) -> tuple[str, str]:
+def choose_remedy(checks: Iterable[str]) -> tuple[str, str]:
     """Return the kind of remedy for the failed checks of a deployment, and the words for a change."""
     # A service that fails only because its dependency has failed says nothing about the cause.
     first = next((check for check in checks if check != Cause.DEPENDENCY_FAILED), "")
-    kind = LOG if not first or first in _IN_THE_LOG else START if first in _PASSING else CHANGE
+    kind = LOG if not first or first in _IN_THE_LOG else START if first in _TRANSIENT else CHANGE
     return kind, _CHANGES.get(first, "Change")

@@ -46,27 +46,27 @@ register_converter(OwnerConverter, "owner")
 
 
 @dataclass(frozen=True, slots=True)
-class Addresses:
+class DeploymentUrls:
     """The addresses of one deployment's pages. `key` is its owner and name, or else its id."""
 
     key: tuple[str, ...]
 
-    def of(self, route: str = "deployment", *more: object) -> str:
+    def reverse_route(self, route: str = "deployment", *more: object) -> str:
         """Return the address of a page, by the name of its route."""
         return reverse(route, args=[*self.key, *more])
 
 
-def addresses_of(identity: Identity, deployment: Deployment) -> Addresses:
+def build_deployment_urls(identity: Identity, deployment: Deployment) -> DeploymentUrls:
     """Return the shortest addresses that lead this person to this deployment."""
     owner = deployment.owner.name
     if deployment.owner.user_id and PLAIN.fullmatch(owner):
         plain = PLAIN.fullmatch(deployment.name)
-        told_apart = f"{deployment.name if plain else slugify(deployment.name)}~{deployment.pk[:ID_SHORT]}"
-        for name in (deployment.name, told_apart) if plain else (told_apart,):
+        name_with_id = f"{deployment.name if plain else slugify(deployment.name)}~{deployment.pk[:ID_SHORT]}"
+        for name in (deployment.name, name_with_id) if plain else (name_with_id,):
             with suppress(Refusal):
-                if _is_free(owner, name) and _named(identity, owner, name) == deployment:
-                    return Addresses((owner, name))
-    return Addresses((deployment.pk,))
+                if _is_free(owner, name) and _resolve_named_deployment(identity, owner, name) == deployment:
+                    return DeploymentUrls((owner, name))
+    return DeploymentUrls((deployment.pk,))
 
 
 def _is_free(owner: str, name: str) -> bool:
@@ -76,56 +76,64 @@ def _is_free(owner: str, name: str) -> bool:
     return False
 
 
-def _named(identity: Identity, owner: str, name: str) -> Deployment:
+def _resolve_named_deployment(identity: Identity, owner: str, name: str) -> Deployment:
     """Return the deployment that an address names. Raise Refusal as `deployment_get` does."""
     if marked := WITH_ID.fullmatch(name):
         rows = visible_to(identity).filter(owner__name=owner, pk__startswith=marked[1])
-        if found := rows.order_by("created_at").first():
-            return found
+        if deployment := rows.order_by("created_at").first():
+            return deployment
     return deployment_get(identity, f"{owner}/{name}")
 
 
-def by_id(tail: str, view: View, route: str) -> URLPattern:
+def make_id_route(tail: str, view: View, route: str) -> URLPattern:
     """Return the route of a page with the id. It leads a browser, and anybody who typed a name, to the named one."""
 
     @wraps(view)
     def page(request: HttpRequest, pk: str, **more: object) -> HttpResponse:
         # Scripts do not ask for HTML by name. They get the page where they asked for it.
-        looks = "text/html" in request.headers.get("Accept", "")
-        if request.method == "GET" and (looks or len(pk) != ID_LENGTH) and request.user.is_authenticated:
+        accepts_html = "text/html" in request.headers.get("Accept", "")
+        if (
+            request.method == "GET"
+            and (accepts_html or len(pk) != ID_LENGTH)
+            and request.user.is_authenticated
+        ):
             try:
-                if target := _target(request, pk, route, *more.values(), looks=looks):
+                if target := _compute_redirect_target(
+                    request, pk, route, *more.values(), accepts_html=accepts_html
+                ):
                     return redirect(target)
             except Refusal as refusal:
-                return _unclear(request, refusal)
+                return _handle_lookup_refusal(request, refusal)
         return view(request, pk, **more)
 
     return path(f"<str:pk>/{tail}", page, name=route)
 
 
-def _target(request: HttpRequest, key: str, route: str, *more: object, looks: bool) -> str:
+def _compute_redirect_target(
+    request: HttpRequest, key: str, route: str, *more: object, accepts_html: bool
+) -> str:
     """Return the address to which a request is led; empty if it stays."""
     identity = get_caller_identity(request)
     if not invocation.can_invoke(identity, INFO):
         return ""
     whole = request.path.removeprefix(reverse("deployments")).strip("/")
     # `bob/logs` is the tab of a deployment called bob, or else bob's deployment called logs.
-    for asked, page in ((key, (route, *more)), (whole, ("deployment",))):
+    for lookup_key, page in ((key, (route, *more)), (whole, ("deployment",))):
         try:
-            found = deployment_get(identity, asked)
+            deployment = deployment_get(identity, lookup_key)
         except Refusal as refusal:
             if refusal.code != "not_found":
                 raise
             continue
-        if found.pk == key and not looks:
+        if deployment.pk == key and not accepts_html:
             return ""
-        target = addresses_of(identity, found).of(str(page[0]), *page[1:])
+        target = build_deployment_urls(identity, deployment).reverse_route(str(page[0]), *page[1:])
         query = f"?{request.GET.urlencode()}" if request.GET else ""
         return "" if target == request.path else target + query
     return ""
 
 
-def by_name(tail: str, view: View, route: str) -> URLPattern:
+def make_name_route(tail: str, view: View, route: str) -> URLPattern:
     """Return the route of a page with the name. It takes no form: by then the name may mean another deployment."""
 
     @require_safe
@@ -133,15 +141,15 @@ def by_name(tail: str, view: View, route: str) -> URLPattern:
     def page(request: HttpRequest, owner: str, name: str, **more: object) -> HttpResponse:
         require_page_capabilities(request, INFO)
         try:
-            found = _named(get_caller_identity(request), owner, name)
+            deployment = _resolve_named_deployment(get_caller_identity(request), owner, name)
         except Refusal as refusal:
-            return _unclear(request, refusal)
-        return view(request, found.pk, **more)
+            return _handle_lookup_refusal(request, refusal)
+        return view(request, deployment.pk, **more)
 
     return path(f"<owner:owner>/<str:name>/{tail}", page, name=route)
 
 
-def _unclear(request: HttpRequest, refusal: Refusal) -> HttpResponse:
+def _handle_lookup_refusal(request: HttpRequest, refusal: Refusal) -> HttpResponse:
     """Lead to the list if a name may mean several deployments."""
     if refusal.code == "not_found":
         raise Http404(refusal.detail) from refusal
@@ -149,7 +157,7 @@ def _unclear(request: HttpRequest, refusal: Refusal) -> HttpResponse:
     return redirect("deployments")
 
 
-def lasting_address(request: HttpRequest, deployment: Deployment) -> str:
+def build_permalink(request: HttpRequest, deployment: Deployment) -> str:
     """Return the address of the requested page with the id, and with the request's query."""
     match = resolve(request.path_info)
     more = [value for name, value in match.kwargs.items() if name not in ("pk", "owner", "name")]

@@ -13,12 +13,12 @@ from django.urls import reverse
 from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
-from deployments.access.subnet.clients.behaviors import entries_of
+from deployments.access.subnet.clients.behaviors import build_client_entries
 from deployments.access.subnet.clients.rules import CLIENT, NO_KEY
-from deployments.access.subnet.clients.selectors import clients_shown
-from deployments.access.subnet.clients.services import network_refused
-from deployments.access.subnet.overview import overview_of
-from deployments.pages.tabs.views import head_of, show_tab
+from deployments.access.subnet.clients.selectors import list_visible_subnet_clients
+from deployments.access.subnet.clients.services import find_network_refusal
+from deployments.access.subnet.overview import build_network_overview
+from deployments.pages.tabs.views import load_deployment_header, show_tab
 from deployments.selectors import visible_to
 from node.pages.requests import flash_refusals, invoke_as_user
 
@@ -29,19 +29,23 @@ NAMES_SHOWN: Final = 500
 @login_required
 def network(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the names, machines and ways of the private network, and the computers in it."""
-    head = head_of(request, pk, "network")
+    head = load_deployment_header(request, pk, "network")
     deployment = head.deployment
-    clients = entries_of(deployment, clients_shown(head.identity, deployment)) if head.may.open else []
-    overview = overview_of(deployment)
+    clients = (
+        build_client_entries(deployment, list_visible_subnet_clients(head.identity, deployment))
+        if head.may.open
+        else []
+    )
+    overview = build_network_overview(deployment)
     return show_tab(
         head,
         "network",
         network=overview,
         names=overview.names[:NAMES_SHOWN],
         clients=clients,
-        chosen=next((one for one in clients if one.id == request.GET.get("computer")), None),
+        chosen=next((client for client in clients if client.id == request.GET.get("computer")), None),
         no_key=NO_KEY,
-        closed=network_refused(deployment),
+        closed=find_network_refusal(deployment),
     )
 
 
@@ -52,11 +56,11 @@ def connect(request: HttpRequest, pk: str) -> HttpResponse:
     get_object_or_404(visible_to(get_caller_identity(request)), pk=pk)
     address, form = reverse("deployment-network", args=[pk]), request.POST
     with flash_refusals(request):
-        asked = {"PublicKey": form.get("public_key", ""), "Name": form.get("name", "").strip()}
-        made = invoke_as_user(
-            request, f"{CLIENT}/new", {"ID": pk, "ForS": form.get("for_s") or None, **asked}
+        payload = {"PublicKey": form.get("public_key", ""), "Name": form.get("name", "").strip()}
+        response = invoke_as_user(
+            request, f"{CLIENT}/new", {"ID": pk, "ForS": form.get("for_s") or None, **payload}
         )
-        address += f"?{urlencode({'computer': made['ID']})}"
+        address += f"?{urlencode({'computer': response['ID']})}"
     return redirect(address)
 
 

@@ -11,16 +11,16 @@ from typing import Final
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.selectors import CURRENT_TURNS
-from deployments.lifecycle.version.selectors import ensemble_now, readable
+from deployments.lifecycle.allocation.selectors import FRESH_SAMPLE_INTERVALS
+from deployments.lifecycle.version.selectors import find_readable_ensemble, load_scaled_ensemble
 from deployments.models import Allocation, AllocationSample, DeploymentEvent
 from deployments.pages.detail import LAUNCH, DeploymentPage
-from deployments.pages.rules.load import WINDOW_S, Load, Reading, load_of
-from deployments.placement.price.services import prices_of
+from deployments.pages.rules.load import WINDOW_S, ReplicaReading, ServiceLoad, compute_service_load
+from deployments.placement.price.services import load_hourly_prices
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.spec.ensemble.copies import services_of
 from deployments.spec.ensemble.model import AllocationSpec, AutoscaleSpec, ResourceSpec, VolumeSpec
+from deployments.spec.ensemble.replica_expansion import group_by_service
 from deployments.spec.ensemble.workload.model import Workload
 from node.capability.rules.money import Money
 from node.machine.rules.resources import Resources
@@ -34,7 +34,7 @@ INNER: Final = (EventKind.BID, EventKind.COMMIT, EventKind.PROGRESS)
 
 
 @dataclass(frozen=True, slots=True)
-class Port:
+class ServiceWebPort:
     """A port of a service that a browser can open. `route` names the service in addresses."""
 
     number: int
@@ -50,16 +50,16 @@ class ServiceCard:
     image: str
     copies: int
     instances: list[Allocation]
-    ports: list[Port]
+    ports: list[ServiceWebPort]
     volumes: list[VolumeSpec]
-    cores: Load
-    memory: Load
+    cores: ServiceLoad
+    memory: ServiceLoad
     gpus: int
     autoscale: AutoscaleSpec | None
 
 
 @dataclass(frozen=True, slots=True)
-class Cost:
+class MachineCost:
     """The price for an hour of the part that runs on one machine."""
 
     machine: str
@@ -67,35 +67,35 @@ class Cost:
     price: Money
 
 
-def cards_of(page: DeploymentPage, *, measured: bool) -> list[ServiceCard]:
+def build_service_cards(page: DeploymentPage, *, measured: bool) -> list[ServiceCard]:
     """Return a card for each service and task, first those to open. Without `measured` they have only limits."""
-    ensemble = readable(page.deployment.version_id)
-    specs = services_of(ensemble_now(page.deployment)) if ensemble else {}
-    service = {spec.name: name for name, listed in specs.items() for spec in listed}
+    ensemble = find_readable_ensemble(page.deployment.version_id)
+    specs = group_by_service(load_scaled_ensemble(page.deployment)) if ensemble else {}
+    service = {spec.name: name for name, replicas in specs.items() for spec in replicas}
     groups: dict[str, list[Allocation]] = {} if page.allocations else {name: [] for name in specs}
     for row in page.instances:
         groups.setdefault(service.get(row.name) or getattr(row, "copy_of", "") or row.name, []).append(row)
     running = [row.pk for row in page.allocations if row.status == Allocation.Status.RUNNING]
-    samples = _samples(running[:MEASURED_MAX]) if measured and running else {}
+    samples = _load_recent_samples(running[:MEASURED_MAX]) if measured and running else {}
     autoscaled = ensemble.autoscaled if ensemble else {}
     cards = [
-        _card(page, name, specs.get(name, ()), rows, samples, autoscaled.get(name))
+        _build_card(page, name, specs.get(name, ()), rows, samples, autoscaled.get(name))
         for name, rows in groups.items()
     ]
     return sorted(cards, key=lambda card: not card.ports)
 
 
-def _samples(keys: Sequence[str]) -> dict[str, list[tuple[float, float | None, int]]]:
+def _load_recent_samples(keys: Sequence[str]) -> dict[str, list[tuple[float, float | None, int]]]:
     """Return the age, the percent of a core and the memory of the recent samples of each instance."""
     now = timezone.now()
     rows = AllocationSample.objects.filter(allocation__in=keys, at__gte=now - timedelta(seconds=WINDOW_S))
-    found: dict[str, list[tuple[float, float | None, int]]] = {key: [] for key in keys}
+    by_instance: dict[str, list[tuple[float, float | None, int]]] = {key: [] for key in keys}
     for key, at, cpu, ram in rows.values_list("allocation_id", "at", "cpu_percent", "ram_used_bytes"):
-        found[key].append((max(0.0, (now - at).total_seconds()), cpu, ram))
-    return found
+        by_instance[key].append((max(0.0, (now - at).total_seconds()), cpu, ram))
+    return by_instance
 
 
-def _card(
+def _build_card(
     page: DeploymentPage,
     name: str,
     specs: Sequence[AllocationSpec],
@@ -103,33 +103,39 @@ def _card(
     samples: Mapping[str, Sequence[tuple[float, float | None, int]]],
     autoscale: AutoscaleSpec | None,
 ) -> ServiceCard:
-    copies = [row for row in instances if row.current]
-    running = [row.pk for row in copies if row.status == Allocation.Status.RUNNING]
+    replicas = [row for row in instances if row.current]
+    running = [row.pk for row in replicas if row.status == Allocation.Status.RUNNING]
     # A sum over some of the copies would look like little use.
-    known = running if all(key in samples for key in running) else []
-    cpu = [Reading(key, age, used) for key in known for age, used, _ in samples[key] if used is not None]
-    ram = [Reading(key, age, used) for key in known for age, _, used in samples[key]]
-    granted = [row.resources for row in copies if row.granted]
+    sampled = running if all(key in samples for key in running) else []
+    cpu = [
+        ReplicaReading(key, age, used) for key in sampled for age, used, _ in samples[key] if used is not None
+    ]
+    ram = [ReplicaReading(key, age, used) for key in sampled for age, _, used in samples[key]]
+    granted = [row.resources for row in replicas if row.granted]
     wanted: Sequence[Resources | ResourceSpec] = granted if granted else [spec.resources for spec in specs]
-    fresh_s = NUMBERS.allocation_sample_s * CURRENT_TURNS
+    fresh_s = NUMBERS.allocation_sample_s * FRESH_SAMPLE_INTERVALS
     spec = specs[0] if specs else None
     workload = spec.workload if spec else Workload()
     return ServiceCard(
         name=name,
-        task=(copies[0].type if copies else spec.type if spec else "") == "task",
+        task=(replicas[0].type if replicas else spec.type if spec else "") == "task",
         image=workload.image or ("its own build" if workload.build else ""),
-        copies=len(copies) or len(specs),
+        copies=len(replicas) or len(specs),
         instances=instances,
-        ports=[Port(one.port, one.route) for one in page.web_pages if one.service == name],
-        volumes=[one for one in spec.volumes if not one.unnamed] if spec else [],
-        cores=load_of(cpu, sum(one.cpu_centicores for one in wanted), fresh_s),
-        memory=load_of(ram, sum(one.ram_bytes for one in wanted), fresh_s),
-        gpus=sum(len(one.gpus) for one in wanted),
+        ports=[
+            ServiceWebPort(web_page.port, web_page.route)
+            for web_page in page.web_pages
+            if web_page.service == name
+        ],
+        volumes=[volume for volume in spec.volumes if not volume.unnamed] if spec else [],
+        cores=compute_service_load(cpu, sum(resources.cpu_centicores for resources in wanted), fresh_s),
+        memory=compute_service_load(ram, sum(resources.ram_bytes for resources in wanted), fresh_s),
+        gpus=sum(len(resources.gpus) for resources in wanted),
         autoscale=autoscale,
     )
 
 
-def followed_of(page: DeploymentPage, cards: Sequence[ServiceCard]) -> list[Allocation]:
+def choose_followed_logs(page: DeploymentPage, cards: Sequence[ServiceCard]) -> list[Allocation]:
     """Return the copies whose last lines the tab shows: failed ones first, then one of each service."""
     ranked = [
         (row.status != Allocation.Status.FAILED, number, row)
@@ -137,11 +143,11 @@ def followed_of(page: DeploymentPage, cards: Sequence[ServiceCard]) -> list[Allo
         for number, row in enumerate(card.instances)
         if row.current and row.node.site not in page.lost_sites
     ]
-    return [row for *_, row in sorted(ranked, key=lambda one: one[:2])[:FOLLOWED_MAX]]
+    return [row for *_, row in sorted(ranked, key=lambda ranking: ranking[:2])[:FOLLOWED_MAX]]
 
 
 @dataclass(frozen=True, slots=True)
-class Happening:
+class ActivityLine:
     """One line of the latest activity."""
 
     event: DeploymentEvent
@@ -149,25 +155,25 @@ class Happening:
     colour: str
 
 
-def activity_of(page: DeploymentPage) -> list[Happening]:
+def list_recent_activity(page: DeploymentPage) -> list[ActivityLine]:
     """Return the latest events that matter to a person, the newest first."""
-    told = [
+    relevant = [
         event
         for event in reversed(page.events)
         if event.kind not in INNER and not ("from" in event.data and event.data.get("to") in LAUNCH)
     ]
     # The failure of a deployment repeats the words of its service's failure.
-    once = [next(same) for _, same in groupby(told, key=lambda event: event.text)]
-    return [Happening(event, *_look(event)) for event in once[:ACTIVITY_SHOWN]]
+    deduplicated = [next(same) for _, same in groupby(relevant, key=lambda event: event.text)]
+    return [ActivityLine(event, *_choose_icon_and_colour(event)) for event in deduplicated[:ACTIVITY_SHOWN]]
 
 
-def _look(event: DeploymentEvent) -> tuple[str, str]:
+def _choose_icon_and_colour(event: DeploymentEvent) -> tuple[str, str]:
     state = str(event.data.get("to") or event.data.get("status") or event.data.get("health") or "").lower()
     if state in (states.FAILED.lower(), "unhealthy"):
         return "circle-x", "red"
     if state in ("running", "completed", "healthy"):
         return "circle-check", "green"
-    looks = {
+    styles = {
         EventKind.UPDATE: ("history", "blue"),
         EventKind.RECOVERY: ("refresh", "orange"),
         EventKind.RESULTS: ("download", "green"),
@@ -178,19 +184,19 @@ def _look(event: DeploymentEvent) -> tuple[str, str]:
         EventKind.SHUTDOWN: ("player-stop", "grey"),
         EventKind.START: ("player-play", "grey"),
     }
-    return next((look for kind, look in looks.items() if kind == event.kind), ("info-circle", "grey"))
+    return next((style for kind, style in styles.items() if kind == event.kind), ("info-circle", "grey"))
 
 
-def costs_of(page: DeploymentPage) -> list[Cost]:
+def list_machine_costs(page: DeploymentPage) -> list[MachineCost]:
     """Return the price of each part on another site. The machines of this site cost its people nothing."""
-    ensemble = readable(page.deployment.version_id)
-    prices = prices_of(page.deployment, ensemble) if ensemble and page.costs_money else {}
+    ensemble = find_readable_ensemble(page.deployment.version_id)
+    prices = load_hourly_prices(page.deployment, ensemble) if ensemble and page.costs_money else {}
     nodes = {row.ensemble_node: row.node for row in page.allocations}
     lent = any(row.node.site for row in page.instances)
     return [
-        Cost(nodes[name].name, page.site_names.get(nodes[name].site, ""), price)
+        MachineCost(nodes[name].name, page.site_names.get(nodes[name].site, ""), price)
         if name in nodes
-        else Cost("a standby", "", price)
+        else MachineCost("a standby", "", price)
         for name, price in prices.items()
         if price is not None and (nodes[name].site if name in nodes else lent)
     ]

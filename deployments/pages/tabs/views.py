@@ -15,26 +15,31 @@ from django.views.decorators.csrf import ensure_csrf_cookie
 from django.views.decorators.http import require_http_methods, require_safe
 
 from capabilities.caller import get_caller_address, get_caller_identity
-from deployments.access.browse.services import Browsed
-from deployments.access.browse.views import files_page
+from deployments.access.browse.services import FileBrowser
+from deployments.access.browse.views import render_files_page
 from deployments.access.exec.rules import SSH_SUFFIX
 from deployments.access.exec.services import EXEC
-from deployments.access.open.traffic import traffic_of
-from deployments.lifecycle.allocation.requests import allocation_or_404
-from deployments.lifecycle.allocation.views import STATS, figures
-from deployments.lifecycle.hook.behaviors import hook_info
-from deployments.lifecycle.hook.selectors import may_have_hook
-from deployments.lifecycle.notice.watching import look_note
-from deployments.lifecycle.version.selectors import readable
+from deployments.access.open.traffic import summarize_traffic
+from deployments.lifecycle.allocation.requests import get_allocation_or_404
+from deployments.lifecycle.allocation.views import STATS, load_usage_rows
+from deployments.lifecycle.notice.last_seen import record_owner_view
+from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Deployment
-from deployments.pages.allowances import lacking_in, names_allowance
+from deployments.operations.hook.behaviors import build_hook_info
+from deployments.operations.hook.selectors import may_have_hook
+from deployments.pages.allowances import has_allowance_reason, list_grantable_allowances
 from deployments.pages.tabs.addresses import INFO
-from deployments.pages.tabs.head import PATHS, Head
-from deployments.pages.tabs.overview import activity_of, cards_of, costs_of, followed_of
-from deployments.placement.consent.views import banner_of
+from deployments.pages.tabs.header import PATHS, DeploymentHeader
+from deployments.pages.tabs.overview import (
+    build_service_cards,
+    choose_followed_logs,
+    list_machine_costs,
+    list_recent_activity,
+)
+from deployments.placement.consent.views import build_consent_banner
 from deployments.rules import states
-from deployments.selectors import lacks_on, visible_to
-from deployments.services.succession import succession_of
+from deployments.selectors import describe_access_denial, visible_to
+from deployments.services.succession import find_succession_status
 from node.actors import invocation
 from node.capability.rules.money import HourlyTotal
 from node.machine.selectors import WINDOWS
@@ -42,25 +47,27 @@ from node.pages.requests import require_page_capabilities
 from node.selectors import SEES_PEERS
 
 # The tabs whose pages fetch only their head again: each request of theirs would reach into a container or plan.
-APART = ("terminal", "files", "change", "settings")
+HEADER_ONLY_TABS = ("terminal", "files", "change", "settings")
 HOOK_CALLS_SHOWN = 20
 
 
-def head_of(request: HttpRequest, pk: str, tab: str, *paths: str, alone: bool = False) -> Head:
+def load_deployment_header(
+    request: HttpRequest, pk: str, tab: str, *paths: str, alone: bool = False
+) -> DeploymentHeader:
     """Return the head of a tab of a deployment on which the person may invoke `paths`."""
     require_page_capabilities(request, INFO, *paths)
     identity = get_caller_identity(request)
     rows = visible_to(identity).select_related("owner", "orchestrator", "team__organisation")
     deployment: Deployment = get_object_or_404(rows, pk=pk)
     for path in paths:
-        if why := lacks_on(identity, deployment, path):
-            raise PermissionDenied(f"This needs the capability {path} on {deployment.name}: {why}.")
+        if reason := describe_access_denial(identity, deployment, path):
+            raise PermissionDenied(f"This needs the capability {path} on {deployment.name}: {reason}.")
     if request.headers.get("X-Live") != "hidden":  # a tab in the background fetches its changes, too
-        look_note(identity, deployment)
-    return Head(request, deployment, tab, alone=alone)
+        record_owner_view(identity, deployment)
+    return DeploymentHeader(request, deployment, tab, alone=alone)
 
 
-def show_tab(head: Head, template: str, **more: object) -> HttpResponse:
+def show_tab(head: DeploymentHeader, template: str, **more: object) -> HttpResponse:
     """Render the template of a tab below its head."""
     context = {"head": head, "it": head.deployment, "page": head.page} | more
     return render(head.request, f"deployments/tabs/{template}.html", context)
@@ -70,25 +77,27 @@ def show_tab(head: Head, template: str, **more: object) -> HttpResponse:
 @login_required
 def overview(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the state of a deployment with its reason, its services, its last lines and its latest activity."""
-    head = head_of(request, pk, "overview")
+    head = load_deployment_header(request, pk, "overview")
     deployment, page = head.deployment, head.page
-    lacking = []
-    if head.may.start and deployment.status == states.FAILED and names_allowance(deployment.reasons):
-        ensemble = readable(deployment.version_id)
-        lacking = lacking_in(request, ensemble, deployment.owner) if ensemble else []
-    consent = banner_of(request, deployment)
-    head.yields = bool(lacking or consent["awaited"] or (page.update and page.update.paused))
-    cards = cards_of(page, measured=head.may.stats)
+    missing_allowances = []
+    if head.may.start and deployment.status == states.FAILED and has_allowance_reason(deployment.reasons):
+        ensemble = find_readable_ensemble(deployment.version_id)
+        missing_allowances = (
+            list_grantable_allowances(request, ensemble, deployment.owner) if ensemble else []
+        )
+    consent = build_consent_banner(request, deployment)
+    head.yields = bool(missing_allowances or consent["awaited"] or (page.update and page.update.paused))
+    cards = build_service_cards(page, measured=head.may.stats)
     return show_tab(
         head,
         "overview",
         cards=cards,
-        followed=followed_of(page, cards),
-        activity=activity_of(page),
-        costs=(costs := costs_of(page)),
-        price=HourlyTotal.from_prices(one.price for one in costs),
-        lacking=lacking,
-        succession=succession_of(deployment, head.identity),
+        followed=choose_followed_logs(page, cards),
+        activity=list_recent_activity(page),
+        costs=(costs := list_machine_costs(page)),
+        price=HourlyTotal.from_prices(cost.price for cost in costs),
+        lacking=missing_allowances,
+        succession=find_succession_status(deployment, head.identity),
         **consent,
     )
 
@@ -97,30 +106,32 @@ def overview(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def logs(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the log of one copy, with the tools to search and download it."""
-    return show_tab(head_of(request, pk, "logs", PATHS["logs"]), "logs")
+    return show_tab(load_deployment_header(request, pk, "logs", PATHS["logs"]), "logs")
 
 
 @require_safe
 @login_required
 def usage(request: HttpRequest, pk: str) -> HttpResponse:
     """Show what the copies use now, charts of one of them, and the requests of the services."""
-    head = head_of(request, pk, "usage", STATS)
-    traffic = list(traffic_of(head.identity, head.deployment, timezone.now()).items())
-    return show_tab(head, "usage", figures=figures(head.deployment), windows=tuple(WINDOWS), traffic=traffic)
+    head = load_deployment_header(request, pk, "usage", STATS)
+    traffic = list(summarize_traffic(head.identity, head.deployment, timezone.now()).items())
+    return show_tab(
+        head, "usage", figures=load_usage_rows(head.deployment), windows=tuple(WINDOWS), traffic=traffic
+    )
 
 
 @require_safe
 @login_required
 def settings(request: HttpRequest, pk: str) -> HttpResponse:
     """Show who may use the deployment, its hook, its text, and the ways to move, copy and end it."""
-    return show_settings(head_of(request, pk, "settings"))
+    return show_settings(load_deployment_header(request, pk, "settings"))
 
 
-def show_settings(head: Head, hook_address: str = "") -> HttpResponse:
+def show_settings(head: DeploymentHeader, hook_address: str = "") -> HttpResponse:
     """Render the tab Settings, with the address of a hook that has just got one."""
     deployment = head.deployment
     hooked = head.may.change and may_have_hook(deployment)
-    info = hook_info(deployment, timezone.now(), HOOK_CALLS_SHOWN) if hooked else None
+    info = build_hook_info(deployment, timezone.now(), HOOK_CALLS_SHOWN) if hooked else None
     return show_tab(head, "settings", hooked=info, hook_address=hook_address)
 
 
@@ -128,25 +139,30 @@ def show_settings(head: Head, hook_address: str = "") -> HttpResponse:
 @login_required
 def details(request: HttpRequest, pk: str) -> HttpResponse:
     """Show ids, allocations, the whole timeline, the graph, the bids and the manifest."""
-    head = head_of(request, pk, "details")
+    head = load_deployment_header(request, pk, "details")
     return show_tab(head, "details", sees_peers=invocation.can_invoke(head.identity, SEES_PEERS))
 
 
 @require_safe
 @login_required
 def head_alone(request: HttpRequest, pk: str) -> HttpResponse:
-    """Return only the head, which the pages of the tabs in `APART` fetch when the deployment changes."""
+    """Return only the head, which the pages of the tabs in `HEADER_ONLY_TABS` fetch when the deployment changes."""
     tab = request.GET.get("tab", "")
-    return show_tab(head_of(request, pk, tab if tab in APART else APART[0], alone=True), "head")
+    return show_tab(
+        load_deployment_header(
+            request, pk, tab if tab in HEADER_ONLY_TABS else HEADER_ONLY_TABS[0], alone=True
+        ),
+        "head",
+    )
 
 
 @require_safe
 @login_required
 def first_terminal(request: HttpRequest, pk: str) -> HttpResponse:
     """Lead to the terminal of the first copy that runs, or say why there is none."""
-    head = head_of(request, pk, "terminal", EXEC)
+    head = load_deployment_header(request, pk, "terminal", EXEC)
     if rows := head.page.reachable:
-        return redirect(head.addresses.of("terminal", rows[0].name))
+        return redirect(head.addresses.reverse_route("terminal", rows[0].name))
     return show_tab(head, "no_terminal")
 
 
@@ -154,9 +170,9 @@ def first_terminal(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def first_files(request: HttpRequest, pk: str) -> HttpResponse:
     """Lead to the files or results of the first copy that has any, or say why there are none."""
-    head = head_of(request, pk, "files", EXEC)
+    head = load_deployment_header(request, pk, "files", EXEC)
     if rows := head.page.with_files:
-        return redirect(head.files_of(rows[0]))
+        return redirect(head.build_files_url(rows[0]))
     return show_tab(head, "no_files")
 
 
@@ -166,25 +182,25 @@ def first_files(request: HttpRequest, pk: str) -> HttpResponse:
 def terminal(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
     """Show a terminal in the allocation to people who may run commands there."""
     identity = get_caller_identity(request)
-    found = allocation_or_404(identity, pk, allocation)
-    deployment = found.deployment
+    instance = get_allocation_or_404(identity, pk, allocation)
+    deployment = instance.deployment
     if not invocation.can_invoke(identity, EXEC):
         raise PermissionDenied(f"you need the capability {EXEC} to open a terminal")
-    if why := lacks_on(identity, deployment, EXEC):
-        raise PermissionDenied(f"you need the capability {EXEC} to open a terminal here: {why}")
+    if reason := describe_access_denial(identity, deployment, EXEC):
+        raise PermissionDenied(f"you need the capability {EXEC} to open a terminal here: {reason}")
     nonce = secrets.token_urlsafe(18)
-    head = Head(request, deployment, "terminal", alone=True)
+    head = DeploymentHeader(request, deployment, "terminal", alone=True)
     # Another person's deployment, and one with an unusual name, go by their id.
     plain = deployment.owner_id == identity.pk and re.fullmatch("[a-z0-9][a-z0-9_-]*", deployment.name)
     host = f"{deployment.name if plain else deployment.pk[:12]}{SSH_SUFFIX}"
     if deployment.allocations.count() > 1:
-        host = f"{found.name}.{host}"
-    mounted = (one.mount_destination for one in found.declared.volumes)
-    folder = found.workload.working_directory or next(mounted, "/")
+        host = f"{instance.name}.{host}"
+    mounted = (volume.mount_destination for volume in instance.parsed_spec.volumes)
+    folder = instance.workload.working_directory or next(mounted, "/")
     response = show_tab(
         head,
         "terminal",
-        allocation=found,
+        allocation=instance,
         style_nonce=nonce,
         exec_path=EXEC,
         ssh_host=host,
@@ -201,26 +217,26 @@ def terminal(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
 def allocation_files(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
     """Show the files of an allocation, and change them."""
     identity = get_caller_identity(request)
-    found = allocation_or_404(identity, pk, allocation)
-    deployment = found.deployment
+    instance = get_allocation_or_404(identity, pk, allocation)
+    deployment = instance.deployment
     if not invocation.can_invoke(identity, EXEC):
         raise PermissionDenied(f"you need the capability {EXEC} to see files")
-    if why := lacks_on(identity, deployment, EXEC):
-        raise PermissionDenied(f"you need the capability {EXEC} to see these files: {why}")
-    place = Browsed(
-        allocation=found, identity=identity, source="web", remote_addr=get_caller_address(request)
+    if reason := describe_access_denial(identity, deployment, EXEC):
+        raise PermissionDenied(f"you need the capability {EXEC} to see these files: {reason}")
+    place = FileBrowser(
+        allocation=instance, identity=identity, source="web", remote_addr=get_caller_address(request)
     )
-    return files_page(
+    return render_files_page(
         request,
         place,
         "deployments/tabs/files.html",
-        head=Head(request, deployment, "files", alone=True),
+        head=DeploymentHeader(request, deployment, "files", alone=True),
         it=deployment,
-        allocation=found,
-        post_to=reverse("allocation-files", args=[deployment.pk, found.name]),
-        content=f"/api/v1/allocations/{found.public_id}/files/content/",
+        allocation=instance,
+        post_to=reverse("allocation-files", args=[deployment.pk, instance.name]),
+        content=f"/api/v1/allocations/{instance.public_id}/files/content/",
         upload_to=f"/api/v1{EXEC}",
-        ticket={"EnsembleID": deployment.pk, "AllocationName": str(found)},
-        command=f"{deployment.pk[:8]}/{found.name}",
-        changes=found.status == found.Status.RUNNING,
+        ticket={"EnsembleID": deployment.pk, "AllocationName": str(instance)},
+        command=f"{deployment.pk[:8]}/{instance.name}",
+        changes=instance.status == instance.Status.RUNNING,
     )

@@ -120,7 +120,7 @@ class BidViewSet(viewsets.ReadOnlyModelViewSet[Bid]):
     def get_queryset(self) -> QuerySet[Bid]:
         """Return the bids that the caller may see."""
         identity = get_caller_identity(self.request)
-        mine = Q(request__deployment__in=visible_to(identity).values("pk"))
-        whole = can_see_all_deployments(identity) and not get_scoped_deployment_id(identity)
+        visible = Q(request__deployment__in=visible_to(identity).values("pk"))
+        sees_received = can_see_all_deployments(identity) and not get_scoped_deployment_id(identity)
         rows = Bid.objects.select_related("request", "node")
-        return rows.filter(mine | Q(request__deployment=None) if whole else mine)
+        return rows.filter(visible | Q(request__deployment=None) if sees_received else visible)

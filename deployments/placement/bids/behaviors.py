@@ -91,7 +91,7 @@ def bid_requests(call: Call, request: BidRequestsRequest) -> BidRequestsResponse
     if request.ensemble_id:
         rows = rows.filter(ensemble_id=request.ensemble_id)
     page = rows.order_by("-pk")[request.offset : request.offset + request.limit]
-    listed: list[BidRequestEntry] = [
+    entries: list[BidRequestEntry] = [
         {
             "ID": row.pk,
             "EnsembleID": row.ensemble_id,
@@ -106,7 +106,7 @@ def bid_requests(call: Call, request: BidRequestsRequest) -> BidRequestsResponse
         }
         for row in page
     ]
-    return BidRequestsResponse(bid_requests=listed, total=rows.count())
+    return BidRequestsResponse(bid_requests=entries, total=rows.count())
 
 
 @behavior("/dms/node/bids/list", request=RegisteredBidsRequest, response=RegisteredBidsResponse)
@@ -122,7 +122,7 @@ def bids_list(call: Call, request: RegisteredBidsRequest) -> RegisteredBidsRespo
     if row is None:
         raise not_found("bid request", str(request.bid_request_id))
     bids = Bid.objects.filter(request=row).select_related("node").order_by("ensemble_node", "cost", "pk")
-    listed: list[BidEntry] = [
+    entries: list[BidEntry] = [
         {
             "ID": bid.pk,
             "Node": bid.node.name,
@@ -138,4 +138,4 @@ def bids_list(call: Call, request: RegisteredBidsRequest) -> RegisteredBidsRespo
         }
         for bid in bids
     ]
-    return RegisteredBidsResponse(bids=listed)
+    return RegisteredBidsResponse(bids=entries)

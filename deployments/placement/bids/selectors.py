@@ -23,7 +23,7 @@ ANSWERS_SHOWN = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Received:
+class ReceivedBidRequest:
     """A received bid request: the site that asks, the number of ensemble nodes, the first answers, and the outcome.
 
     `job` is the name of the job that came of it, if the person may see that job.
@@ -44,7 +44,7 @@ class Received:
         return self.total - len(self.answers)
 
 
-def outcome(counts: Mapping[str, Any], now: datetime) -> str:
+def derive_bid_outcome(counts: Mapping[str, Any], now: datetime) -> str:
     """Return the outcome of a request from its number of bids of each verdict and `until`, when its bids expire."""
     for verdict in (Bid.Verdict.WON, Bid.Verdict.LOST):
         if counts.get(verdict):
@@ -55,38 +55,40 @@ def outcome(counts: Mapping[str, Any], now: datetime) -> str:
     return "refused" if counts.get(Bid.Verdict.REFUSED) else "no bid"
 
 
-def received(identity: Identity, number: str, now: datetime) -> tuple[list[Received], Page[BidRequest]]:
+def page_received_bid_requests(
+    identity: Identity, page_number: str, now: datetime
+) -> tuple[list[ReceivedBidRequest], Page[BidRequest]]:
     """Return a page of received bid requests, newest first, in a constant number of queries."""
     rows = bid_requests_visible_to(identity).filter(deployment=None).defer("request").order_by("-pk")
-    page = KeyPaginator(rows, PAGE_ROWS).get_page(number)
-    listed, names = list(page.object_list), SiteNames()
-    counts, answers = _counts(listed), _answers(listed)
+    page = KeyPaginator(rows, PAGE_ROWS).get_page(page_number)
+    requests, names = list(page.object_list), SiteNames()
+    counts, answers = _count_bids_by_request(requests), _load_first_bids(requests)
     jobs = dict(
         visible_to(identity)
-        .filter(pk__in={row.ensemble_id for row in listed})
+        .filter(pk__in={row.ensemble_id for row in requests})
         .exclude(site="")
         .values_list("pk", "name")
     )
-    found = []
-    for row in listed:
+    entries = []
+    for row in requests:
         count = counts.get(row.pk, {})
-        end = outcome(count, now)
-        found.append(
-            Received(
+        request_outcome = derive_bid_outcome(count, now)
+        entries.append(
+            ReceivedBidRequest(
                 request=row,
                 site=names.name(row.site),
                 peer=names.find_peer(row.site),
                 nodes=count.get("nodes", 0),
                 total=count.get("total", 0),
                 answers=tuple(answers.get(row.pk, ())),
-                outcome=end,
-                job=jobs.get(row.ensemble_id, "") if end == Bid.Verdict.WON else "",
+                outcome=request_outcome,
+                job=jobs.get(row.ensemble_id, "") if request_outcome == Bid.Verdict.WON else "",
             )
         )
-    return found, page
+    return entries, page
 
 
-def _counts(rows: Iterable[BidRequest]) -> dict[int, dict[str, Any]]:
+def _count_bids_by_request(rows: Iterable[BidRequest]) -> dict[int, dict[str, Any]]:
     verdicts: dict[str, object] = {name: Count("pk", filter=Q(verdict=name)) for name in Bid.Verdict.values}
     lines = (
         Bid.objects.filter(request__in=rows)
@@ -102,10 +104,10 @@ def _counts(rows: Iterable[BidRequest]) -> dict[int, dict[str, Any]]:
     return {line["request_id"]: dict(line) for line in lines}
 
 
-def _answers(rows: Iterable[BidRequest]) -> dict[int, list[Bid]]:
+def _load_first_bids(rows: Iterable[BidRequest]) -> dict[int, list[Bid]]:
     place = Window(RowNumber(), partition_by=F("request"), order_by=F("pk").asc())
     bids = Bid.objects.filter(request__in=rows).annotate(place=place).filter(place__lte=ANSWERS_SHOWN)
-    found: dict[int, list[Bid]] = {}
+    bids_by_request: dict[int, list[Bid]] = {}
     for bid in bids.select_related("node").defer("node__hardware", "node__executors").order_by("pk"):
-        found.setdefault(bid.request_id, []).append(bid)
-    return found
+        bids_by_request.setdefault(bid.request_id, []).append(bid)
+    return bids_by_request

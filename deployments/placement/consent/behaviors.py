@@ -8,8 +8,8 @@ from capabilities.models import Identity, Team
 from capabilities.people.services import get_visible_team, require_membership_level
 from capabilities.services import is_root
 from deployments.models import OwnMachinesRule
-from deployments.placement.consent.selectors import accepted_by
-from deployments.placement.consent.services import own_machines_set, site_accept
+from deployments.placement.consent.selectors import list_accepted_sites
+from deployments.placement.consent.services import set_own_machines_only, set_site_acceptance
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.actors.rules.phrases import ConditionalPhrase
@@ -50,7 +50,7 @@ class ConsentResponse(Message):
 @behavior(f"{CONSENT}/get", request=Empty, response=ConsentResponse)
 def consent_get(call: Call, request: Empty) -> ConsentResponse:
     """Return whose machines may run your work."""
-    return _choices(call.invoker)
+    return _build_consent_response(call.invoker)
 
 
 @behavior(
@@ -64,8 +64,8 @@ def consent_get(call: Call, request: Empty) -> ConsentResponse:
 )
 def consent_accept(call: Call, request: AcceptSiteRequest) -> ConsentResponse:
     """Accept a site for the work that you start from pages. Its owner can read the files and secrets of that work."""
-    site_accept(call.invoker, request.site, accepted=request.accept)
-    return _choices(call.invoker)
+    set_site_acceptance(call.invoker, request.site, accepted=request.accept)
+    return _build_consent_response(call.invoker)
 
 
 @behavior(
@@ -85,11 +85,11 @@ def consent_own(call: Call, request: OwnMachinesRequest) -> ConsentResponse:
     team = get_visible_team(call.invoker, request.team) if request.team else None
     if team is not None:
         require_membership_level(call.invoker, team.organisation)
-    own_machines_set(team or call.invoker, only=request.only)
-    return _choices(call.invoker)
+    set_own_machines_only(team or call.invoker, only=request.only)
+    return _build_consent_response(call.invoker)
 
 
-def _choices(person: Identity) -> ConsentResponse:
+def _build_consent_response(person: Identity) -> ConsentResponse:
     teams = Team.objects.exclude(own_machines_rule=None).select_related("organisation")
     if not is_root(person):
         teams = teams.filter(organisation__memberships__identity=person)
@@ -97,5 +97,5 @@ def _choices(person: Identity) -> ConsentResponse:
     return ConsentResponse(
         own_only=OwnMachinesRule.objects.filter(identity=person).exists(),
         teams=[str(team) for team in teams],
-        accepted=[NamedSite(site=did, name=names.name(did)) for did in accepted_by(person)],
+        accepted=[NamedSite(site=did, name=names.name(did)) for did in list_accepted_sites(person)],
     )

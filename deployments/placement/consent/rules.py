@@ -9,14 +9,14 @@ from typing import Final, NamedTuple, TypedDict
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.rules.reasons import PASSING, Line, complete
+from deployments.rules.reasons import TRANSIENT, ReasonLine, fill_reason_fields
 from node.capability.rules.money import HourlyTotal, Money
 
 CONSENT_NEEDED: Final = "consent_needed"
 OWN_ONLY: Final = "own_machines_only"
 # The check of a bid that does not count, because its site is not accepted.
 CONSENT: Final = "consent"
-STAYS: Final = "it may use only the machines of this site"
+OWN_ONLY_MESSAGE: Final = "it may use only the machines of this site"
 
 
 class Machines(StrEnum):
@@ -27,9 +27,9 @@ class Machines(StrEnum):
     OWN = "own"
 
     @classmethod
-    def meant(cls, asked: Machines | None, source: str) -> Machines:
+    def from_request(cls, requested: Machines | None, source: str) -> Machines:
         """Return the choice of a request. A page can ask its person, and a program cannot."""
-        return asked or (cls.ACCEPTED if source in ("web", "admin") else cls.ANY)
+        return requested or (cls.ACCEPTED if source in ("web", "admin") else cls.ANY)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,24 +47,26 @@ class AllowedSites:
         """Say whether the work may run on the site with this DID; an empty one is this site."""
         return not site or (not self.own_only and (self.accepted is None or site in self.accepted))
 
-    def against(self, offer: Offered, name: str) -> Line:
+    def explain_rejection(self, offer: RemoteOffer, name: str) -> ReasonLine:
         """Return why the offer of the site with this name does not count."""
         where = {"subject": offer.subject, "peer": offer.machine}
         if self.own_only:
-            return complete(where | {"check": OWN_ONLY, "message": self.own_only})
+            return fill_reason_fields(where | {"check": OWN_ONLY, "message": self.own_only})
         price = HourlyTotal.from_prices([offer.price]).words
         text = f"{name} could run it{f' ({price})' if price else ''}, but {self.person} has not accepted that site"
         hint = f"{self.person} can accept it: {DMS} accept-site {offer.site}"
         # A deployment in the queue keeps waiting, because the person may still accept.
-        return complete(where | {"check": CONSENT, "message": text, "hint": hint, "passing": PASSING})
+        return fill_reason_fields(
+            where | {"check": CONSENT, "message": text, "hint": hint, "passing": TRANSIENT}
+        )
 
 
-def own_only_line(why: str) -> Line:
+def build_own_only_reason(reason: str) -> ReasonLine:
     """Return the one reason that stands for all the sites that were not asked."""
-    return complete({"subject": "a bid", "check": OWN_ONLY, "message": why})
+    return fill_reason_fields({"subject": "a bid", "check": OWN_ONLY, "message": reason})
 
 
-class Offered(NamedTuple):
+class RemoteOffer(NamedTuple):
     """The offer of a machine of another site for one ensemble node."""
 
     subject: str
@@ -82,24 +84,25 @@ class Stranger(TypedDict):
     price: str
 
 
-def stranger_of(site: str, name: str, offers: Iterable[Offered]) -> Stranger:
+def build_consent_prompt(site: str, name: str, offers: Iterable[RemoteOffer]) -> Stranger:
     """Return the question about one site. Where several of its machines offer the same, the dearest one counts."""
-    its = sorted(
-        (one for one in offers if one.site == site), key=lambda one: one.price.amount if one.price else 0
+    site_offers = sorted(
+        (offer for offer in offers if offer.site == site),
+        key=lambda offer: offer.price.amount if offer.price else 0,
     )
-    dearest = {one.subject: one for one in its}.values()
-    machines = sorted({one.machine for one in dearest})
+    dearest = {offer.subject: offer for offer in site_offers}.values()
+    machines = sorted({offer.machine for offer in dearest})
     return Stranger(
         site=site,
         name=name,
         machines=machines,
-        price=HourlyTotal.from_prices(one.price for one in dearest).words,
+        price=HourlyTotal.from_prices(offer.price for offer in dearest).words,
     )
 
 
-def consent_refusal(person: str, strangers: Sequence[Stranger]) -> Refusal:
+def build_consent_refusal(person: str, strangers: Sequence[Stranger]) -> Refusal:
     """Return the refusal of work that would run on sites which its owner has not accepted."""
-    names = " and ".join(f"{one['name']} ({one['price'] or 'no price'})" for one in strangers)
+    names = " and ".join(f"{stranger['name']} ({stranger['price'] or 'no price'})" for stranger in strangers)
     return Refusal(
         CONSENT_NEEDED,
         f"it would run at {names}, whose owner can read its files and secrets, and {person} has not accepted that",

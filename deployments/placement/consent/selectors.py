@@ -9,22 +9,22 @@ from django.db.models import Q, QuerySet
 from capabilities.models import Identity, Team
 from capabilities.people.services import list_team_ids
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import AcceptedSite, Allocation, Bid, Deployment, OwnMachinesRule, Secret
 from deployments.placement.consent.rules import (
     CONSENT,
     OWN_ONLY,
-    STAYS,
+    OWN_ONLY_MESSAGE,
     AllowedSites,
     Machines,
-    Offered,
+    RemoteOffer,
     Stranger,
-    consent_refusal,
-    stranger_of,
+    build_consent_prompt,
+    build_consent_refusal,
 )
 from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.secrets import names_in
-from deployments.storage.dataset.selectors import staying_here
+from deployments.spec.ensemble.secrets import list_ensemble_secrets
+from deployments.storage.dataset.selectors import find_site_only_dataset
 from node.capability.rules.money import parse_money_or_none
 from node.models import Node
 from node.peers.selectors.names import SiteNames
@@ -32,101 +32,116 @@ from node.peers.selectors.names import SiteNames
 OFFERS_READ = 200
 
 
-def allowed_sites_for(
+def resolve_allowed_sites(
     owner: Identity, machines: Machines, team_id: int | None = None, ensemble: Ensemble | None = None
 ) -> AllowedSites:
     """Return where a deployment of this owner may be placed. The strictest choice counts."""
     person = str(owner)
     if machines is Machines.OWN:
-        return AllowedSites(person, f"{STAYS}, as was chosen for it")
-    if ensemble is not None and (dataset := staying_here(owner, ensemble)):
-        return AllowedSites(person, f"{STAYS}, because the dataset {dataset} must not go to lent machines")
+        return AllowedSites(person, f"{OWN_ONLY_MESSAGE}, as was chosen for it")
+    if ensemble is not None and (dataset := find_site_only_dataset(owner, ensemble)):
+        return AllowedSites(
+            person, f"{OWN_ONLY_MESSAGE}, because the dataset {dataset} must not go to lent machines"
+        )
     teams = [*list_team_ids(owner), *([team_id] if team_id else [])]
     rules = OwnMachinesRule.objects.filter(Q(identity=owner) | Q(team__in=teams))
     for rule in rules.select_related("team__organisation").order_by("pk"):
         if rule.team is None:
-            return AllowedSites(person, f"{STAYS}, as {person} has chosen")
+            return AllowedSites(person, f"{OWN_ONLY_MESSAGE}, as {person} has chosen")
         if rule.team_id == team_id:
-            return AllowedSites(person, f"{STAYS}, as the team {rule.team} has chosen")
+            return AllowedSites(person, f"{OWN_ONLY_MESSAGE}, as the team {rule.team} has chosen")
         if ensemble is not None and _uses_secrets(owner, ensemble, rule.team):
-            return AllowedSites(person, f"{STAYS}, as the team {rule.team} has chosen, whose secret it uses")
-    return AllowedSites(person, accepted=None if machines is Machines.ANY else frozenset(accepted_by(owner)))
+            return AllowedSites(
+                person, f"{OWN_ONLY_MESSAGE}, as the team {rule.team} has chosen, whose secret it uses"
+            )
+    return AllowedSites(
+        person, accepted=None if machines is Machines.ANY else frozenset(list_accepted_sites(owner))
+    )
 
 
-def cannot_leave(owner: Identity, machines: Machines, team_id: int | None, ensemble: Ensemble) -> bool:
+def is_confined_to_site(owner: Identity, machines: Machines, team_id: int | None, ensemble: Ensemble) -> bool:
     """Say whether a choice of people or the ensemble itself keeps all of it on this site. A standby ignores `peer`."""
     own = set(Node.objects.values_list("peer_id", flat=True))
     tied = (node.restores or (node.peer in own and not node.redundancy) for node in ensemble.nodes.values())
-    return all(tied) or bool(allowed_sites_for(owner, machines, team_id, ensemble).own_only)
+    return all(tied) or bool(resolve_allowed_sites(owner, machines, team_id, ensemble).own_only)
 
 
 def _uses_secrets(owner: Identity, ensemble: Ensemble, team: Team) -> bool:
-    names = names_in(ensemble)
+    names = list_ensemble_secrets(ensemble)
     # A person's own secret comes before a team's of the same name.
     names -= set(Secret.objects.filter(owner=owner, team=None).values_list("name", flat=True))
     shared = Secret.objects.filter(team=team).select_related("team__organisation").defer("sealed")
-    return any(names & {one.name, one.full_name} for one in shared)
+    return any(names & {secret.name, secret.full_name} for secret in shared)
 
 
-def allowed_sites_of(deployment: Deployment, ensemble: Ensemble | None = None) -> AllowedSites:
+def resolve_deployment_sites(deployment: Deployment, ensemble: Ensemble | None = None) -> AllowedSites:
     """Return where a deployment may be placed now, with its wanted version or with this ensemble."""
-    ensemble = ensemble or ensemble_in(deployment.version_id)
-    return allowed_sites_for(deployment.owner, Machines(deployment.machines), deployment.team_id, ensemble)
+    ensemble = ensemble or load_version_ensemble(deployment.version_id)
+    return resolve_allowed_sites(
+        deployment.owner, Machines(deployment.machines), deployment.team_id, ensemble
+    )
 
 
-def accepted_by(person: Identity) -> list[str]:
+def list_accepted_sites(person: Identity) -> list[str]:
     """Return the DIDs of the sites that a person has accepted, the earliest first."""
     return list(AcceptedSite.objects.filter(identity=person).order_by("pk").values_list("site", flat=True))
 
 
-def strangers_in(offers: Iterable[Offered], allowed: AllowedSites) -> list[Stranger]:
+def list_unaccepted_sites(offers: Iterable[RemoteOffer], allowed: AllowedSites) -> list[Stranger]:
     """Return the sites of these offers that the person has yet to accept; none if accepting would not help."""
-    open_ = [] if allowed.own_only else [one for one in offers if not allowed.allows(one.site)]
+    unaccepted = [] if allowed.own_only else [offer for offer in offers if not allowed.allows(offer.site)]
     names = SiteNames()
-    return [stranger_of(site, names.name(site), open_) for site in dict.fromkeys(one.site for one in open_)]
+    return [
+        build_consent_prompt(site, names.name(site), unaccepted)
+        for site in dict.fromkeys(offer.site for offer in unaccepted)
+    ]
 
 
-def demand_allowed(allowed: AllowedSites, offers: Iterable[Offered], *, instead: str = "") -> None:
-    """Raise Refusal unless the work may run on the sites of all these offers. `instead` says what else would work."""
+def require_allowed_sites(allowed: AllowedSites, offers: Iterable[RemoteOffer], *, hint: str = "") -> None:
+    """Raise Refusal unless the work may run on the sites of all these offers. `hint` says what else would work."""
     offers = list(offers)
-    if allowed.own_only and (far := next((one for one in offers if one.site), None)):
-        text = f"it would run at {SiteNames().name(far.site)}, but {allowed.own_only}"
-        raise Refusal(OWN_ONLY, text, status=409, hint=instead)
-    if strangers := strangers_in(offers, allowed):
-        raise consent_refusal(allowed.person, strangers)
+    if allowed.own_only and (remote_offer := next((offer for offer in offers if offer.site), None)):
+        text = f"it would run at {SiteNames().name(remote_offer.site)}, but {allowed.own_only}"
+        raise Refusal(OWN_ONLY, text, status=409, hint=hint)
+    if strangers := list_unaccepted_sites(offers, allowed):
+        raise build_consent_refusal(allowed.person, strangers)
 
 
-def offers_won(deployment: Deployment, rows: Iterable[Allocation]) -> list[Offered]:
+def list_won_remote_offers(deployment: Deployment, rows: Iterable[Allocation]) -> list[RemoteOffer]:
     """Return the offers by which those of these instances were placed that are on other sites."""
-    if not (far := [row for row in rows if row.node.site]):
+    if not (remote_instances := [row for row in rows if row.node.site]):
         return []
     won = Bid.objects.filter(request__deployment=deployment, verdict=Bid.Verdict.WON)
-    prices = {(one.subject, one.machine): one.price for one in reversed(_offers(won))}
-    places = ((row.ensemble_node, row.node) for row in far)
-    return [Offered(name, node.site, node.name, prices.get((name, node.name))) for name, node in places]
+    prices = {(offer.subject, offer.machine): offer.price for offer in reversed(_load_remote_offers(won))}
+    places = ((row.ensemble_node, row.node) for row in remote_instances)
+    return [RemoteOffer(name, node.site, node.name, prices.get((name, node.name))) for name, node in places]
 
 
-def awaited_by(deployment: Deployment) -> list[Stranger]:
+def list_sites_awaiting_consent(deployment: Deployment) -> list[Stranger]:
     """Return the sites whose bids would give a deployment the place that it lacks, once its owner accepts them."""
     if not any(reason.get("check") == CONSENT for reason in deployment.reasons):
         return []
     last = deployment.bid_requests.filter(decided=True).order_by("-pk").values_list("pk", flat=True).first()
-    return strangers_in(_withheld(Bid.objects.filter(request=last or 0)), allowed_sites_of(deployment))
+    return list_unaccepted_sites(
+        _load_withheld_offers(Bid.objects.filter(request=last or 0)), resolve_deployment_sites(deployment)
+    )
 
 
-def offered_to(person: Identity) -> list[Stranger]:
+def list_unaccepted_bidders(person: Identity) -> list[Stranger]:
     """Return the sites that have lately bid for a person's work in vain, each with the price of its last bid."""
-    offers = _withheld(Bid.objects.filter(request__deployment__owner=person))
-    last = {one.site: one for one in reversed(offers)}
-    return strangers_in(last.values(), AllowedSites(accepted=frozenset(accepted_by(person))))
+    offers = _load_withheld_offers(Bid.objects.filter(request__deployment__owner=person))
+    last = {offer.site: offer for offer in reversed(offers)}
+    return list_unaccepted_sites(last.values(), AllowedSites(accepted=frozenset(list_accepted_sites(person))))
 
 
-def _withheld(bids: QuerySet[Bid]) -> list[Offered]:
-    return _offers(bids.filter(verdict=Bid.Verdict.REFUSED, reasons__0__check=CONSENT))
+def _load_withheld_offers(bids: QuerySet[Bid]) -> list[RemoteOffer]:
+    return _load_remote_offers(bids.filter(verdict=Bid.Verdict.REFUSED, reasons__0__check=CONSENT))
 
 
-def _offers(bids: QuerySet[Bid]) -> list[Offered]:
+def _load_remote_offers(bids: QuerySet[Bid]) -> list[RemoteOffer]:
     """Return the bids of other sites, the newest first."""
     rows = bids.exclude(node__site="").order_by("-pk")
-    listed = rows.values_list("ensemble_node", "node__site", "node__name", "bid__Terms__Price")[:OFFERS_READ]
-    return [Offered(subject, site, name, parse_money_or_none(price)) for subject, site, name, price in listed]
+    values = rows.values_list("ensemble_node", "node__site", "node__name", "bid__Terms__Price")[:OFFERS_READ]
+    return [
+        RemoteOffer(subject, site, name, parse_money_or_none(price)) for subject, site, name, price in values
+    ]

@@ -7,22 +7,22 @@ from django.db import transaction
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Refusal
 from deployments.models import AcceptedSite, Deployment, OwnMachinesRule
-from deployments.placement.consent.rules import STAYS, Machines
-from deployments.placement.consent.selectors import accepted_by
+from deployments.placement.consent.rules import OWN_ONLY_MESSAGE, Machines
+from deployments.placement.consent.selectors import list_accepted_sites
 from deployments.rules.events import EventKind
-from deployments.selectors import in_queue
-from deployments.services.stop import ADVANCE
-from deployments.services.timeline import record
+from deployments.selectors import build_queued_filter
+from deployments.services.stop import ADVANCE_TASK
+from deployments.services.timeline import record_timeline_event
 from node.models import Peer
 from node.peers.selectors.names import SiteNames
 from node.wake import enqueue_on_commit
 
 
-def site_accept(person: Identity, key: str, *, accepted: bool) -> None:
+def set_site_acceptance(person: Identity, key: str, *, accepted: bool) -> None:
     """Let a person's work run on the site with this name or DID, or take that back."""
-    known = list(Peer.objects.values_list("did", flat=True)) if accepted else accepted_by(person)
+    candidates = list(Peer.objects.values_list("did", flat=True)) if accepted else list_accepted_sites(person)
     names = SiteNames()
-    did = next((one for one in known if key in (one, names.name(one))), None)
+    did = next((candidate for candidate in candidates if key in (candidate, names.name(candidate))), None)
     if did is None:
         text = f"this site knows no site {key!r}" if accepted else f"{person} has not accepted a site {key!r}"
         raise Refusal("not_found", text, status=404, hint="give the name that a plan shows, or the DID")
@@ -30,31 +30,33 @@ def site_accept(person: Identity, key: str, *, accepted: bool) -> None:
         if not accepted:
             AcceptedSite.objects.filter(identity=person, site=did).delete()
         elif AcceptedSite.objects.get_or_create(identity=person, site=did)[1]:
-            _ask_again(person)
+            _wake_queued_deployments(person)
 
 
-def _ask_again(person: Identity) -> None:
+def _wake_queued_deployments(person: Identity) -> None:
     """Let the person's queued deployments ask for bids now: accepting a site ends their pause."""
-    queued = Deployment.objects.filter(in_queue(), owner=person, machines=Machines.ACCEPTED)
+    queued = Deployment.objects.filter(build_queued_filter(), owner=person, machines=Machines.ACCEPTED)
     for key in queued.values_list("pk", flat=True):
-        enqueue_on_commit(ADVANCE, key, queue="orchestrator")
+        enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")
 
 
-def own_machines_set(whose: Identity | Team, *, only: bool) -> None:
+def set_own_machines_only(subject: Identity | Team, *, only: bool) -> None:
     """Keep the work of a person or a team on this site's machines from its next placement on, or end that."""
-    person, team = (None, whose) if isinstance(whose, Team) else (whose, None)
+    person, team = (None, subject) if isinstance(subject, Team) else (subject, None)
     if only:
         OwnMachinesRule.objects.get_or_create(identity=person, team=team)
     else:
         OwnMachinesRule.objects.filter(identity=person, team=team).delete()
 
 
-def machines_set(deployment: Deployment, machines: Machines, actor: Identity) -> None:
+def set_deployment_machines(deployment: Deployment, machines: Machines, actor: Identity) -> None:
     """Store another choice for one deployment. It counts from the next placement on."""
     Deployment.objects.filter(pk=deployment.pk).update(machines=machines)
-    said = {
-        Machines.OWN: STAYS,
+    descriptions = {
+        Machines.OWN: OWN_ONLY_MESSAGE,
         Machines.ACCEPTED: f"it may also use the sites that {deployment.owner} has accepted",
         Machines.ANY: "it may use the machines of any site",
     }
-    record(deployment, EventKind.NOTICE, f"from now on {said[machines]}, says {actor}", actor=actor.did)
+    record_timeline_event(
+        deployment, EventKind.NOTICE, f"from now on {descriptions[machines]}, says {actor}", actor=actor.did
+    )

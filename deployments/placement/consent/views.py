@@ -14,23 +14,25 @@ from capabilities.services import is_root
 from deployments.models import Deployment
 from deployments.placement.consent.behaviors import CONSENT
 from deployments.placement.consent.rules import Stranger
-from deployments.placement.consent.selectors import awaited_by, offered_to
+from deployments.placement.consent.selectors import list_sites_awaiting_consent, list_unaccepted_bidders
 from deployments.selectors import visible_to
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 
 SITES_MAX = 50
 
 
-def accept_posted(request: HttpRequest) -> None:
+def accept_posted_sites(request: HttpRequest) -> None:
     """Accept the sites that the person has ticked in `deployments/consent.html`. Raise Refusal if that fails."""
     for site in request.POST.getlist("accept")[:SITES_MAX]:
         invoke_as_user(request, f"{CONSENT}/accept", {"Site": site})
 
 
-def banner_of(request: HttpRequest, deployment: Deployment) -> dict[str, list[Stranger]]:
+def build_consent_banner(request: HttpRequest, deployment: Deployment) -> dict[str, list[Stranger]]:
     """Return the context of `deployments/consent_banner.html`. Only its owner decides where a deployment may run."""
     return {
-        "awaited": awaited_by(deployment) if deployment.owner_id == get_caller_identity(request).pk else []
+        "awaited": list_sites_awaiting_consent(deployment)
+        if deployment.owner_id == get_caller_identity(request).pk
+        else []
     }
 
 
@@ -41,7 +43,7 @@ def work_places(request: HttpRequest) -> HttpResponse:
     require_page_capabilities(request, f"{CONSENT}/get")
     if request.method == "POST":
         with flash_refusals(request):
-            messages.success(request, _choose(request))
+            messages.success(request, _apply_posted_choice(request))
         waiting = (
             visible_to(get_caller_identity(request))
             .filter(pk=request.POST.get("deployment", "")[:64])
@@ -51,22 +53,22 @@ def work_places(request: HttpRequest) -> HttpResponse:
     person = get_caller_identity(request)
     chosen, root = invoke_as_user(request, f"{CONSENT}/get", {}), is_root(person)
     teams = [
-        (team["Name"], team["Name"] in chosen["Teams"], root or one["Level"] in MANAGERS)
-        for one in list_visible_organisations(person)
-        for team in one["Teams"]
+        (team["Name"], team["Name"] in chosen["Teams"], root or organisation["Level"] in MANAGERS)
+        for organisation in list_visible_organisations(person)
+        for team in organisation["Teams"]
     ]
-    context = {"chosen": chosen, "teams": teams, "offered": offered_to(person)}
+    context = {"chosen": chosen, "teams": teams, "offered": list_unaccepted_bidders(person)}
     return render(request, "deployments/work_places.html", context)
 
 
-def _choose(request: HttpRequest) -> str:
+def _apply_posted_choice(request: HttpRequest) -> str:
     """Store the posted choice, and return what follows from it."""
     form = request.POST
     if "withdraw" in form:
         invoke_as_user(request, f"{CONSENT}/accept", {"Site": form["withdraw"], "Accept": False})
         return "Pages ask you again before work goes to that site. What runs there keeps running."
     if "only" not in form:
-        accept_posted(request)
+        accept_posted_sites(request)
         return "Your work may run there now." if "accept" in form else "Nothing has changed."
     team, only = form.get("team", ""), form["only"] == "1"
     invoke_as_user(request, f"{CONSENT}/own", {"Only": only, "Team": team})

@@ -7,7 +7,7 @@ from typing import TypedDict
 from pydantic import Field
 
 from deployments.models import Allocation, Deployment
-from deployments.placement.graph.selectors import ensemble_graph, round_trips_to
+from deployments.placement.graph.selectors import build_ensemble_graph, load_round_trips
 from deployments.rules import states
 from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get, visible_to
@@ -59,31 +59,33 @@ def node_graph(call: Call, request: GraphRequest) -> GraphResponse:
     )
     graph.add(build_node_vertices(Node.objects.all()))
     if request.ensemble_id:
-        listed = [deployment_get(call.invoker, request.ensemble_id, to=call.path)]
+        deployments = [deployment_get(call.invoker, request.ensemble_id, to=call.path)]
     else:
         running = visible_to(call.invoker).filter(status__in=states.UNFINISHED)
-        listed = list(running.order_by("-created_at", "pk")[:DEPLOYMENTS_MAX])
-    for deployment in listed:
-        part = _part(deployment)
-        known = {key: vertex for key, vertex in part.vertices.items() if key not in graph.vertices}
-        graph.add(known.values(), part.edges.values())
+        deployments = list(running.order_by("-created_at", "pk")[:DEPLOYMENTS_MAX])
+    for deployment in deployments:
+        subgraph = _build_deployment_graph(deployment)
+        new_vertices = {key: vertex for key, vertex in subgraph.vertices.items() if key not in graph.vertices}
+        graph.add(new_vertices.values(), subgraph.edges.values())
     here = call.node.identity.did
     return GraphResponse(
         vertices=[
-            {"id": one.id or here, "kind": one.kind, "name": one.name, "state": one.state}
-            | {"on": here if one.on == HERE else one.on}
-            for one in graph.vertices.values()
+            {"id": vertex.id or here, "kind": vertex.kind, "name": vertex.name, "state": vertex.state}
+            | {"on": here if vertex.on == HERE else vertex.on}
+            for vertex in graph.vertices.values()
         ],
         edges=[
-            one.document() | {"source": one.source or here, "target": one.target or here}
-            for one in graph.edges.values()
+            edge.document() | {"source": edge.source or here, "target": edge.target or here}
+            for edge in graph.edges.values()
         ],
     )
 
 
-def _part(deployment: Deployment) -> Graph:
+def _build_deployment_graph(deployment: Deployment) -> Graph:
     rows: dict[str, list[Allocation]] = {}
     for row in deployment.allocations.select_related("node").defer("spec"):
         rows.setdefault(row.ensemble_node, []).append(row)
-    placed = {name: listed[0].node for name, listed in rows.items()}
-    return ensemble_graph(deployment, placed, rows, round_trips_to(node.site for node in placed.values()))
+    placed = {name: allocations[0].node for name, allocations in rows.items()}
+    return build_ensemble_graph(
+        deployment, placed, rows, load_round_trips(node.site for node in placed.values())
+    )

@@ -7,7 +7,16 @@ from collections.abc import Sequence
 from typing import Protocol, TypedDict
 
 # An ensemble node shows the most important state of its allocations: the first one in this list.
-WORST = ("failed", "node lost", "unhealthy", "restarting", "stopped", "terminated", "pending", "starting")
+STATES_BY_SEVERITY = (
+    "failed",
+    "node lost",
+    "unhealthy",
+    "restarting",
+    "stopped",
+    "terminated",
+    "pending",
+    "starting",
+)
 
 
 class LinkMeasure(TypedDict, total=False):
@@ -21,7 +30,7 @@ class LinkMeasure(TypedDict, total=False):
     error: str
 
 
-class Row(Protocol):
+class AllocationStateSource(Protocol):
     """The members of an allocation that its state depends on."""
 
     status: str
@@ -38,7 +47,7 @@ class Row(Protocol):
         ...
 
 
-def word_of(row: Row, *, gone: bool = False) -> str:
+def label_allocation_state(row: AllocationStateSource, *, gone: bool = False) -> str:
     """Return the state of an allocation in one word; `gone`: its site is silent."""
     if row.restart_why:
         return "restarting"
@@ -47,17 +56,19 @@ def word_of(row: Row, *, gone: bool = False) -> str:
     return "node lost" if gone else row.health if row.health in ("unhealthy", "starting") else row.standing
 
 
-def worst(words: Sequence[str]) -> str:
+def pick_worst_state(states: Sequence[str]) -> str:
     """Return the state of an ensemble node from those of its allocations."""
-    return next((word for word in WORST if word in words), words[0] if words else "waiting")
+    return next(
+        (state for state in STATES_BY_SEVERITY if state in states), states[0] if states else "waiting"
+    )
 
 
-def state_of(rows: Sequence[Row]) -> str:
+def derive_ensemble_node_state(rows: Sequence[AllocationStateSource]) -> str:
     """Return the state of an ensemble node with these allocations."""
-    return worst([word_of(row) for row in rows])
+    return pick_worst_state([label_allocation_state(row) for row in rows])
 
 
-def bandwidth_of(link: LinkMeasure) -> float | None:
+def read_bandwidth_kbps(link: LinkMeasure) -> float | None:
     """Return the measured bandwidth in kbit/s; None if it was not requested.
 
     Within a site it counts as unlimited, and after a failed measurement as 0.

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from deployments.models import Allocation, Deployment
-from deployments.placement.graph.rules import LinkMeasure, bandwidth_of, state_of
+from deployments.placement.graph.rules import LinkMeasure, derive_ensemble_node_state, read_bandwidth_kbps
 from node.graph.rules import ENSEMBLE_NODE, Edge, Graph, Vertex
 from node.graph.selectors import build_node_vertices, build_sites_graph
 from node.models import Node, Peer
 
 
-def providers_graph(
+def build_providers_graph(
     nodes: Iterable[Node],
     round_trips: Mapping[str, float | None],
     links: Iterable[LinkMeasure] = (),
@@ -25,7 +25,7 @@ def providers_graph(
     for link in links:
         source, target, rtt_ms = str(link["source"]), str(link["target"]), link.get("rtt_ms")
         back = graph.edges.get((target, source))
-        bw_kbps = bandwidth_of(link)
+        bw_kbps = read_bandwidth_kbps(link)
         if bw_kbps is None and back is not None:
             bw_kbps = back.bw_kbps
         error = "" if rtt_ms is not None else str(link.get("error") or "not measured")
@@ -33,17 +33,17 @@ def providers_graph(
     return graph
 
 
-def vertex_id(deployment: Deployment, name: str) -> str:
+def format_vertex_id(deployment: Deployment, name: str) -> str:
     """Return the id of an ensemble node among the vertices."""
     return f"{deployment.pk}/{name}"
 
 
-def edge_ends(deployment: Deployment, edge: Mapping[str, str]) -> tuple[str, str]:
+def get_edge_vertices(deployment: Deployment, edge: Mapping[str, str]) -> tuple[str, str]:
     """Return the vertices that an edge of the ensemble connects."""
-    return vertex_id(deployment, edge["S"]), vertex_id(deployment, edge["T"])
+    return format_vertex_id(deployment, edge["S"]), format_vertex_id(deployment, edge["T"])
 
 
-def ensemble_graph(
+def build_ensemble_graph(
     deployment: Deployment,
     placed: Mapping[str, Node],
     rows: Mapping[str, Sequence[Allocation]],
@@ -55,30 +55,32 @@ def ensemble_graph(
     """
     body = deployment.ensemble["V1"]
     edges = body.get("edges") or ()
-    links = [link for listed in _links(deployment) for link in listed] if edges else []
-    graph = providers_graph(placed.values(), round_trips, links)
+    links = (
+        [link for round_links in _load_link_measurements(deployment) for link in round_links] if edges else []
+    )
+    graph = build_providers_graph(placed.values(), round_trips, links)
     graph.add(
         Vertex(
-            vertex_id(deployment, name),
+            format_vertex_id(deployment, name),
             ENSEMBLE_NODE,
             name,
-            state_of(rows.get(name, ())),
+            derive_ensemble_node_state(rows.get(name, ())),
             str(placed[name].pk) if name in placed else None,
         )
         for name in body.get("nodes") or ()
     )
     for edge in edges:
-        ends = edge_ends(deployment, edge)
-        known = graph.resolve_edge(*ends)
+        ends = get_edge_vertices(deployment, edge)
+        measured = graph.resolve_edge(*ends)
         limits = edge.get("rtt", 0), edge.get("bw", 0)
-        graph.edges[ends] = Edge(*ends, known.rtt_ms, known.bw_kbps, known.error, *limits)
+        graph.edges[ends] = Edge(*ends, measured.rtt_ms, measured.bw_kbps, measured.error, *limits)
     return graph
 
 
-def _links(deployment: Deployment) -> Iterable[Sequence[LinkMeasure]]:
+def _load_link_measurements(deployment: Deployment) -> Iterable[Sequence[LinkMeasure]]:
     return deployment.bid_requests.order_by("round", "pk").values_list("links", flat=True)
 
 
-def round_trips_to(sites: Iterable[str]) -> dict[str, float | None]:
+def load_round_trips(sites: Iterable[str]) -> dict[str, float | None]:
     """Return this site's newest round trip to each of these sites: every message measures it."""
     return dict(Peer.objects.filter(did__in=set(sites) - {""}).values_list("did", "rtt_ms"))

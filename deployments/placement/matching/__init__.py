@@ -9,31 +9,41 @@ checks the constraints between bids:
 
 Among the placements that meet all constraints, the one with the least total cost wins (`cost`). For small ensembles it
 is proven to be the cheapest (`Placement.optimal`); for larger ones it is the best found within a number of steps. The
-same bids and seed give the same placement, in any order of the bids. `why` explains why each bid won or lost.
+same bids and seed give the same placement, in any order of the bids. `explanations` explains why each bid won or lost.
 """
 
 from __future__ import annotations
 
-from deployments.placement.matching.cost import TERMS, WEIGHTS, NodeTraits, cost_of, weights_of
+from deployments.placement.matching.cost import (
+    TERMS,
+    WEIGHTS,
+    NodeTraits,
+    compute_cost_terms,
+    resolve_weights,
+)
+from deployments.placement.matching.explanations import (
+    BidExplanation,
+    explain_bids,
+    list_conflicting_constraints,
+)
 from deployments.placement.matching.links import Link, Links
-from deployments.placement.matching.model import NodeDemand, Offer, Placement, Problem
-from deployments.placement.matching.search import place
-from deployments.placement.matching.why import Why, conflicts, explain
+from deployments.placement.matching.model import CostedOffer, NodeDemand, Placement, PlacementProblem
+from deployments.placement.matching.search import solve_placement
 
 __all__ = [
     "TERMS",
     "WEIGHTS",
     "Link",
     "Links",
-    "Offer",
+    "CostedOffer",
     "Placement",
-    "Problem",
+    "PlacementProblem",
     "NodeTraits",
     "NodeDemand",
-    "Why",
-    "conflicts",
-    "cost_of",
-    "explain",
-    "place",
-    "weights_of",
+    "BidExplanation",
+    "list_conflicting_constraints",
+    "compute_cost_terms",
+    "explain_bids",
+    "solve_placement",
+    "resolve_weights",
 ]

@@ -16,15 +16,19 @@ from node.capability.rules.comparator import (
     parse_weights,
 )
 
-__all__ = ["TERMS", "WEIGHTS", "WEIGHT_MAX", "NodeTraits", "cost_of", "weights_of"]
+__all__ = ["TERMS", "WEIGHTS", "WEIGHT_MAX", "NodeTraits", "compute_cost_terms", "resolve_weights"]
 
 
-def cost_of(traits: NodeTraits, dearest: Decimal, weights: Mapping[str, float] = WEIGHTS) -> dict[str, float]:
-    """Return the weighted terms of a bid, whose sum is its cost; `dearest` is the highest price of all bids."""
-    return compute_weighted_penalties(JobRequirements(dearest=dearest), traits, weights)
+def compute_cost_terms(
+    traits: NodeTraits, highest_price: Decimal, weights: Mapping[str, float] = WEIGHTS
+) -> dict[str, float]:
+    """Return the weighted terms of a bid, whose sum is its cost; `highest_price` is the highest price of all bids."""
+    return compute_weighted_penalties(JobRequirements(dearest=highest_price), traits, weights)
 
 
-def weights_of(text: Mapping[str, object], path: str = "weights") -> tuple[dict[str, float], list[Reason]]:
+def resolve_weights(
+    text: Mapping[str, object], path: str = "weights"
+) -> tuple[dict[str, float], list[Reason]]:
     """Return the default weights with those that an ensemble sets, and the reasons why some are invalid."""
-    found, faults = parse_weights(text, path)
-    return {**WEIGHTS, **found}, faults
+    overrides, problems = parse_weights(text, path)
+    return {**WEIGHTS, **overrides}, problems

@@ -38,51 +38,57 @@ class Links:
     blur_km: float = 0.0
     _least: dict[tuple[str, str], float] = field(default_factory=dict, repr=False)
 
-    def between(self, one: str, other: str) -> Link:
+    def between(self, source: str, target: str) -> Link:
         """Return the measured connection between two providers, or else between their sites."""
-        known = self.measured.get((one, other)) or self.measured.get((other, one))
-        if known is None and self.sites:
-            pair = self.sites.get(one, one), self.sites.get(other, other)
-            known = self.measured.get(pair) or self.measured.get((pair[1], pair[0]))
-        return known or Link()
+        link = self.measured.get((source, target)) or self.measured.get((target, source))
+        if link is None and self.sites:
+            pair = self.sites.get(source, source), self.sites.get(target, target)
+            link = self.measured.get(pair) or self.measured.get((pair[1], pair[0]))
+        return link or Link()
 
-    def least_rtt_ms(self, one: str, other: str) -> float:
+    def compute_min_rtt_ms(self, source: str, target: str) -> float:
         """Return the shortest round trip that the speed of light allows, 0 if a place is unknown."""
-        pair = (one, other) if one < other else (other, one)
-        known = self._least.get(pair)
-        if known is None:
-            here, there = self.places.get(one), self.places.get(other)
-            least_km = distance_km(here, there) - self.blur_km if here and there else 0.0
-            known = 2 * max(0.0, least_km) / LIGHT_KM_MS
-            self._least[pair] = known
-        return known
+        pair = (source, target) if source < target else (target, source)
+        min_rtt_ms = self._least.get(pair)
+        if min_rtt_ms is None:
+            source_place, target_place = self.places.get(source), self.places.get(target)
+            min_km = (
+                compute_distance_km(source_place, target_place) - self.blur_km
+                if source_place and target_place
+                else 0.0
+            )
+            min_rtt_ms = 2 * max(0.0, min_km) / LIGHT_KM_MS
+            self._least[pair] = min_rtt_ms
+        return min_rtt_ms
 
-    def possible(self, one: str, other: str, rtt_ms: float) -> bool:
+    def is_rtt_possible(self, source: str, target: str, rtt_ms: float) -> bool:
         """Return whether the speed of light allows a round trip in `rtt_ms`; 0 means no limit."""
-        return not rtt_ms or self.least_rtt_ms(one, other) <= rtt_ms
+        return not rtt_ms or self.compute_min_rtt_ms(source, target) <= rtt_ms
 
-    def keeps(self, one: str, other: str, rtt_ms: float, bw_kbps: float) -> bool:
+    def satisfies_edge(self, source: str, target: str, rtt_ms: float, bw_kbps: float) -> bool:
         """Return whether the connection meets an edge as far as is known; within one provider it always does."""
-        if one == other:
+        if source == target:
             return True
-        if not self.possible(one, other, rtt_ms):
+        if not self.is_rtt_possible(source, target, rtt_ms):
             return False
-        if self.sites and not self.known(one, other, rtt_ms, bw_kbps):
-            return self.sites.get(one) == self.sites.get(other)
-        link = self.between(one, other)
+        if self.sites and not self.is_measured(source, target, rtt_ms, bw_kbps):
+            return self.sites.get(source) == self.sites.get(target)
+        link = self.between(source, target)
         if bw_kbps and link.bw_kbps is not None and link.bw_kbps < bw_kbps:
             return False
         return not rtt_ms or link.rtt_ms is None or link.rtt_ms <= rtt_ms
 
-    def known(self, one: str, other: str, rtt_ms: float, bw_kbps: float) -> bool:
+    def is_measured(self, source: str, target: str, rtt_ms: float, bw_kbps: float) -> bool:
         """Return whether everything that an edge limits was measured."""
-        link = self.between(one, other)
-        return one == other or not ((rtt_ms and link.rtt_ms is None) or (bw_kbps and link.bw_kbps is None))
+        link = self.between(source, target)
+        return source == target or not (
+            (rtt_ms and link.rtt_ms is None) or (bw_kbps and link.bw_kbps is None)
+        )
 
 
-def distance_km(one: tuple[float, float], other: tuple[float, float]) -> float:
+def compute_distance_km(source: tuple[float, float], target: tuple[float, float]) -> float:
     """Return the great-circle distance of two places given in degrees (haversine formula)."""
-    lat1, lon1, lat2, lon2 = (math.radians(degrees) for degrees in (*one, *other))
+    lat1, lon1, lat2, lon2 = (math.radians(degrees) for degrees in (*source, *target))
     half = (
         math.sin((lat2 - lat1) / 2) ** 2 + math.cos(lat1) * math.cos(lat2) * math.sin((lon2 - lon1) / 2) ** 2
     )

@@ -18,7 +18,7 @@ class NodeDemand:
 
 
 @dataclass(frozen=True, slots=True)
-class Offer:
+class CostedOffer:
     """A bid for an ensemble node. The placement minimises `cost`, which is the sum of `terms`."""
 
     ensemble_node: str
@@ -28,7 +28,7 @@ class Offer:
 
 
 @dataclass(frozen=True, slots=True)
-class Problem:
+class PlacementProblem:
     """A placement problem.
 
     `capacity` limits what all ensemble nodes on a provider may use together. A provider without an entry has no limit:
@@ -37,7 +37,7 @@ class Problem:
     """
 
     nodes: Sequence[NodeDemand]
-    offers: Sequence[Offer]
+    offers: Sequence[CostedOffer]
     edges: Sequence[EdgeSpec] = ()
     links: Links = field(default_factory=Links)
     capacity: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
@@ -63,6 +63,6 @@ class Placement:
     steps: int = 0
 
     @property
-    def complete(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether every ensemble node has a provider."""
         return not self.missing

@@ -12,8 +12,8 @@ import math
 import random
 from collections.abc import Callable, Sequence
 
-from deployments.placement.matching.model import Placement, Problem
-from deployments.placement.matching.state import State
+from deployments.placement.matching.model import Placement, PlacementProblem
+from deployments.placement.matching.state import PartialPlacement
 
 EXACT_STEPS = 15_000
 # Up to this number of combinations (six nodes with eight bids each) the search is always exhaustive.
@@ -28,16 +28,16 @@ CLOCK_STEPS = 512
 NEVER = float("inf")
 
 
-class _OutOfSteps(Exception):
+class _OutOfStepsError(Exception):
     """This part of the search has used up its steps."""
 
 
-class _OutOfTime(Exception):
+class _OutOfTimeError(Exception):
     """The search has reached `until`."""
 
 
-def place(
-    problem: Problem,
+def solve_placement(
+    problem: PlacementProblem,
     *,
     seed: int = 0,
     exact_steps: int | None = None,
@@ -48,13 +48,15 @@ def place(
 
     At the time `until` of `clock`, return the best placement found so far.
     """
-    state = State(problem)
-    missing = tuple(name for name, listed in zip(state.names, state.candidates, strict=True) if not listed)
+    state = PartialPlacement(problem)
+    missing = tuple(
+        name for name, candidates in zip(state.names, state.candidates, strict=True) if not candidates
+    )
     if missing:
-        return _partly(state, missing)
+        return _build_partial_placement(state, missing)
     search = _Search(state, clock, until)
     if exact_steps is None:
-        small = math.prod(len(listed) for listed in state.candidates) <= SMALL
+        small = math.prod(len(candidates) for candidates in state.candidates) <= SMALL
         exact_steps = 2 * SMALL if small else EXACT_STEPS
     optimal = search.run(seed, exact_steps)
     if search.best is None:
@@ -62,14 +64,16 @@ def place(
     providers = dict(zip(state.names, search.best, strict=True))
     return Placement(
         providers,
-        cost=round(sum(costs[who] for costs, who in zip(state.cost, search.best, strict=True)), 6),
+        cost=round(sum(costs[provider] for costs, provider in zip(state.cost, search.best, strict=True)), 6),
         optimal=optimal,
-        unmeasured=unmeasured(problem, providers),
+        unmeasured=list_unmeasured_pairs(problem, providers),
         steps=search.steps,
     )
 
 
-def unmeasured(problem: Problem, providers: dict[str, str]) -> tuple[tuple[str, str], ...]:
+def list_unmeasured_pairs(
+    problem: PlacementProblem, providers: dict[str, str]
+) -> tuple[tuple[str, str], ...]:
     """Return the pairs of providers, source first, with an edge whose limits were not measured."""
     return tuple(
         dict.fromkeys(
@@ -77,20 +81,20 @@ def unmeasured(problem: Problem, providers: dict[str, str]) -> tuple[tuple[str, 
             for edge in problem.edges
             if edge.source in providers
             and edge.target in providers
-            and not problem.links.known(
+            and not problem.links.is_measured(
                 providers[edge.source], providers[edge.target], edge.rtt_ms, edge.bw_kbps
             )
         )
     )
 
 
-def _partly(state: State, missing: tuple[str, ...]) -> Placement:
+def _build_partial_placement(state: PartialPlacement, missing: tuple[str, ...]) -> Placement:
     """Return a placement that is missing some nodes, with the cheapest provider of each other node for information."""
     return Placement(
         {
-            name: next(iter(listed))
-            for name, listed in zip(state.names, state.candidates, strict=True)
-            if listed
+            name: next(iter(candidates))
+            for name, candidates in zip(state.names, state.candidates, strict=True)
+            if candidates
         },
         missing=missing,
     )
@@ -99,7 +103,7 @@ def _partly(state: State, missing: tuple[str, ...]) -> Placement:
 class _Search:
     """One search over a state; `best` is the cheapest placement so far."""
 
-    def __init__(self, state: State, clock: Callable[[], float] | None, until: float) -> None:
+    def __init__(self, state: PartialPlacement, clock: Callable[[], float] | None, until: float) -> None:
         self.state = state
         self.clock, self.until = clock, until
         self.best: list[str] | None = None
@@ -112,16 +116,16 @@ class _Search:
         """Search; return whether all combinations were considered."""
         everything = list(range(len(self.state.names)))
         try:
-            if self._within(exact_steps, self._order(everything)):
+            if self._search_within_steps(exact_steps, self._order_hardest_first(everything)):
                 return True
             # Without a placement, try again with the hardest nodes first; with one, improve parts of it.
             for _ in range(RESTARTS):
                 if self.best is not None:
                     break
-                if self._within(RESTART_STEPS, self._order(everything)):
+                if self._search_within_steps(RESTART_STEPS, self._order_hardest_first(everything)):
                     return True
             self._improve(random.Random(seed))  # noqa: S311 - which nodes to look at again is no secret
-        except _OutOfTime:
+        except _OutOfTimeError:
             self._clear()
         return False
 
@@ -134,16 +138,16 @@ class _Search:
             near = [other for other, _, _ in state.edges[first]]
             rest = [node for node in range(len(state.names)) if node != first and node not in near]
             part = [first, *dict.fromkeys(near), *chance.sample(rest, len(rest))][:PART_NODES]
-            for node, who in enumerate(self.best):
+            for node, provider in enumerate(self.best):
                 if node not in part:
-                    state.put(node, who)
-            self._within(PART_STEPS, self._order(part))
+                    state.assign(node, provider)
+            self._search_within_steps(PART_STEPS, self._order_hardest_first(part))
             self._clear()
 
-    def _order(self, nodes: Sequence[int]) -> list[int]:
+    def _order_hardest_first(self, nodes: Sequence[int]) -> list[int]:
         """Return the nodes, hardest first, but prefer nodes with an edge to one that comes earlier."""
         state, left, order = self.state, set(nodes), list[int]()
-        placed = {node for node, who in enumerate(state.at) if who is not None}
+        placed = {node for node, provider in enumerate(state.at) if provider is not None}
         while left:
             tied = [
                 node for node in left if any(other in placed for other, _, _ in state.edges[node])
@@ -160,7 +164,7 @@ class _Search:
             left.remove(chosen)
         return order
 
-    def _within(self, steps: int, order: list[int]) -> bool:
+    def _search_within_steps(self, steps: int, order: list[int]) -> bool:
         """Place the nodes of `order` as cheaply as possible; return whether `steps` sufficed for all combinations."""
         self.limit = self.steps + steps
         base = self.state.total()
@@ -170,10 +174,10 @@ class _Search:
         before = list(self.state.at)
         try:
             self._descend(order, 0, base, bound)
-        except _OutOfSteps:
+        except _OutOfStepsError:
             for node in range(len(before)):
                 if before[node] is None:
-                    self.state.take(node)
+                    self.state.unassign(node)
             return False
         return True
 
@@ -182,28 +186,28 @@ class _Search:
         state = self.state
         if depth == len(order):
             if cost < self.best_cost - 1e-9:
-                self.best, self.best_cost = [who for who in state.at if who is not None], cost
+                self.best, self.best_cost = [provider for provider in state.at if provider is not None], cost
             return True
-        node, found = order[depth], False
-        for who, price in state.prices(node):
+        node, placeable = order[depth], False
+        for provider, price in state.iter_provider_costs(node):
             if cost + price + bound[depth + 1] >= self.best_cost - 1e-9:
                 return True  # the following candidates cost more, so none of them improves the best placement
-            self._step()
-            if state.fits(node, who):
-                state.put(node, who)
-                found |= self._descend(order, depth + 1, cost + price, bound)
-                state.take(node)
-        if not found:
+            self._count_step()
+            if state.fits(node, provider):
+                state.assign(node, provider)
+                placeable |= self._descend(order, depth + 1, cost + price, bound)
+                state.unassign(node)
+        if not placeable:
             self.hard[node] += 1
-        return found
+        return placeable
 
-    def _step(self) -> None:
+    def _count_step(self) -> None:
         self.steps += 1
         if self.steps > self.limit:
-            raise _OutOfSteps
+            raise _OutOfStepsError
         if self.clock is not None and self.steps % CLOCK_STEPS == 0 and self.clock() > self.until:
-            raise _OutOfTime
+            raise _OutOfTimeError
 
     def _clear(self) -> None:
         for node in range(len(self.state.names)):
-            self.state.take(node)
+            self.state.unassign(node)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from deployments.placement.consent.rules import Machines
-from deployments.placement.consent.selectors import allowed_sites_for
-from deployments.placement.pool.lent import lending_sites
+from deployments.placement.consent.selectors import resolve_allowed_sites
+from deployments.placement.pool.lenders import list_lending_sites
 from deployments.placement.pool.messages import PoolRequest, PoolResponse
-from deployments.placement.pool.selectors import pool_of
+from deployments.placement.pool.selectors import build_machine_pool
 from node.actors.registry import Call, behavior
 
 POOL: Final = "/dms/node/deployment/plan/machines"
@@ -17,6 +17,6 @@ POOL: Final = "/dms/node/deployment/plan/machines"
 @behavior(POOL, request=PoolRequest, response=PoolResponse)
 def pool_list(call: Call, request: PoolRequest) -> PoolResponse:
     """List the machines of this site and those that other sites lend to it, with their free room and prices."""
-    if own_only := allowed_sites_for(call.invoker, Machines.ACCEPTED, None).own_only:
-        return pool_of(call.invoker, request, own_only=own_only)
-    return pool_of(call.invoker, request, lending_sites(ask=request.ask))
+    if own_only := resolve_allowed_sites(call.invoker, Machines.ACCEPTED, None).own_only:
+        return build_machine_pool(call.invoker, request, own_only=own_only)
+    return build_machine_pool(call.invoker, request, list_lending_sites(refresh=request.ask))

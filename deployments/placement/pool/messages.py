@@ -87,7 +87,7 @@ class PoolRequest(Message):
         """Whether it may leave machines out."""
         return bool(self.gpu or self.no_charge or self.cores or self.memory_gib)
 
-    def wants(self, machine: PoolMachine) -> bool:
+    def matches(self, machine: PoolMachine) -> bool:
         """Say whether a machine belongs on the list."""
         return (
             (not self.gpu or machine.gpus_free > 0)

@@ -29,20 +29,23 @@ from node.selectors import get_own_site_name, nodes_visible_to, read_row_resourc
 from node.workers.selectors import compute_node_state, find_absence_start
 
 
-def pool_of(
+def build_machine_pool(
     identity: Identity, request: PoolRequest, lenders: Sequence[PoolSite] = (), own_only: str = ""
 ) -> PoolResponse:
     """Return this site's machines and those of the `lenders`, as far as the request wants them."""
-    sites = [PoolSite(name=get_own_site_name(), machines=own_machines(nodes_visible_to(identity))), *lenders]
-    totals = _totals(sites)
+    sites = [
+        PoolSite(name=get_own_site_name(), machines=list_own_machines(nodes_visible_to(identity))),
+        *lenders,
+    ]
+    totals = _sum_pool_capacity(sites)
     if request.filters:
         for site in sites:
-            site.machines = list(filter(request.wants, site.machines))
+            site.machines = list(filter(request.matches, site.machines))
         sites = [site for site in sites if site.machines]
     return PoolResponse(sites=sites, totals=totals, own_only=own_only)
 
 
-def own_machines(rows: QuerySet[Node]) -> list[PoolMachine]:
+def list_own_machines(rows: QuerySet[Node]) -> list[PoolMachine]:
     """Return the state and the room of these nodes of this site, with a fixed number of queries."""
     now = timezone.now()
     samples = UsageSample.objects.filter(node=OuterRef("pk")).order_by("-at")
@@ -53,10 +56,12 @@ def own_machines(rows: QuerySet[Node]) -> list[PoolMachine]:
         if get_own_leader_term()
         else min(nodes, key=lambda node: (node.created_at, node.pk), default=None)
     )
-    return [_own(node, node.sampled_gpus or (), now, is_host=node == host) for node in nodes]
+    return [_build_own_machine(node, node.sampled_gpus or (), now, is_host=node == host) for node in nodes]
 
 
-def _own(node: Node, sampled_gpus: Sequence[GpuUseDocument], now: datetime, *, is_host: bool) -> PoolMachine:
+def _build_own_machine(
+    node: Node, sampled_gpus: Sequence[GpuUseDocument], now: datetime, *, is_host: bool
+) -> PoolMachine:
     machine = PoolMachine(
         name=node.name,
         peer_id=node.peer_id,
@@ -82,16 +87,20 @@ def _own(node: Node, sampled_gpus: Sequence[GpuUseDocument], now: datetime, *, i
     return machine
 
 
-def _totals(sites: Sequence[PoolSite]) -> PoolTotals:
+def _sum_pool_capacity(sites: Sequence[PoolSite]) -> PoolTotals:
     present = [
-        one for site in sites if site.current for one in site.machines if one.state in ("ready", "full")
+        machine
+        for site in sites
+        if site.current
+        for machine in site.machines
+        if machine.state in ("ready", "full")
     ]
-    ready = [one for one in present if one.state == "ready"]
-    cores = [one.centicores_free or 0 for one in ready]
-    memory = [one.memory_free_bytes or 0 for one in ready]
+    ready = [machine for machine in present if machine.state == "ready"]
+    cores = [machine.centicores_free or 0 for machine in ready]
+    memory = [machine.memory_free_bytes or 0 for machine in ready]
     return PoolTotals(
-        gpus_free=sum(one.gpus_free for one in ready),
-        gpus=sum(kind.offered for one in present for kind in one.gpus),
+        gpus_free=sum(machine.gpus_free for machine in ready),
+        gpus=sum(kind.offered for machine in present for kind in machine.gpus),
         centicores_free=sum(cores),
         centicores_most=max(cores, default=0),
         memory_free_bytes=sum(memory),

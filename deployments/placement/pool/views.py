@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
 from deployments.placement.pool.behaviors import POOL
 from deployments.placement.pool.messages import PoolRequest, PoolResponse
-from deployments.placement.pool.selectors import pool_of
+from deployments.placement.pool.selectors import build_machine_pool
 from node.actors.invocation import can_invoke
 from node.hosts.rules.lease import get_own_leader_term
 from node.pages.requests import invoke_as_user, invoke_as_user_typed
@@ -25,7 +25,7 @@ HOSTS = "/dms/node/hosts/list"
 INVITE = "/dms/node/workers/invite"
 
 
-class Filters(forms.Form):
+class PoolFilterForm(forms.Form):
     """The query of the page. A value that cannot be read filters nothing."""
 
     gpu = forms.BooleanField(required=False)
@@ -34,11 +34,11 @@ class Filters(forms.Form):
     memory_gib = forms.FloatField(required=False, min_value=0, max_value=1e9)
 
 
-def pool_shown(request: HttpRequest, asked: PoolRequest) -> PoolResponse:
+def load_visible_pool(request: HttpRequest, query: PoolRequest) -> PoolResponse:
     """Return the pool. Whoever may not plan sees only this site's machines."""
     if not can_invoke(identity := get_caller_identity(request), POOL):
-        return pool_of(identity, asked)
-    pool = invoke_as_user_typed(request, POOL, asked.wire())
+        return build_machine_pool(identity, query)
+    pool = invoke_as_user_typed(request, POOL, query.wire())
     assert isinstance(pool, PoolResponse)
     return pool
 
@@ -47,20 +47,20 @@ def pool_shown(request: HttpRequest, asked: PoolRequest) -> PoolResponse:
 @login_required
 def machines(request: HttpRequest) -> HttpResponse:
     """Show the pool."""
-    return _page(request)
+    return _render_pool(request)
 
 
-def _page(request: HttpRequest, status: int = 200, **more: object) -> HttpResponse:
-    (filters := Filters(request.GET)).is_valid()
+def _render_pool(request: HttpRequest, status: int = 200, **extra_context: object) -> HttpResponse:
+    (filters := PoolFilterForm(request.GET)).is_valid()
     # The page comes at once with the last answers. Its live updates wait for new ones.
-    asks = "X-Live" in request.headers or "ask" in request.GET
-    asked = PoolRequest.model_validate({**filters.cleaned_data, "ask": asks})
-    pool = pool_shown(request, asked)
+    refresh = "X-Live" in request.headers or "ask" in request.GET
+    query = PoolRequest.model_validate({**filters.cleaned_data, "ask": refresh})
+    pool = load_visible_pool(request, query)
     lenders = [site for site in pool.sites if site.did]
     context = {
         "pool": pool,
-        "asked": asked,
-        "own": [one for site in pool.sites if not site.did for one in site.machines],
+        "asked": query,
+        "own": [machine for site in pool.sites if not site.did for machine in site.machines],
         "lenders": lenders,
         "lent": sum(len(site.machines) for site in lenders),
         "may_invite": is_root(get_caller_identity(request)),
@@ -68,7 +68,7 @@ def _page(request: HttpRequest, status: int = 200, **more: object) -> HttpRespon
         if get_own_leader_term() and can_invoke(get_caller_identity(request), HOSTS)
         else None,
     }
-    return render(request, "node/list.html", context | more, status=status)
+    return render(request, "node/list.html", context | extra_context, status=status)
 
 
 @never_cache
@@ -77,17 +77,19 @@ def _page(request: HttpRequest, status: int = 200, **more: object) -> HttpRespon
 def machine_invite(request: HttpRequest) -> HttpResponse:
     """Create the command for another machine, and show it this one time."""
     if request.method != "POST":
-        return _page(request)
+        return _render_pool(request)
     name = request.POST.get("node", "").strip()
     try:
-        made, addresses = (
+        invitation, addresses = (
             invoke_as_user(request, INVITE, {"Node": name, "Host": "host" in request.POST}),
             list_own_addresses(),
         )
         # The page has its own words for this warning, with a link.
-        made["Warnings"] = [
-            text for text in made["Warnings"] if text not in list_invitation_warnings(addresses)
+        invitation["Warnings"] = [
+            text for text in invitation["Warnings"] if text not in list_invitation_warnings(addresses)
         ]
-        return _page(request, made=made, made_for=name, only_here=find_loopback_only_host(addresses))
+        return _render_pool(
+            request, made=invitation, made_for=name, only_here=find_loopback_only_host(addresses)
+        )
     except Refusal as refusal:
-        return _page(request, refusal.status, invite_refusal=refusal, made_for=name)
+        return _render_pool(request, refusal.status, invite_refusal=refusal, made_for=name)

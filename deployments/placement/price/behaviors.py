@@ -7,13 +7,13 @@ from typing import Any
 from pydantic import Field
 
 from deployments.placement.consent.rules import Machines
-from deployments.placement.price.services import limit_set, question_of
+from deployments.placement.price.services import check_ensemble_price, set_price_limit
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.actors.rules.shapes import Shaped
 from node.capability.rules.money import TotalDocument
 
-LIMIT_SAYS = (
+LIMIT_DESCRIPTION = (
     'The amount for an hour above which you are asked: {"amount": "1", "currency": "EUR"}; empty: never.'
 )
 
@@ -28,13 +28,13 @@ class PriceRequest(Message):
 class PriceLimitRequest(Message):
     """The caller's limit."""
 
-    limit: dict[str, str] = Field(alias="Limit", description=LIMIT_SAYS)
+    limit: dict[str, str] = Field(alias="Limit", description=LIMIT_DESCRIPTION)
 
 
 class PriceResponse(Message):
     """The sum for an hour, and whether the caller wants to be asked before deploying."""
 
-    limit: dict[str, str] = Field(default_factory=dict, alias="Limit", description=LIMIT_SAYS)
+    limit: dict[str, str] = Field(default_factory=dict, alias="Limit", description=LIMIT_DESCRIPTION)
     price: Shaped[TotalDocument] = Field(
         default_factory=TotalDocument,
         alias="Price",
@@ -46,12 +46,12 @@ class PriceResponse(Message):
 @behavior("/dms/node/deployment/price", request=PriceRequest, response=PriceResponse)
 def deployment_price(call: Call, request: PriceRequest) -> PriceResponse:
     """Say whether an ensemble costs more than the amount above which you want to be asked."""
-    machines = Machines.meant(request.machines, call.source)
-    found = question_of(call.invoker, call.node, request.ensemble, machines=machines)
+    machines = Machines.from_request(request.machines, call.source)
+    confirmation = check_ensemble_price(call.invoker, call.node, request.ensemble, machines=machines)
     return PriceResponse(
-        limit=found.limit.document() if found.limit else {},
-        price=found.total.document() if found.total else {},
-        ask=found.why,
+        limit=confirmation.limit.document() if confirmation.limit else {},
+        price=confirmation.total.document() if confirmation.total else {},
+        ask=confirmation.why,
     )
 
 
@@ -64,5 +64,5 @@ def deployment_price(call: Call, request: PriceRequest) -> PriceResponse:
 )
 def deployment_price_limit(call: Call, request: PriceLimitRequest) -> PriceResponse:
     """Set the amount for an hour above which you want to be asked before a deployment starts."""
-    limit = limit_set(call.invoker, request.limit)
+    limit = set_price_limit(call.invoker, request.limit)
     return PriceResponse(limit=limit.document() if limit else {})

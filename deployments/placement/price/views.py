@@ -22,6 +22,8 @@ def price_limit(request: HttpRequest) -> HttpResponse:
     with flash_refusals(request):
         wanted = {"amount": amount, "currency": currency.strip().upper()} if amount else {}
         limit = invoke_as_user(request, LIMIT, {"Limit": wanted})["Limit"]
-        said = f"You are asked above {Money.parse(limit).words} an hour." if limit else "You are never asked."
-        messages.success(request, said)
+        message = (
+            f"You are asked above {Money.parse(limit).words} an hour." if limit else "You are never asked."
+        )
+        messages.success(request, message)
     return redirect("quota")

@@ -8,8 +8,8 @@ from capabilities.models import Identity, Team
 from capabilities.people.services import get_visible_team, resolve_identity
 from capabilities.rules.product import DMS
 from deployments.placement.queue.rules.fairness import USUAL_WEIGHT, WEIGHT_MAX
-from deployments.placement.queue.selectors import groups_seen_by, queue_seen_by
-from deployments.placement.queue.services.fairness import weight_set
+from deployments.placement.queue.selectors import list_visible_queue, list_visible_queue_groups
+from deployments.placement.queue.services.fairness import set_queue_weight
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 
@@ -64,7 +64,7 @@ class WeightRequest(Message):
 def queue_list(call: Call, request: Empty) -> QueueListResponse:
     """List who waits in the queue, in which order and why, and the weights of the groups."""
     waiting = []
-    for entry in queue_seen_by(call.invoker):
+    for entry in list_visible_queue(call.invoker):
         row = entry.deployment
         shown = (
             {
@@ -77,12 +77,12 @@ def queue_list(call: Call, request: Empty) -> QueueListResponse:
             if row
             else {}
         )
-        why = entry.place.why if row else ""
+        reason = entry.place.why if row else ""
         place = entry.place.number
-        waiting.append(QueueEntry(place=place, why=why, since=entry.since.isoformat(), **shown))
+        waiting.append(QueueEntry(place=place, why=reason, since=entry.since.isoformat(), **shown))
     groups = [
         QueueGroupLine(name=line.name, weight=line.weight, used=round(line.used, 4))
-        for line in groups_seen_by(call.invoker)
+        for line in list_visible_queue_groups(call.invoker)
     ]
     return QueueListResponse(waiting=waiting, groups=groups)
 
@@ -96,16 +96,20 @@ def queue_list(call: Call, request: Empty) -> QueueListResponse:
 )
 def queue_weight(call: Call, request: WeightRequest) -> QueueGroupLine:
     """Set how much a team or a person may use compared with others, before these go first in the queue."""
-    group = _group(call.invoker, request.name)
-    row = weight_set(group, request.weight)
+    group = _resolve_group(call.invoker, request.name)
+    row = set_queue_weight(group, request.weight)
     used = next(
-        (line.used for line in groups_seen_by(call.invoker) if line.key == (row.team_id, row.identity_id)),
+        (
+            line.used
+            for line in list_visible_queue_groups(call.invoker)
+            if line.key == (row.team_id, row.identity_id)
+        ),
         0.0,
     )
     return QueueGroupLine(name=str(group), weight=row.weight, used=round(used, 4))
 
 
-def _group(invoker: Identity, name: str) -> Team | Identity:
+def _resolve_group(invoker: Identity, name: str) -> Team | Identity:
     if "/" in name:
         return get_visible_team(invoker, name)
     hint = f"give an account's name, a DID or organisation/team; {DMS} user list shows accounts"

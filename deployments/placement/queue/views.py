@@ -9,7 +9,7 @@ from django.shortcuts import redirect, render
 from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import get_caller_identity
-from deployments.placement.queue.selectors import groups_seen_by, queue_seen_by
+from deployments.placement.queue.selectors import list_visible_queue, list_visible_queue_groups
 from node.actors import invocation
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 
@@ -33,8 +33,8 @@ def queue(request: HttpRequest) -> HttpResponse:
             messages.success(request, f"The weight of {set_to['Name']} is {set_to['Share']:g} from now on.")
         return redirect("queue")
     context = {
-        "waiting": queue_seen_by(identity),
-        "groups": groups_seen_by(identity),
+        "waiting": list_visible_queue(identity),
+        "groups": list_visible_queue_groups(identity),
         "may_set": invocation.can_invoke(identity, SET_WEIGHT),
     }
     return render(request, "deployments/queue.html", context)

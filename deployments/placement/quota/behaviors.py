@@ -12,14 +12,19 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize
 from deployments.models import Quota
-from deployments.placement.quota.rules import Amounts, Limits, read_limits
-from deployments.placement.quota.services import limits_in, limits_of, quota_set, used_by
+from deployments.placement.quota.rules import AccountLimits, QuotaAmounts, parse_quota_limits
+from deployments.placement.quota.services import (
+    load_account_limits,
+    read_quota_limits,
+    set_quota,
+    sum_quota_usage,
+)
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 from node.actors.rules.shapes import Shaped
 
 SET = "/dms/node/quota/set"
-KNOWN = f"give an account's name or a DID; {DMS} user list shows them"
+ACCOUNT_HINT = f"give an account's name or a DID; {DMS} user list shows them"
 Amount = int | float | str
 
 
@@ -107,11 +112,11 @@ class QuotaListResponse(Message):
 @behavior("/dms/node/quota/get", request=QuotaRequest, response=QuotaResponse)
 def quota_get(call: Call, request: QuotaRequest) -> QuotaResponse:
     """Return the limits of an account, and how much of them it uses."""
-    account = resolve_identity(request.identity, KNOWN) if request.identity else call.invoker
+    account = resolve_identity(request.identity, ACCOUNT_HINT) if request.identity else call.invoker
     if account != call.invoker and not authorize(call.invoker, SET).allowed:
         raise not_found("identity", request.identity)
-    limits, own, _ = limits_of(account)
-    return _answer(account, limits, own, used_by([account])[account.pk])
+    limits, own, _ = load_account_limits(account)
+    return _build_quota_response(account, limits, own, sum_quota_usage([account])[account.pk])
 
 
 @behavior(
@@ -123,40 +128,42 @@ def quota_get(call: Call, request: QuotaRequest) -> QuotaResponse:
 )
 def quota_change(call: Call, request: QuotaSetRequest) -> QuotaResponse:
     """Limit how much one account, or everybody, may use at the same time."""
-    values, reasons = read_limits(request.model_dump())
+    values, reasons = parse_quota_limits(request.model_dump())
     if reasons:
         raise Refusal("invalid_request", reasons[0].message, hint=reasons[0].hint, reasons=reasons)
-    account = resolve_identity(request.identity, KNOWN) if request.identity else None
-    row = quota_set(account, values)
+    account = resolve_identity(request.identity, ACCOUNT_HINT) if request.identity else None
+    row = set_quota(account, values)
     if account is None:
-        limits = limits_in(row)
+        limits = read_quota_limits(row)
         everybody = Identity(did="", name="everybody")
-        return _answer(everybody, limits, limits, Amounts())
-    limits, own, _ = limits_of(account)
-    return _answer(account, limits, own, used_by([account])[account.pk])
+        return _build_quota_response(everybody, limits, limits, QuotaAmounts())
+    limits, own, _ = load_account_limits(account)
+    return _build_quota_response(account, limits, own, sum_quota_usage([account])[account.pk])
 
 
 @behavior("/dms/node/quota/list", request=Empty, response=QuotaListResponse)
 def quota_list(call: Call, request: Empty) -> QuotaListResponse:
     """List the limits and the use of every account."""
     people = list(Identity.objects.filter(kind=Identity.Kind.USER).order_by("name", "pk"))
-    rows = {row.identity_id: limits_in(row) for row in Quota.objects.all()}
-    everybody, used = rows.get(None, Limits()), used_by(people)
+    rows = {row.identity_id: read_quota_limits(row) for row in Quota.objects.all()}
+    everybody, used = rows.get(None, AccountLimits()), sum_quota_usage(people)
     return QuotaListResponse(
         everybody=everybody.document(),
         quotas=[
-            _answer(person, own.over(everybody), own, used[person.pk])
+            _build_quota_response(person, own.with_defaults(everybody), own, used[person.pk])
             for person in people
-            for own in [rows.get(person.pk, Limits())]
+            for own in [rows.get(person.pk, AccountLimits())]
         ],
     )
 
 
-def _answer(account: Identity, limits: Limits, own: Limits, used: Amounts) -> QuotaResponse:
+def _build_quota_response(
+    account: Identity, limits: AccountLimits, own: AccountLimits, used: QuotaAmounts
+) -> QuotaResponse:
     return QuotaResponse(
         identity=account.did,
         name=account.name,
         limits=limits.document(),
         own=own.document(),
-        used={name: getattr(used, name) for name in Amounts.__slots__},
+        used={name: getattr(used, name) for name in QuotaAmounts.__slots__},
     )

@@ -23,7 +23,7 @@ RUNTIME_MAX_S: Final = 100 * 365 * 86_400.0  # longer times would lead to dates 
 
 
 @dataclass(frozen=True, slots=True)
-class Amounts:
+class QuotaAmounts:
     """The total use of an account: its unfinished deployments, and the disk of its volumes and kept containers."""
 
     deployments: int = 0
@@ -32,18 +32,20 @@ class Amounts:
     disk_bytes: int = 0
     gpus: int = 0
 
-    def __add__(self, other: Amounts) -> Amounts:
+    def __add__(self, other: QuotaAmounts) -> QuotaAmounts:
         """Return the sum of both."""
-        return Amounts(*(getattr(self, item.name) + getattr(other, item.name) for item in fields(Amounts)))
+        return QuotaAmounts(
+            *(getattr(self, item.name) + getattr(other, item.name) for item in fields(QuotaAmounts))
+        )
 
-    def __or__(self, other: Amounts) -> Amounts:
+    def __or__(self, other: QuotaAmounts) -> QuotaAmounts:
         """Return the larger of both for each resource."""
-        return Amounts(
-            *(max(getattr(self, item.name), getattr(other, item.name)) for item in fields(Amounts))
+        return QuotaAmounts(
+            *(max(getattr(self, item.name), getattr(other, item.name)) for item in fields(QuotaAmounts))
         )
 
     @classmethod
-    def of(cls, demand: Demand) -> Self:
+    def from_demand(cls, demand: Demand) -> Self:
         """Return the resources that one deployment needs, with its standbys."""
         parts = (*demand.parts, *demand.spare)
         return cls(
@@ -56,7 +58,7 @@ class Amounts:
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class AccountLimits:
     """The limits of one account. None: the limit for everybody applies; UNLIMITED: no limit, whatever that one is."""
 
     deployments: int | None = None
@@ -66,37 +68,37 @@ class Limits:
     gpus: int | None = None
     running_time_s: int | None = None
 
-    def over(self, everybody: Limits) -> Limits:
+    def with_defaults(self, everybody: AccountLimits) -> AccountLimits:
         """Return the limits that apply: these ones, or else those of `everybody`. None means no limit."""
         values = {}
-        for item in fields(Limits):
+        for item in fields(AccountLimits):
             own, common = getattr(self, item.name), getattr(everybody, item.name)
             value = common if own is None else own
             values[item.name] = None if value is None or value < 0 else value
-        return Limits(**values)
+        return AccountLimits(**values)
 
     def __bool__(self) -> bool:
         """Return whether there is any limit."""
-        return any(getattr(self, item.name) is not None for item in fields(Limits))
+        return any(getattr(self, item.name) is not None for item in fields(AccountLimits))
 
     def words(self) -> list[str]:
         """Return each limit as text, such as `4 cores` or `16 GiB of memory`."""
-        found = [(kind, getattr(self, kind.field)) for kind in KINDS]
-        return [kind.words(value) for kind, value in found if value is not None]
+        values = [(kind, getattr(self, kind.field)) for kind in KINDS]
+        return [kind.describe_amount(value) for kind, value in values if value is not None]
 
     def document(self) -> dict[str, int | None]:
         """Return the limits under the names of their fields."""
-        return {item.name: getattr(self, item.name) for item in fields(Limits)}
+        return {item.name: getattr(self, item.name) for item in fields(AccountLimits)}
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class LimitKind:
     """One kind of limit: its name for people, and how its amounts are parsed and shown."""
 
     field: str
     noun: str
 
-    def show(self, value: int) -> str:
+    def format_amount(self, value: int) -> str:
         """Return an amount as text."""
         if self.field == "cpu_centicores":
             return format_cores(value)
@@ -105,20 +107,24 @@ class Kind:
         unit = "s" if self.field == "running_time_s" else self.noun if value != 1 else self.noun.rstrip("s")
         return f"{value} {unit}"
 
-    def words(self, value: int) -> str:
+    def describe_amount(self, value: int) -> str:
         """Return an amount with its noun."""
         if self.field == "running_time_s":
             return f"{value / 3600:g} hours for one deployment"
-        return f"{self.show(value)} of {self.noun}" if self.field.endswith("_bytes") else self.show(value)
+        return (
+            f"{self.format_amount(value)} of {self.noun}"
+            if self.field.endswith("_bytes")
+            else self.format_amount(value)
+        )
 
-    def of(self, used: int, limit: int | None) -> str:
+    def format_usage(self, used: int, limit: int | None) -> str:
         """Return as text how much of a limit is used."""
         if limit is None or limit < 0:
-            return f"{self.show(used)}, no limit"
+            return f"{self.format_amount(used)}, no limit"
         counted = self.field in {"deployments", "gpus"}
-        return f"{used if counted else self.show(used)} of {self.show(limit)}"
+        return f"{used if counted else self.format_amount(used)} of {self.format_amount(limit)}"
 
-    def read(self, value: object) -> int | None:
+    def parse_limit(self, value: object) -> int | None:
         """Parse a limit as people write it; None for `default`. Raises ValueError with the reason."""
         text = str(value).strip().lower()
         if text == "default":
@@ -139,19 +145,19 @@ class Kind:
 
 
 KINDS: Final = (
-    Kind("deployments", "deployments"),
-    Kind("cpu_centicores", "cores"),
-    Kind("ram_bytes", "memory"),
-    Kind("disk_bytes", "disk"),
-    Kind("gpus", "GPUs"),
-    Kind("running_time_s", "running time"),
+    LimitKind("deployments", "deployments"),
+    LimitKind("cpu_centicores", "cores"),
+    LimitKind("ram_bytes", "memory"),
+    LimitKind("disk_bytes", "disk"),
+    LimitKind("gpus", "GPUs"),
+    LimitKind("running_time_s", "running time"),
 )
 
 
-def broken(
-    limits: Limits,
-    used: Amounts,
-    added: Amounts,
+def list_exceeded_limits(
+    limits: AccountLimits,
+    used: QuotaAmounts,
+    added: QuotaAmounts,
     running_time_s: float | None,
     *,
     volumes_bytes: int = 0,
@@ -177,20 +183,20 @@ def broken(
         if limit is None or have + more <= limit or not more:
             continue
         parts = [part for part in stored if part[0] and kind.field == "disk_bytes"]
-        places = ", ".join(f"{kind.show(size)} of it in {place}" for size, place, _ in parts)
+        places = ", ".join(f"{kind.format_amount(size)} of it in {place}" for size, place, _ in parts)
         where = f" ({places})" if places else ""
         if more > limit:  # ending others would not make room for it
-            first = f"request {kind.show(limit)} or less, or " if limit else ""
+            first = f"request {kind.format_amount(limit)} or less, or " if limit else ""
         else:
             first = "".join(hint for _, _, hint in parts) + "stop a deployment, request less, or "
         reasons.append(
             Reason(
                 check=f"quota.{kind.noun.lower()}",
-                message=f"quota of {kind.noun}: {kind.show(have)} used{where}, {kind.show(more)} wanted, "
-                f"{kind.show(limit)} allowed",
+                message=f"quota of {kind.noun}: {kind.format_amount(have)} used{where}, {kind.format_amount(more)} wanted, "
+                f"{kind.format_amount(limit)} allowed",
                 path=kind.field,
-                needed=kind.show(more),
-                available=kind.show(max(0, limit - have)),
+                needed=kind.format_amount(more),
+                available=kind.format_amount(max(0, limit - have)),
                 hint=f"{first}ask an administrator for a higher limit",
             )
         )
@@ -209,15 +215,15 @@ def broken(
     return tuple(reasons)
 
 
-def read_limits(asked: Mapping[str, object]) -> tuple[dict[str, int | None], tuple[Reason, ...]]:
+def parse_quota_limits(requested: Mapping[str, object]) -> tuple[dict[str, int | None], tuple[Reason, ...]]:
     """Return the requested limits by field, and a reason for each one that is invalid."""
     values: dict[str, int | None] = {}
     reasons = []
     for kind in KINDS:
-        if asked.get(kind.field) is None:
+        if requested.get(kind.field) is None:
             continue
         try:
-            values[kind.field] = kind.read(asked[kind.field])
+            values[kind.field] = kind.parse_limit(requested[kind.field])
         except ValueError as error:
             reasons.append(Reason("quota", str(error), kind.field, hint="a number, `unlimited` or `default`"))
     return values, tuple(reasons)

@@ -12,58 +12,65 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.snapshot import read_once
 from deployments.models import Deployment, Quota
-from deployments.placement.bids.services.bidding import demand_of
-from deployments.placement.bids.services.predecessors import replaced_by
-from deployments.placement.quota.rules import Amounts, Limits, broken
+from deployments.placement.bids.services.bidding import compute_demand
+from deployments.placement.bids.services.predecessors import list_pending_predecessors
+from deployments.placement.quota.rules import AccountLimits, QuotaAmounts, list_exceeded_limits
 from deployments.rules import states
 from deployments.rules.demand import Demand
-from deployments.spec.ensemble.document import ensemble_of
+from deployments.spec.ensemble.document import deserialize_ensemble
 from node.machine.services.kept_containers import list_counted_kept_containers
 from node.pages.live import publish_live_update
 from node.volume.services import sum_volume_bytes_by_owner
 
-NOTHING = Limits()
+NO_LIMITS = AccountLimits()
 
 
-def limits_in(row: Quota | None) -> Limits:
+def read_quota_limits(row: Quota | None) -> AccountLimits:
     """Return the limits in a row, or none without a row."""
-    return Limits(**{name: getattr(row, name) for name in NOTHING.document()}) if row else NOTHING
+    return AccountLimits(**{name: getattr(row, name) for name in NO_LIMITS.document()}) if row else NO_LIMITS
 
 
 @read_once
-def limits_of(identity: Identity) -> tuple[Limits, Limits, Limits]:
+def load_account_limits(identity: Identity) -> tuple[AccountLimits, AccountLimits, AccountLimits]:
     """Return the limits that apply to an account, those set only for it, and those for everybody."""
     rows = {row.identity_id: row for row in Quota.objects.filter(Q(identity=identity) | Q(identity=None))}
-    own, everybody = limits_in(rows.get(identity.pk)), limits_in(rows.get(None))
-    return own.over(everybody), own, everybody
+    own, everybody = read_quota_limits(rows.get(identity.pk)), read_quota_limits(rows.get(None))
+    return own.with_defaults(everybody), own, everybody
 
 
-def used_by(
+def sum_quota_usage(
     owners: Iterable[Identity], *, without: str = "", succeeds: str = "", predecessors: Collection[str] = ()
-) -> dict[int, Amounts]:
+) -> dict[int, QuotaAmounts]:
     """Return the resources that each owner's unfinished deployments, volumes and kept containers use.
 
     Do not count the deployment `without`, its `predecessors`, nor those called `succeeds` that are being stopped.
     """
     people = list(owners)
-    volumes, kept = sum_volume_bytes_by_owner(people), _kept_by(people, without)
-    found = {one.pk: Amounts(disk_bytes=volumes.get(one.pk, 0) + kept[one.pk]) for one in people}
-    rows = Deployment.objects.filter(owner__in=list(found), status__in=states.UNFINISHED, awaits=None)
+    volumes, kept = sum_volume_bytes_by_owner(people), _sum_kept_container_bytes(people, without)
+    usage_by_owner = {
+        person.pk: QuotaAmounts(disk_bytes=volumes.get(person.pk, 0) + kept[person.pk]) for person in people
+    }
+    rows = Deployment.objects.filter(
+        owner__in=list(usage_by_owner), status__in=states.UNFINISHED, awaits=None
+    )
     rows = rows.exclude(pk__in=[without, *predecessors])
     if succeeds:
         rows = rows.exclude(desired=states.Desired.STOP, name=succeeds)
-    counted: dict[tuple[int, str], Amounts] = {}
+    counted: dict[tuple[int, str], QuotaAmounts] = {}
     for row in (
         rows.only("owner_id", "demand", "predecessors", "running_at").order_by("created_at").iterator()
     ):
-        before = sum((counted.pop((row.owner_id, key), Amounts()) for key in replaced_by(row)), Amounts())
-        counted[row.owner_id, row.pk] = Amounts.of(demand_in(row)) | before
+        before = sum(
+            (counted.pop((row.owner_id, key), QuotaAmounts()) for key in list_pending_predecessors(row)),
+            QuotaAmounts(),
+        )
+        counted[row.owner_id, row.pk] = QuotaAmounts.from_demand(load_deployment_demand(row)) | before
     for (owner_id, _), amounts in counted.items():
-        found[owner_id] += amounts
-    return found
+        usage_by_owner[owner_id] += amounts
+    return usage_by_owner
 
 
-def _kept_by(owners: list[Identity], without: str) -> Counter[int]:
+def _sum_kept_container_bytes(owners: list[Identity], without: str) -> Counter[int]:
     """Return the bytes in each owner's kept containers, less what the demand of an unfinished deployment covers."""
     rows = (
         list_counted_kept_containers()
@@ -73,21 +80,26 @@ def _kept_by(owners: list[Identity], without: str) -> Counter[int]:
     sizes = rows.values_list("owner", "deployment_id").annotate(sum=Sum("size_bytes"))
     total = Counter[int]()
     if sizes:
-        going = Deployment.objects.filter(pk__in=rows.values("deployment_id"), status__in=states.UNFINISHED)
-        covered = {row.pk: Amounts.of(demand_in(row)).disk_bytes for row in going.only("demand")}
+        unfinished = Deployment.objects.filter(
+            pk__in=rows.values("deployment_id"), status__in=states.UNFINISHED
+        )
+        covered = {
+            row.pk: QuotaAmounts.from_demand(load_deployment_demand(row)).disk_bytes
+            for row in unfinished.only("demand")
+        }
         for owner, key, size in sizes:
             total[owner] += max(0, size - covered.get(key, 0))
     return total
 
 
-def demand_in(deployment: Deployment) -> Demand:
+def load_deployment_demand(deployment: Deployment) -> Demand:
     """Return the resources that a deployment needs. If an earlier release did not store them, read its ensemble."""
     if deployment.demand:
         return Demand.parse(deployment.demand)
-    return demand_of(ensemble_of(deployment.ensemble))
+    return compute_demand(deserialize_ensemble(deployment.ensemble))
 
 
-def quota_reasons(
+def list_quota_violations(
     owner: Identity,
     demand: Demand,
     *,
@@ -98,18 +110,20 @@ def quota_reasons(
 ) -> tuple[Reason, ...]:
     """Return a reason for each limit of the owner that `demand` would exceed.
 
-    `without`, `succeeds` and `predecessors` are those of `used_by`.
+    `without`, `succeeds` and `predecessors` are those of `sum_quota_usage`.
     """
-    limits = limits_of(owner)[0]
+    limits = load_account_limits(owner)[0]
     if not limits:
         return ()
-    used = used_by([owner], without=without, succeeds=succeeds, predecessors=predecessors)[owner.pk]
+    used = sum_quota_usage([owner], without=without, succeeds=succeeds, predecessors=predecessors)[owner.pk]
     volumes = sum_volume_bytes_by_owner([owner]).get(owner.pk, 0)
-    kept = _kept_by([owner], without)[owner.pk]
-    return broken(limits, used, Amounts.of(demand), running_time_s, volumes_bytes=volumes, kept_bytes=kept)
+    kept = _sum_kept_container_bytes([owner], without)[owner.pk]
+    return list_exceeded_limits(
+        limits, used, QuotaAmounts.from_demand(demand), running_time_s, volumes_bytes=volumes, kept_bytes=kept
+    )
 
 
-def enforce(
+def require_quota(
     owner: Identity,
     demand: Demand,
     *,
@@ -118,15 +132,15 @@ def enforce(
     predecessors: Collection[str] = (),
     running_time_s: float | None = None,
 ) -> None:
-    """Raise Refusal if `demand` would exceed a limit of the owner. The options are those of `quota_reasons`.
+    """Raise Refusal if `demand` would exceed a limit of the owner. The options are those of `list_quota_violations`.
 
     Call this in the transaction that accepts the deployment: it locks the owner's row against concurrent requests.
     """
     assert transaction.get_connection().in_atomic_block
-    if not limits_of(owner)[0]:
+    if not load_account_limits(owner)[0]:
         return
     Identity.objects.select_for_update(no_key=True).filter(pk=owner.pk).values_list("pk").first()
-    reasons = quota_reasons(
+    reasons = list_quota_violations(
         owner,
         demand,
         without=without,
@@ -134,21 +148,28 @@ def enforce(
         predecessors=predecessors,
         running_time_s=running_time_s,
     )
-    _refuse(reasons)
+    _raise_if_exceeded(reasons)
 
 
-def demand_within(owner: Identity, demand: Demand, running_time_s: float) -> None:
+def require_within_limits(owner: Identity, demand: Demand, running_time_s: float) -> None:
     """Raise Refusal if `demand` exceeds a limit by itself. Work that starts later can wait for what others hold."""
-    _refuse(broken(limits_of(owner)[0], Amounts(), Amounts.of(demand), running_time_s or None))
+    _raise_if_exceeded(
+        list_exceeded_limits(
+            load_account_limits(owner)[0],
+            QuotaAmounts(),
+            QuotaAmounts.from_demand(demand),
+            running_time_s or None,
+        )
+    )
 
 
-def _refuse(reasons: Sequence[Reason]) -> None:
+def _raise_if_exceeded(reasons: Sequence[Reason]) -> None:
     if reasons:
         detail = "; ".join(reason.message for reason in reasons)
         raise Refusal("quota_exceeded", detail, status=409, hint=reasons[0].hint, reasons=tuple(reasons))
 
 
-def quota_set(identity: Identity | None, values: dict[str, int | None]) -> Quota:
+def set_quota(identity: Identity | None, values: dict[str, int | None]) -> Quota:
     """Change some limits of an account, or those for everybody if `identity` is None."""
     with transaction.atomic():
         row, _ = Quota.objects.select_for_update().get_or_create(

@@ -12,21 +12,33 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
-from deployments.billing.cost.rules.tariff import Tariff, rates_in, tariff_of
-from deployments.lifecycle.rights.rules import Rights
-from deployments.lifecycle.rights.services import rights_placed
-from deployments.lifecycle.version.selectors import ensemble_in, ensemble_now, wanted_in
+from deployments.billing.cost.rules.tariff import Tariff, compute_tariff, derive_bid_rates
+from deployments.lifecycle.rights.rules import ContainerRights
+from deployments.lifecycle.rights.services import assign_container_rights
+from deployments.lifecycle.version.selectors import (
+    load_scaled_ensemble,
+    load_version_allocations,
+    load_version_ensemble,
+)
 from deployments.models import LOCK_ORDER, Allocation, Contract, Deployment
-from deployments.placement.bids.rules.request import named_ports, needed, needed_by_node
-from deployments.placement.bids.rules.signed import Terms
-from deployments.placement.bids.services.predecessors import NO_CHANGE, Change, claimant_of
-from deployments.placement.services.neighbours import Neighbours, Placed
+from deployments.placement.bids.rules.request import (
+    list_static_ports,
+    sum_node_resources,
+    to_ledger_resources,
+)
+from deployments.placement.bids.rules.signed import BidTerms
+from deployments.placement.bids.services.predecessors import (
+    NO_OUTDATED_INSTANCES,
+    OutdatedInstances,
+    build_deployment_claimant,
+)
+from deployments.placement.services.neighbours import Neighbours, PlacedInstance
 from deployments.rules import states
-from deployments.rules.runtime import allocation_limits
+from deployments.rules.runtime import compute_runtime_limits
 from deployments.rules.states import Desired
-from deployments.services.timeline import begun_at
-from deployments.spec.ensemble import levels
-from deployments.spec.ensemble.manifest import allocation_id
+from deployments.services.timeline import load_last_start_time
+from deployments.spec.ensemble import compute_start_levels
+from deployments.spec.ensemble.manifest import format_allocation_id
 from deployments.spec.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from deployments.spec.formats.answers import GivenPort
 from node.machine.rules.hardware import UsageDocument
@@ -41,9 +53,9 @@ def commit_placement(
     usage: UsageDocument | None,
     *,
     attempts: Mapping[str, int] = MappingProxyType({}),
-    change: Change = NO_CHANGE,
+    change: OutdatedInstances = NO_OUTDATED_INSTANCES,
     spare: bool = False,
-    terms: Mapping[str, Terms] = MappingProxyType({}),
+    terms: Mapping[str, BidTerms] = MappingProxyType({}),
 ) -> list[Allocation]:
     """Store the instances that a round has placed, and commit resources and ports for those of this site.
 
@@ -51,24 +63,30 @@ def commit_placement(
     `spare`: they are a standby. `terms` has the bid of each ensemble node that runs for or on another site.
     Raise Refusal with every reason if one commit fails.
     """
-    keys = _keys(deployment)
-    wanted = wanted_in(deployment.version_id) if change.outdated else {}
+    keys = _load_instance_keys(deployment)
+    wanted = load_version_allocations(deployment.version_id) if change.outdated else {}
     neighbours = Neighbours(deployment, wanted, change, first=not keys.attempts)
-    placed: dict[str, Placed] = {}
+    placed: dict[str, PlacedInstance] = {}
     items: dict[Node, list[LedgerItem]] = {}
     for node_name, node in providers.items():
         for name in () if node.site else ensemble.nodes[node_name].allocations:
-            placed[name] = Placed.new(keys.of(node_name, name), node.pk, ensemble, node_name, name)
-            items.setdefault(node, []).append(neighbours.item(placed[name]))
-    granted = _commit(deployment, items, usage, _until(deployment), change.outdated)
-    depth, limits = levels(ensemble), allocation_limits(ensemble)
-    promised = {providers[name]: Rights.ALLOWED for name, one in terms.items() if one.default_rights}
-    rights = promised | rights_placed(deployment, providers.values())
-    priced = _priced(deployment, ensemble, terms)
+            placed[name] = PlacedInstance.from_spec(
+                keys.build_key(node_name, name), node.pk, ensemble, node_name, name
+            )
+            items.setdefault(node, []).append(neighbours.build_ledger_item(placed[name]))
+    granted = _commit(deployment, items, usage, _compute_commit_expiry(deployment), change.outdated)
+    depth, limits = compute_start_levels(ensemble), compute_runtime_limits(ensemble)
+    promised = {
+        providers[name]: ContainerRights.ALLOWED
+        for name, bid_terms in terms.items()
+        if bid_terms.default_rights
+    }
+    rights = promised | assign_container_rights(deployment, providers.values())
+    priced = _assign_tariffs(deployment, ensemble, terms)
     rows = []
     for node_name, node in providers.items():
         for name in ensemble.nodes[node_name].allocations:
-            spec, key = ensemble.allocations[name], keys.of(node_name, name)
+            spec, key = ensemble.allocations[name], keys.build_key(node_name, name)
             grant = granted.get(key)
             row = Allocation(
                 id=key,
@@ -88,58 +106,60 @@ def commit_placement(
                 type=spec.type,
                 executor=spec.executor,
                 spec=spec.document(),
-                granted=(grant.resources if grant else needed(spec.resources)).document(),
-                rights=rights.get(node, Rights.TIGHT),
+                granted=(grant.resources if grant else to_ledger_resources(spec.resources)).document(),
+                rights=rights.get(node, ContainerRights.TIGHT),
                 lasts_s=limits.get(name) if grant else None,
                 level=depth[name],
                 awaited_to_end=spec.ready_when == COMPLETED,
                 dns_name=spec.dns_name,
-                ports=ports_given(ensemble.nodes[node_name], name, grant.ports) if grant else [],
+                ports=assign_ports(ensemble.nodes[node_name], name, grant.ports) if grant else [],
             )
             if name in priced:
                 row.contract, row.tariff = priced[name][0], priced[name][1].document()
             if grant:
-                row.in_way, row.gap = neighbours.in_way(placed[name], grant.ports, grant.lenders)
+                row.in_way, row.gap = neighbours.list_blockers(placed[name], grant.ports, grant.lenders)
             rows.append(row)
     return Allocation.objects.bulk_create(rows)
 
 
-def _priced(
-    deployment: Deployment, ensemble: Ensemble, terms: Mapping[str, Terms]
+def _assign_tariffs(
+    deployment: Deployment, ensemble: Ensemble, terms: Mapping[str, BidTerms]
 ) -> dict[str, tuple[Contract | None, Tariff]]:
     """Return for each allocation with a bid the contract and the price that its instance keeps until its end."""
     contracts = Contract.objects.in_bulk({bid.contract for bid in terms.values()} - {""})
-    found = {}
+    tariffs = {}
     for node_name, bid in terms.items():
         spec, contract = ensemble.nodes[node_name], contracts.get(bid.contract)
-        rates = rates_in(bid.price, bid.rates, needed_by_node(spec, ensemble))
+        rates = derive_bid_rates(bid.price, bid.rates, sum_node_resources(spec, ensemble))
         payment = contract.paper.terms.payment_details if contract else None
         # An update places only some allocations of an ensemble node.
-        shares = len(ensemble_now(deployment).nodes[node_name].allocations)
+        shares = len(load_scaled_ensemble(deployment).nodes[node_name].allocations)
         for name in spec.allocations:
-            found[name] = (
+            tariffs[name] = (
                 contract,
-                tariff_of(rates, payment, needed(ensemble.allocations[name].resources), shares),
+                compute_tariff(
+                    rates, payment, to_ledger_resources(ensemble.allocations[name].resources), shares
+                ),
             )
-    return found
+    return tariffs
 
 
 @dataclass(frozen=True, slots=True)
-class Keys:
+class InstanceKeys:
     """Gives keys to the instances of a round. `attempts` has the allocations that had instances before."""
 
     deployment: Deployment
     attempts: Mapping[str, int]
 
-    def of(self, node: str, name: str) -> str:
+    def build_key(self, node: str, name: str) -> str:
         """Return the key of a new instance. The first one of an allocation has its id."""
-        key = allocation_id(self.deployment.pk, node, name)
+        key = format_allocation_id(self.deployment.pk, node, name)
         return f"{key}~{self.deployment.attempt}" if name in self.attempts else key
 
 
-def _keys(deployment: Deployment) -> Keys:
+def _load_instance_keys(deployment: Deployment) -> InstanceKeys:
     earlier = deployment.instances.order_by().values_list("name").annotate(Max("attempt"))
-    return Keys(deployment, dict(earlier) if deployment.attempt > 1 or deployment.site else {})
+    return InstanceKeys(deployment, dict(earlier) if deployment.attempt > 1 or deployment.site else {})
 
 
 def lock_for_commits(deployments: Sequence[Deployment]) -> None:
@@ -157,20 +177,22 @@ def lock_for_commits(deployments: Sequence[Deployment]) -> None:
     lock_all_ledgers()
 
 
-def commit_again(deployment: Deployment, rows: Sequence[Allocation]) -> None:
+def recommit_instances(deployment: Deployment, rows: Sequence[Allocation]) -> None:
     """Commit what ended instances need, each on the node where it was, and store what they got.
 
     Raise Refusal with every reason if a node has no room for them.
     """
-    granted = _commit_rows(deployment, rows, _until(deployment)) if rows else {}
+    granted = _commit_rows(deployment, rows, _compute_commit_expiry(deployment)) if rows else {}
     for row in rows:
         grant = granted[row.pk]
-        row.ports = ports_given(ensemble_in(row.version_id).nodes[row.ensemble_node], row.name, grant.ports)
+        row.ports = assign_ports(
+            load_version_ensemble(row.version_id).nodes[row.ensemble_node], row.name, grant.ports
+        )
         row.granted = grant.resources.document()
         Allocation.objects.filter(pk=row.pk).update(ports=row.ports, granted=row.granted)
 
 
-def promise_again(deployment: Deployment, rows: Sequence[Allocation], now: datetime) -> None:
+def extend_commits(deployment: Deployment, rows: Sequence[Allocation], now: datetime) -> None:
     """Extend the commits of a job's instances, whose orchestrator has gone on, beyond its deadline."""
     _commit_rows(
         deployment, rows, max(now, deployment.deadline_at) + timedelta(seconds=NUMBERS.commit_lifetime_s)
@@ -181,9 +203,9 @@ def _commit_rows(
     deployment: Deployment, rows: Iterable[Allocation], until: datetime
 ) -> dict[str, LedgerGrant]:
     items: dict[Node, list[LedgerItem]] = {}
-    neighbours = Neighbours(deployment, {}, NO_CHANGE)
+    neighbours = Neighbours(deployment, {}, NO_OUTDATED_INSTANCES)
     for row in rows:
-        items.setdefault(row.node, []).append(neighbours.item(Placed.of(row)))
+        items.setdefault(row.node, []).append(neighbours.build_ledger_item(PlacedInstance.from_row(row)))
     return _commit(deployment, items, None, until)
 
 
@@ -196,7 +218,7 @@ def _commit(
 ) -> dict[str, LedgerGrant]:
     """Write the ledgers' lines, which expire at `until`; a repeated call renews them."""
     granted: dict[str, LedgerGrant] = {}
-    predecessors = claimant_of(deployment, outdated).predecessors
+    predecessors = build_deployment_claimant(deployment, outdated).predecessors
     # Lock the nodes in a fixed order, so that two deployments cannot deadlock.
     for node in sorted(items, key=lambda row: row.pk):
         granted |= commit(
@@ -211,36 +233,36 @@ def _commit(
     return granted
 
 
-def _until(deployment: Deployment) -> datetime:
+def _compute_commit_expiry(deployment: Deployment) -> datetime:
     """Return when the commit expires: later than the slowest start that the deadline allows."""
     now = timezone.now()
-    last = now if deployment.site else max(now, deadline_of(deployment, now))
+    last = now if deployment.site else max(now, compute_start_deadline(deployment, now))
     return last + timedelta(seconds=NUMBERS.commit_lifetime_s)
 
 
-def deadline_of(deployment: Deployment, now: datetime) -> datetime:
+def compute_start_deadline(deployment: Deployment, now: datetime) -> datetime:
     """Return the time by which allocations committed now must run.
 
     After its launch, they get as much time as the whole deployment had at first.
     """
     if deployment.running_at is None and deployment.status != states.UPDATING:
         return deployment.deadline_at
-    first = deployment.deadline_at - begun_at(deployment)
+    first = deployment.deadline_at - load_last_start_time(deployment)
     return now + max(first, timedelta(seconds=NUMBERS.deployment_deadline_s))
 
 
-def ports_given(spec: NodeSpec, name: str, granted: Iterable[int]) -> list[GivenPort]:
+def assign_ports(spec: NodeSpec, name: str, granted: Iterable[int]) -> list[GivenPort]:
     """Return the ports of an allocation: those that it names, and granted ones where it names no number."""
     free = list(dict.fromkeys(granted))
-    for public in named_ports(spec, name):
+    for public in list_static_ports(spec, name):
         free.remove(public)
     ports = spec.ports_by_allocation.get(name, ())
     free = [number for number in free if all(number != port.public for port in ports)]
-    given = [
+    bindings = [
         GivenPort(public=port.public or free.pop(0), private=port.private, protocol=port.protocol)
         for port in ports
     ]
     return [
-        one | {"address": port.address} if port.address else one
-        for one, port in zip(given, ports, strict=True)
+        binding | {"address": port.address} if port.address else binding
+        for binding, port in zip(bindings, ports, strict=True)
     ]

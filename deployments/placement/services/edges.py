@@ -15,17 +15,17 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.version.selectors import ensemble_now
+from deployments.lifecycle.version.selectors import load_scaled_ensemble
 from deployments.models import BidRequest
 from deployments.placement.graph.rules import LinkMeasure
 from deployments.placement.matching import Links
 from deployments.placement.services.choice import (
-    Priced,
-    cheapest_first,
-    light_limits,
-    measured_edges,
-    offered_in,
-    priced_of,
+    PricedBid,
+    build_light_speed_limits,
+    list_constrained_edges,
+    list_valid_bids,
+    rank_bidders_by_cost,
+    to_priced_bids,
 )
 from deployments.rules.states import Desired
 from deployments.spec.ensemble.model import Ensemble
@@ -40,28 +40,28 @@ EDGE = "/dms/deployment/constraint/edge"
 Pair = tuple[str, str]
 
 
-def edges_measure(request: BidRequest) -> None:
+def measure_round_edges(request: BidRequest) -> None:
     """Measure the connections between a round's bidders that the ensemble's edges may use, and store the results.
 
     The measurements have a time limit of their own after the bidding window, so late bids do not shorten it.
     """
     if request.deployment is None:
         return
-    ensemble = ensemble_now(request.deployment)
-    if not measured_edges(ensemble):
+    ensemble = load_scaled_ensemble(request.deployment)
+    if not list_constrained_edges(ensemble):
         return
     until = timezone.now() + timedelta(seconds=NUMBERS.edge_window_s)
-    priced = priced_of(offered_in(request, timezone.now()))
-    by_node = cheapest_first(ensemble, priced)
+    priced = to_priced_bids(list_valid_bids(request, timezone.now()))
+    by_node = rank_bidders_by_cost(ensemble, priced)
     for row in request.deployment.allocations.exclude(desired=Desired.RETIRE).select_related("node"):
         by_node.setdefault(row.ensemble_node, []).append(row.node)
-        priced.append(Priced(row.ensemble_node, row.node))
-    links = links_between(ensemble, by_node, request.ensemble_id, until, light_limits(priced))
+        priced.append(PricedBid(row.ensemble_node, row.node))
+    links = measure_links(ensemble, by_node, request.ensemble_id, until, build_light_speed_limits(priced))
     if links:
         BidRequest.objects.filter(pk=request.pk).update(links=links)
 
 
-def links_between(
+def measure_links(
     ensemble: Ensemble,
     by_node: Mapping[str, Sequence[Node]],
     ensemble_id: str,
@@ -74,24 +74,31 @@ def links_between(
     which is None within one site. `by_node` has the bidders for each ensemble node, cheapest first; if there are too
     many sites, the last ones are left out. Connections that `light` rules out are not measured.
     """
-    nodes, wide = likely(ensemble, by_node, light)
-    pairs = sorted(_ways(nodes))
+    nodes, bandwidth_pairs = select_candidate_pairs(ensemble, by_node, light)
+    pairs = sorted(_list_site_pairs(nodes))
     if not pairs:
         return []
-    measure = wrap_with_current_context(functools.partial(_one, ensemble_id, until, wide))
+    measure = wrap_with_current_context(
+        functools.partial(_try_measure_pair, ensemble_id, until, bandwidth_pairs)
+    )
     with ThreadPoolExecutor(min(len(pairs), NUMBERS.bid_requests_at_once), "edges") as pool:
         measured = dict(zip(pairs, pool.map(measure, pairs), strict=True))
     links = []
-    for (source, target), (one, other) in nodes.items():
-        way = _sites(one, other)
-        link: LinkMeasure = {"source": source, "target": target, "by": one.site, **measured[way]}
-        if way not in wide:
+    for (source, target), (source_node, target_node) in nodes.items():
+        site_pair = _get_site_pair(source_node, target_node)
+        link: LinkMeasure = {
+            "source": source,
+            "target": target,
+            "by": source_node.site,
+            **measured[site_pair],
+        }
+        if site_pair not in bandwidth_pairs:
             link.pop("bw_kbps", None)
         links.append(link)
     return links
 
 
-def likely(
+def select_candidate_pairs(
     ensemble: Ensemble, by_node: Mapping[str, Sequence[Node]], light: Links
 ) -> tuple[dict[Pair, tuple[Node, Node]], set[Pair]]:
     """Return the pairs of nodes that an edge may connect, and the pairs of sites whose bandwidth matters.
@@ -99,73 +106,75 @@ def likely(
     For each ensemble node, the same number of sites is considered: as many as can be measured in time. Pairs that the
     speed of light rules out do not count.
     """
-    sites = {name: _by_site(nodes) for name, nodes in by_node.items()}
-    found: tuple[dict[Pair, tuple[Node, Node]], set[Pair]] = ({}, set())
-    for at in range(max(map(len, sites.values()), default=0)):
-        nodes, wide = _tied(ensemble, sites, at, light)
-        more = (found[0] | nodes, found[1] | wide)
-        ways = sum(source != target for source, target in _ways(more[0]))
-        if found[0] and (ways > NUMBERS.edge_ways_max or len(more[1]) > NUMBERS.edge_widths_max):
+    sites = {name: _group_by_site(nodes) for name, nodes in by_node.items()}
+    selected: tuple[dict[Pair, tuple[Node, Node]], set[Pair]] = ({}, set())
+    for rank in range(max(map(len, sites.values()), default=0)):
+        nodes, bandwidth_pairs = _pair_nodes_at_rank(ensemble, sites, rank, light)
+        extended = (selected[0] | nodes, selected[1] | bandwidth_pairs)
+        link_count = sum(source != target for source, target in _list_site_pairs(extended[0]))
+        if selected[0] and (link_count > NUMBERS.edge_ways_max or len(extended[1]) > NUMBERS.edge_widths_max):
             break
-        found = more
-    return found
+        selected = extended
+    return selected
 
 
-def _by_site(nodes: Sequence[Node]) -> list[list[Node]]:
-    found: dict[str, list[Node]] = {}
+def _group_by_site(nodes: Sequence[Node]) -> list[list[Node]]:
+    nodes_by_site: dict[str, list[Node]] = {}
     for node in nodes:
-        found.setdefault(node.site, []).append(node)
-    return list(found.values())
+        nodes_by_site.setdefault(node.site, []).append(node)
+    return list(nodes_by_site.values())
 
 
-def _tied(
-    ensemble: Ensemble, sites: Mapping[str, Sequence[Sequence[Node]]], at: int, light: Links
+def _pair_nodes_at_rank(
+    ensemble: Ensemble, sites: Mapping[str, Sequence[Sequence[Node]]], rank: int, light: Links
 ) -> tuple[dict[Pair, tuple[Node, Node]], set[Pair]]:
-    """Return the same for only the sites at position `at`: their nodes paired with those of the sites up to `at`."""
+    """Return the same for only the sites at position `rank`: their nodes paired with those of the sites up to `rank`."""
     nodes: dict[Pair, tuple[Node, Node]] = {}
-    wide: set[Pair] = set()
-    for edge in measured_edges(ensemble):
+    bandwidth_pairs: set[Pair] = set()
+    for edge in list_constrained_edges(ensemble):
         sources, targets = sites.get(edge.source, ()), sites.get(edge.target, ())
-        for one, other in chain(
-            product(chain(*sources[at : at + 1]), chain(*targets[: at + 1])),
-            product(chain(*sources[:at]), chain(*targets[at : at + 1])),
+        for source_node, target_node in chain(
+            product(chain(*sources[rank : rank + 1]), chain(*targets[: rank + 1])),
+            product(chain(*sources[:rank]), chain(*targets[rank : rank + 1])),
         ):
-            pair = (str(one.pk), str(other.pk))
-            if one.pk != other.pk and light.possible(*pair, edge.rtt_ms):
-                nodes[pair] = (one, other)
+            pair = (str(source_node.pk), str(target_node.pk))
+            if source_node.pk != target_node.pk and light.is_rtt_possible(*pair, edge.rtt_ms):
+                nodes[pair] = (source_node, target_node)
                 if edge.bw_kbps:
-                    wide.add(_sites(one, other))
-    return nodes, wide
+                    bandwidth_pairs.add(_get_site_pair(source_node, target_node))
+    return nodes, bandwidth_pairs
 
 
-def _ways(nodes: Mapping[Pair, tuple[Node, Node]]) -> set[Pair]:
-    return {_sites(one, other) for one, other in nodes.values()}
+def _list_site_pairs(nodes: Mapping[Pair, tuple[Node, Node]]) -> set[Pair]:
+    return {_get_site_pair(source_node, target_node) for source_node, target_node in nodes.values()}
 
 
-def _sites(one: Node, other: Node) -> Pair:
+def _get_site_pair(source_node: Node, target_node: Node) -> Pair:
     """Return the sites of the two ends, first the one that measures: this site, if it is one of them."""
-    return ("", one.site) if not other.site else (one.site, other.site)
+    return ("", source_node.site) if not target_node.site else (source_node.site, target_node.site)
 
 
-def _one(ensemble_id: str, until: datetime, wide: Set[Pair], pair: Pair) -> LinkMeasure:
+def _try_measure_pair(
+    ensemble_id: str, until: datetime, bandwidth_pairs: Set[Pair], pair: Pair
+) -> LinkMeasure:
     try:
-        rtt_ms, bw_kbps = _measured(ensemble_id, until, pair, asked=pair in wide)
+        rtt_ms, bw_kbps = _measure_pair(ensemble_id, until, pair, with_bandwidth=pair in bandwidth_pairs)
     except Refusal as refusal:
-        return _unknown(refusal.detail)
+        return _build_failed_measure(refusal.detail)
     except Exception:
         logger.exception("measuring from %s to %s", *pair)
-        return _unknown("it could not be measured")
+        return _build_failed_measure("it could not be measured")
     finally:
         connections.close_all()
     return {"rtt_ms": rtt_ms, "bw_kbps": bw_kbps, "error": ""}
 
 
-def _unknown(why: str) -> LinkMeasure:
-    return {"rtt_ms": None, "bw_kbps": None, "error": why[:500]}
+def _build_failed_measure(reason: str) -> LinkMeasure:
+    return {"rtt_ms": None, "bw_kbps": None, "error": reason[:500]}
 
 
-def _measured(
-    ensemble_id: str, until: datetime, pair: Pair, *, asked: bool
+def _measure_pair(
+    ensemble_id: str, until: datetime, pair: Pair, *, with_bandwidth: bool
 ) -> tuple[float | None, float | None]:
     source, target = pair
     if source == target:
@@ -175,19 +184,19 @@ def _measured(
         raise Unreachable("answer", "no time was left to measure it")
     if not source:
         # Measure the bandwidth first: it opens the connection, so the round trip does not include that.
-        bw_kbps = round(measure_peer_bandwidth_kbps(target, left_s / 2), 1) if asked else None
+        bw_kbps = round(measure_peer_bandwidth_kbps(target, left_s / 2), 1) if with_bandwidth else None
         return round(measure_peer_rtt_ms(target), 3), bw_kbps
-    said: Any = invoke_peer(
+    payload: Any = invoke_peer(
         build_peer_destination(Peer.objects.get(did=source)),
         EDGE,
-        {"EnsembleID": ensemble_id, "DID": target, "BW": 1 if asked else 0},
+        {"EnsembleID": ensemble_id, "DID": target, "BW": 1 if with_bandwidth else 0},
         timeout_s=min(left_s, NUMBERS.edge_timeout_s),
         rounds=1,
     ).payload
-    found = said if isinstance(said, dict) else {}
-    rtt_ms, bw_kbps = found.get("RTT"), found.get("BW")
+    response = payload if isinstance(payload, dict) else {}
+    rtt_ms, bw_kbps = response.get("RTT"), response.get("BW")
     if rtt_ms is None:
-        raise Unreachable("answer", str(found.get("Error", "")) or "it reported no round trip")
-    if asked and bw_kbps is None:
+        raise Unreachable("answer", str(response.get("Error", "")) or "it reported no round trip")
+    if with_bandwidth and bw_kbps is None:
         raise Unreachable("answer", "it reported no bandwidth: its release does not measure it")
     return float(rtt_ms), None if bw_kbps is None else float(bw_kbps)

@@ -17,12 +17,12 @@ from deployments.models import Allocation, Deployment, Part
 from deployments.models.deployment import EXPECTED_TO_RUN
 from deployments.remote.goodbye.messages import GoodbyeResponse, RunningWork
 from deployments.remote.rules.offline import OFFLINE_SINCE, resolve_offline_limit_s
-from deployments.remote.services.leases import lease_of
+from deployments.remote.services.leases import load_part_lease
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.selectors import allocations_visible_to
-from deployments.services.stop import ADVANCE
-from deployments.services.timeline import record
+from deployments.services.stop import ADVANCE_TASK
+from deployments.services.timeline import record_timeline_event
 from node.hosts.rules.lease import get_own_leader_term
 from node.peers.models import Peer
 from node.peers.services.peers import record_peer_failure
@@ -31,15 +31,15 @@ from node.wake import enqueue_on_commit
 
 GOODBYE: Final = "/public/goodbye"
 # Somebody waits at a terminal, and some of the sites may be off themselves.
-ANSWER_TIMEOUT_S: Final = 2.0
+RESPONSE_TIMEOUT_S: Final = 2.0
 SHUT_DOWN: Final = "it has shut down"
 
 
 def announce_shutdown(viewer: Identity, now: datetime) -> GoodbyeResponse:
     """Tell the other sites, and return the running work that the viewer may see."""
-    answer = GoodbyeResponse(here=[], elsewhere=[], informed=[])
+    response = GoodbyeResponse(here=[], elsewhere=[], informed=[])
     if get_own_leader_term():
-        return answer  # another host takes the lead, so the site stays
+        return response  # another host takes the lead, so the site stays
     live = allocations_visible_to(viewer).filter(
         deployment__status__in=states.UNFINISHED, desired=states.Desired.RUN
     )
@@ -54,15 +54,15 @@ def announce_shutdown(viewer: Identity, now: datetime) -> GoodbyeResponse:
         work = RunningWork(id=row.deployment_id, name=row.deployment.name, machine=row.node.name)
         if row.node.site:
             work.limit_s, work.leased = _find_limit_s(row, now), row.leased
-        (answer.elsewhere if row.node.site else answer.here).append(work)
-    answer.informed = _send_goodbyes()
-    return answer
+        (response.elsewhere if row.node.site else response.here).append(work)
+    response.informed = _send_goodbyes()
+    return response
 
 
 def _find_limit_s(instance: Allocation, now: datetime) -> float:
     part = Part.objects.get(deployment=instance.deployment_id, site=instance.node.site)
     if instance.leased:
-        return lease_of(part).seconds
+        return load_part_lease(part).seconds
     if (budget_s := compute_budget_share_s(part, now)) is not None:
         return max(budget_s, NUMBERS.job_away_s)
     return resolve_offline_limit_s(part.offline_limit_s)
@@ -74,9 +74,11 @@ def _send_goodbyes() -> list[str]:
     peers = Peer.objects.filter(Q(did__in=work.values("site")) | Q(did__in=providers), blocked_at=None)
     # The message must not expire with the short wait, because clocks differ.
     ahead_ns = int(NUMBERS.part_ask_timeout_s * 1e9)
-    asks = [PeerRequest(peer, GOODBYE, {}, ahead_ns) for peer in peers if peer.has_min_release(OFFLINE_SINCE)]
-    outcomes = ask_many(asks, timeout_s=ANSWER_TIMEOUT_S)
-    return sorted(str(ask.to) for ask, outcome in outcomes if not isinstance(outcome, Refusal))
+    requests = [
+        PeerRequest(peer, GOODBYE, {}, ahead_ns) for peer in peers if peer.has_min_release(OFFLINE_SINCE)
+    ]
+    outcomes = ask_many(requests, timeout_s=RESPONSE_TIMEOUT_S)
+    return sorted(str(request.to) for request, outcome in outcomes if not isinstance(outcome, Refusal))
 
 
 def record_goodbye(did: str, now: datetime) -> None:
@@ -90,5 +92,5 @@ def record_goodbye(did: str, now: datetime) -> None:
         with transaction.atomic():
             for deployment in Deployment.objects.select_for_update(no_key=True).filter(pk=key):
                 parts.filter(deployment=deployment).update(left_at=now)
-                record(deployment, EventKind.RECOVERY, f"{peer} has shut down", site=did)
-                enqueue_on_commit(ADVANCE, key, queue="orchestrator")
+                record_timeline_event(deployment, EventKind.RECOVERY, f"{peer} has shut down", site=did)
+                enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from capabilities.rules.refusal import Refusal
 from deployments.remote.lending.messages import LendingPauseRequest, LendingResponse
-from deployments.remote.lending.selectors import lending_of
+from deployments.remote.lending.selectors import load_lending_status
 from deployments.remote.lending.services import pause_lending, resume_lending
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty
@@ -20,7 +20,7 @@ PAUSE = "/dms/node/onboarding/lending/pause"
 @behavior(STATUS, request=Empty, response=LendingResponse)
 def lending_status(call: Call, request: Empty) -> LendingResponse:
     """Return what runs on this site's machines for other sites, against what the machines offer."""
-    return lending_of(call.invoker)
+    return load_lending_status(call.invoker)
 
 
 @behavior(
@@ -30,7 +30,7 @@ def lending_status(call: Call, request: Empty) -> LendingResponse:
     changes=True,
     audit=ConditionalPhrase("Pause", True, "pause lending", "resume lending"),
 )
-def lending_paused(call: Call, request: LendingPauseRequest) -> LendingResponse:
+def set_lending_paused(call: Call, request: LendingPauseRequest) -> LendingResponse:
     """Take no new work from other sites, or take it again. Work of this site's own people is not affected."""
     node = node_named(request.node) if request.node else None
     if request.pause:
@@ -42,4 +42,4 @@ def lending_paused(call: Call, request: LendingPauseRequest) -> LendingResponse:
         )
     else:
         resume_lending(call.invoker, call.now, node=node)
-    return lending_of(call.invoker)
+    return load_lending_status(call.invoker)

@@ -21,7 +21,7 @@ class Amount(Message):
     gpus: int = Field(alias="GPUs")
 
     @classmethod
-    def of(cls, amount: Resources) -> Amount:
+    def from_resources(cls, amount: Resources) -> Amount:
         """Return the figures of resources. Several shares of one GPU count as one."""
         return cls(
             cpu_centicores=amount.cpu_centicores,

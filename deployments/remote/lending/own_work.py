@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 from capabilities.config.numbers import NUMBERS
 from deployments.models import Deployment
-from deployments.placement.bids.services.bidding import needed_by_node, offers
+from deployments.placement.bids.services.bidding import offers, sum_node_resources
 from deployments.remote.lending.pauses import is_guest_site
 from deployments.spec.ensemble.model import Ensemble
-from deployments.storage.volume.places import request_of
+from deployments.storage.volume.homes import build_deployment_bid_request
 from node.capability.rules.preferences import INTERRUPTIBLE, get_guest_grace_s
 from node.machine.rules.gpu_state import make_gpu_key
 from node.machine.rules.resources import Resources
@@ -33,18 +33,23 @@ class GuestGpus:
         return get_guest_grace_s(self.node.preferences) + NUMBERS.deployment_deadline_s
 
 
-def find_guest_gpus_in_way(
+def find_blocking_guest_gpus(
     deployment: Deployment, ensemble: Ensemble, unplaced: Sequence[str]
 ) -> GuestGpus | None:
     """Return cards of an interruptible machine without whose guests one of these ensemble nodes would fit."""
-    names = [name for name in unplaced if needed_by_node(ensemble.nodes[name], ensemble).gpus]
+    names = [name for name in unplaced if sum_node_resources(ensemble.nodes[name], ensemble).gpus]
     if not names or is_guest_site(deployment.owner):
         return None
     working = Node.objects.filter(draining_at=None, lost_at=None, left_at=None)
     for node in working.filter(**{f"preferences__{INTERRUPTIBLE}": True}).order_by("created_at"):
-        requested = request_of(deployment, ensemble, names)
+        requested = build_deployment_bid_request(deployment, ensemble, names)
         refusals = offers(node, requested, None, owner=deployment.owner, empty=True)
-        parts = [part for asked in requested.nodes if not refusals[asked.name] for part in asked.parts]
+        parts = [
+            part
+            for requested_node in requested.nodes
+            if not refusals[requested_node.name]
+            for part in requested_node.parts
+        ]
         if gpu_keys := _choose_cards(node, parts):
             return GuestGpus(node, gpu_keys)
     return None

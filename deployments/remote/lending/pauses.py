@@ -32,7 +32,7 @@ def is_guest_site(owner: Identity) -> bool:
     return owner.kind == Identity.Kind.PEER and not is_root(owner)
 
 
-def list_pauses_for(owner: Identity, now: datetime) -> list[LendingPause]:
+def list_pauses_for_owner(owner: Identity, now: datetime) -> list[LendingPause]:
     """Return the pauses that concern the work of this owner."""
     pauses = list_pauses(now) if owner.kind == Identity.Kind.PEER else []
     return pauses if pauses and is_guest_site(owner) else []
@@ -76,6 +76,9 @@ def find_evicting_pauses(deployment: Deployment, now: datetime) -> dict[UUID, Le
 
 def find_eviction_grace_s(instance: Allocation, now: datetime) -> float:
     """Return the most seconds that the machine's owner leaves an instance for its stop."""
-    if any(pause.evicts and pause.covers(instance.node_id) for pause in list_pauses_for(instance.owner, now)):
+    if any(
+        pause.evicts and pause.covers(instance.node_id)
+        for pause in list_pauses_for_owner(instance.owner, now)
+    ):
         return get_guest_grace_s(instance.node.preferences)
     return math.inf

@@ -8,7 +8,7 @@ from node.pages.rules.formats import format_core_number, format_gib
 
 
 @dataclass(frozen=True, slots=True)
-class Portion:
+class LendingMeter:
     """One offered resource, with the parts that other sites and this site's own people hold."""
 
     label: str
@@ -17,7 +17,7 @@ class Portion:
     lent: int
     own: int
 
-    def shown(self, value: int) -> str:
+    def format_amount(self, value: int) -> str:
         """Return an amount without its unit."""
         return (
             format_core_number(value)
@@ -31,8 +31,8 @@ class Portion:
     def text(self) -> str:
         """The sentence beside the meter."""
         unit = " GiB" if self.unit == "GiB" else ""
-        own = f" · {self.shown(self.own)} yours" if self.own else ""
-        return f"{self.shown(self.lent)} of {self.shown(self.offered)}{unit} lent{own}"
+        own = f" · {self.format_amount(self.own)} yours" if self.own else ""
+        return f"{self.format_amount(self.lent)} of {self.format_amount(self.offered)}{unit} lent{own}"
 
     @property
     def widths(self) -> tuple[float, float]:

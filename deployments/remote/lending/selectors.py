@@ -13,7 +13,7 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.token.rules.chains import implies
-from deployments.billing.usage.services import usage_uncounted
+from deployments.billing.usage.services import compute_uncounted_usage
 from deployments.models import Allocation, Deployment, Job, LendingPause, UsageHour
 from deployments.models.deployment import PAUSED
 from deployments.placement.bids.services.rounds import REQUEST
@@ -36,22 +36,22 @@ MS_AN_HOUR = 3_600_000
 PEER = Identity.Kind.PEER
 
 
-def lending_of(viewer: Identity) -> LendingResponse:
+def load_lending_status(viewer: Identity) -> LendingResponse:
     """Return the state of lending, with the work that the viewer may see."""
-    pauses, work, names = list_pauses(timezone.now()), _work(viewer), SiteNames()
-    machines = _machines(pauses)
-    of_whole_machines = (pause for pause in pauses if not pause.gpu)
-    of_all = (
-        pause for pause in of_whole_machines if all(pause.covers(UUID(machine.id)) for machine in machines)
+    pauses, work, names = list_pauses(timezone.now()), _list_lent_work(viewer), SiteNames()
+    machines = _list_lent_machines(pauses)
+    machine_wide = (pause for pause in pauses if not pause.gpu)
+    site_wide = (
+        pause for pause in machine_wide if all(pause.covers(UUID(machine.id)) for machine in machines)
     )
-    pause = next(of_all, None)
+    pause = next(site_wide, None)
     return LendingResponse(
         paused=pause is not None,
         paused_by=pause.by if pause else None,
         paused_at=pause.created_at if pause else None,
         paused_until=pause.until if pause else None,
         taken_back=pause is not None and pause.evicts,
-        sites=sorted({*map(names.name, list_borrowing_sites()), *(one.site for one in work)}),
+        sites=sorted({*map(names.name, list_borrowing_sites()), *(job.site for job in work)}),
         machines=machines,
         work=work,
         sleeping=_list_sleeping_work(viewer),
@@ -72,7 +72,7 @@ def _describe_pause(pauses: Iterable[LendingPause], node: Node) -> str:
     return next((pause.describe(node.name, timezone.now()) for pause in pauses if pause.covers(node.pk)), "")
 
 
-def _machines(pauses: Sequence[LendingPause]) -> list[LentMachine]:
+def _list_lent_machines(pauses: Sequence[LendingPause]) -> list[LentMachine]:
     held: dict[tuple[object, bool], list[Resources]] = defaultdict(list)
     for line in Reservation.objects.select_related("owner"):
         held[line.node_id, line.owner.kind == PEER].append(read_row_resources(line))
@@ -84,9 +84,9 @@ def _machines(pauses: Sequence[LendingPause]) -> list[LentMachine]:
             draining=row.node.draining_at is not None,
             interruptible=is_interruptible(row.node.preferences),
             pause=_describe_pause(pauses, row.node),
-            offered=Amount.of(read_row_resources(row)),
-            lent=Amount.of(sum_resource_amounts(held[row.node_id, True])),
-            own=Amount.of(sum_resource_amounts(held[row.node_id, False])),
+            offered=Amount.from_resources(read_row_resources(row)),
+            lent=Amount.from_resources(sum_resource_amounts(held[row.node_id, True])),
+            own=Amount.from_resources(sum_resource_amounts(held[row.node_id, False])),
         )
         for row in Onboarding.objects.filter(node__site="")
         .select_related("node")
@@ -94,7 +94,7 @@ def _machines(pauses: Sequence[LendingPause]) -> list[LentMachine]:
     ]
 
 
-def _work(viewer: Identity) -> list[LentWork]:
+def _list_lent_work(viewer: Identity) -> list[LentWork]:
     rows = allocations_visible_to(viewer).filter(node__site="", owner__kind=PEER)
     rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL).select_related("deployment", "owner", "node")
     parts: dict[tuple[str, object], list[Allocation]] = defaultdict(list)
@@ -110,7 +110,7 @@ def _work(viewer: Identity) -> list[LentWork]:
             site=str(first.owner),
             person=people.get(first.deployment_id, ""),
             machine=first.node.name,
-            size=Amount.of(sum_resource_amounts([row.resources for row in (first, *others)])),
+            size=Amount.from_resources(sum_resource_amounts([row.resources for row in (first, *others)])),
             since=min(row.created_at for row in (first, *others)),
         )
         for first, *others in parts.values()
@@ -148,10 +148,10 @@ def _list_sleeping_work(viewer: Identity) -> list[SleepingWork]:
     return list(work.values())
 
 
-def core_hours_given(now: datetime, days: int) -> tuple[dict[date, float], dict[str, float]]:
+def sum_lent_core_hours(now: datetime, days: int) -> tuple[dict[date, float], dict[str, float]]:
     """Return the core-hours that other sites have held here on each of the last days (UTC), and for each site."""
     first = now.astimezone(UTC).date() - timedelta(days=days - 1)
-    others = {one.pk: str(one) for one in Identity.objects.filter(kind=PEER)}
+    others = {identity.pk: str(identity) for identity in Identity.objects.filter(kind=PEER)}
     by_day = {first + timedelta(days=number): 0.0 for number in range(days)}
     by_site: dict[str, float] = defaultdict(float)
     stored = UsageHour.objects.filter(
@@ -160,7 +160,10 @@ def core_hours_given(now: datetime, days: int) -> tuple[dict[date, float], dict[
     sums = (
         stored.order_by().values_list(TruncDate("hour", tzinfo=UTC), "owner").annotate(ms=Sum("cpu_held_ms"))
     )
-    fresh = [(row.hour.astimezone(UTC).date(), row.owner_id, row.cpu_held_ms) for row in usage_uncounted(now)]
+    fresh = [
+        (row.hour.astimezone(UTC).date(), row.owner_id, row.cpu_held_ms)
+        for row in compute_uncounted_usage(now)
+    ]
     for day, owner, held_ms in (*sums, *fresh):
         if owner in others and day in by_day and held_ms:
             by_day[day] += held_ms / MS_AN_HOUR

@@ -12,7 +12,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, LendingPause
 from deployments.remote.lending.pauses import find_evictions, list_pauses
-from deployments.services.stop import ADVANCE
+from deployments.services.stop import ADVANCE_TASK
 from node.machine.services.hardware import record_node_event
 from node.machine.signals import capacity_freed
 from node.models import Node
@@ -73,4 +73,4 @@ def reclaim_gpus(node: Node, gpu_keys: Iterable[str], now: datetime) -> None:
 def _wake_evicted(now: datetime) -> None:
     instances = Allocation.objects.filter(node__in=Node.objects.all())
     if keys := {instance.deployment_id for instance, _ in find_evictions(instances, now)}:
-        enqueue_on_commit(ADVANCE, *sorted(keys), queue="orchestrator")
+        enqueue_on_commit(ADVANCE_TASK, *sorted(keys), queue="orchestrator")

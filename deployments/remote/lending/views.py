@@ -15,16 +15,20 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import get_caller_identity
 from capabilities.models import Identity
-from deployments.billing.cost.rules.amounts import Sum, in_words
-from deployments.billing.cost.rules.spans import month_of, second
-from deployments.billing.cost.selectors import accounts
+from deployments.billing.cost.rules.amounts import CostSum, format_money
+from deployments.billing.cost.rules.spans import compute_month_span, to_epoch_second
+from deployments.billing.cost.selectors import list_site_accounts
 from deployments.billing.usage import charts
 from deployments.models import LendingPause
 from deployments.remote.lending import rules
 from deployments.remote.lending.behaviors import PAUSE, STATUS
 from deployments.remote.lending.messages import LentMachine
 from deployments.remote.lending.pauses import list_pauses
-from deployments.remote.lending.selectors import core_hours_given, lending_of, list_borrowing_sites
+from deployments.remote.lending.selectors import (
+    list_borrowing_sites,
+    load_lending_status,
+    sum_lent_core_hours,
+)
 from node.actors import invocation
 from node.firewall.selectors import list_firewall_statuses
 from node.models import Node, Reservation
@@ -44,30 +48,30 @@ def lending(request: HttpRequest) -> HttpResponse:
     require_page_capabilities(request, STATUS)
     if request.method == "POST":
         with flash_refusals(request):
-            _act(request)
+            _handle_post(request)
         return redirect("overview" if request.POST.get("from") == "home" else "lending")
-    now = lending_of(get_caller_identity(request))
-    by_day, by_site = core_hours_given(timezone.now(), DAYS)
+    status = load_lending_status(get_caller_identity(request))
+    by_day, by_site = sum_lent_core_hours(timezone.now(), DAYS)
     context = {
-        "now": now,
+        "now": status,
         "host": host_node(),
-        "firewalls": list_firewall_statuses() if now.sites or now.work else (),
-        "machines": [(one, _portions(one)) for one in now.machines],
-        "lends": any(not (machine.draining or machine.pause) for machine in now.machines),
-        "prices": sorted({one.price for one in now.machines}),
+        "firewalls": list_firewall_statuses() if status.sites or status.work else (),
+        "machines": [(machine, _build_meters(machine)) for machine in status.machines],
+        "lends": any(not (machine.draining or machine.pause) for machine in status.machines),
+        "prices": sorted({machine.price for machine in status.machines}),
         "days": DAYS,
         "given": format_rounded_number(sum(by_day.values())),
         "given_to": [
             (name, format_rounded_number(by_site[name]))
-            for name in sorted(by_site, key=lambda one: -by_site[one])
+            for name in sorted(by_site, key=lambda site: -by_site[site])
         ],
-        "earned": _earned(request),
-        "chart": _chart(by_day) if by_site else None,
+        "earned": _format_earnings(request),
+        "chart": _build_chart(by_day) if by_site else None,
     }
     return render(request, "deployments/lending.html", context)
 
 
-def _act(request: HttpRequest) -> None:
+def _handle_post(request: HttpRequest) -> None:
     if key := request.POST.get("stop"):
         invoke_as_user(request, SHUTDOWN, {"ID": key})
         messages.info(request, "It is being stopped, and its site is told.")
@@ -100,26 +104,28 @@ def build_lending_banner(identity: Identity, node: Node) -> LendingBanner | None
     return None
 
 
-def _earned(request: HttpRequest) -> list[str]:
+def _format_earnings(request: HttpRequest) -> list[str]:
     """Return what other sites owe for this month, in each currency."""
-    now, found = timezone.now(), Sum()
-    for account in accounts(get_caller_identity(request), month_of(second(now)), now):
-        found.add(0, account.given.exact)
-    return [in_words(one) for one in found.exact]
+    now, total = timezone.now(), CostSum()
+    for account in list_site_accounts(
+        get_caller_identity(request), compute_month_span(to_epoch_second(now)), now
+    ):
+        total.add(0, account.given.exact)
+    return [format_money(amount) for amount in total.exact]
 
 
-def _chart(by_day: Mapping[date, float]) -> ColumnChart:
+def _build_chart(by_day: Mapping[date, float]) -> ColumnChart:
     labels = [format_day_label(day) for day in by_day]
     series = [("other sites", list(by_day.values()))]
-    return charts.columns(charts.RESOURCES["cores"], series, labels, each="day")
+    return charts.build_reservation_chart(charts.RESOURCES["cores"], series, labels, step_name="day")
 
 
-def _portions(machine: LentMachine) -> list[rules.Portion]:
+def _build_meters(machine: LentMachine) -> list[rules.LendingMeter]:
     amounts = (machine.offered, machine.lent, machine.own)
-    found = (
-        rules.Portion("Cores", "cores", *(one.cpu_centicores for one in amounts)),
-        rules.Portion("Memory", "GiB", *(one.ram_bytes for one in amounts)),
-        rules.Portion("Disk", "GiB", *(one.disk_bytes for one in amounts)),
-        rules.Portion("GPUs", "", *(one.gpus for one in amounts)),
+    meters = (
+        rules.LendingMeter("Cores", "cores", *(amount.cpu_centicores for amount in amounts)),
+        rules.LendingMeter("Memory", "GiB", *(amount.ram_bytes for amount in amounts)),
+        rules.LendingMeter("Disk", "GiB", *(amount.disk_bytes for amount in amounts)),
+        rules.LendingMeter("GPUs", "", *(amount.gpus for amount in amounts)),
     )
-    return [one for one in found if one.offered]
+    return [meter for meter in meters if meter.offered]

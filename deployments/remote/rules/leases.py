@@ -13,27 +13,27 @@ from datetime import datetime, timedelta
 
 from capabilities.config.numbers import NUMBERS
 
-USUAL = timedelta(seconds=NUMBERS.job_lease_s)
-SILENT = timedelta(seconds=NUMBERS.part_lost_s)
-LATE = 2 * SILENT + timedelta(seconds=NUMBERS.part_ask_timeout_s)
+DEFAULT_LEASE = timedelta(seconds=NUMBERS.job_lease_s)
+LOST_TIMEOUT = timedelta(seconds=NUMBERS.part_lost_s)
+LOST_TIMEOUT_WHILE_STARTING = 2 * LOST_TIMEOUT + timedelta(seconds=NUMBERS.part_ask_timeout_s)
 
 
-def slack_for(bid_took: timedelta) -> timedelta:
+def compute_lease_slack(bid_took: timedelta) -> timedelta:
     """Return by how much a part's lease is longer than usual, because its bid has shown that a site is slow."""
     longest = timedelta(seconds=NUMBERS.job_lease_busy_max_s)
-    return max(timedelta(), min(NUMBERS.job_lease_bid_times * bid_took, longest) - USUAL)
+    return max(timedelta(), min(NUMBERS.job_lease_bid_times * bid_took, longest) - DEFAULT_LEASE)
 
 
-def patience(*, starts: bool, slack: timedelta = timedelta()) -> timedelta:
+def compute_lost_timeout(*, starts: bool, slack: timedelta = timedelta()) -> timedelta:
     """Return after which silence a site counts as lost.
 
     While it `starts` something, requests give it a lease too, and it may have got one long after its last answer.
     """
-    return LATE + 2 * slack if starts else SILENT + slack
+    return LOST_TIMEOUT_WHILE_STARTING + 2 * slack if starts else LOST_TIMEOUT + slack
 
 
 @dataclass(frozen=True, slots=True)
-class Leased:
+class LeasedInstance:
     """A live instance with a lease."""
 
     redeploys: bool  # it keeps its lease for ever, not only until it has started
@@ -41,10 +41,10 @@ class Leased:
 
 
 @dataclass(frozen=True, slots=True)
-class Lease:
+class PartLease:
     """The lease that the orchestrator's messages give to a part."""
 
-    leased: Sequence[Leased]
+    leased: Sequence[LeasedInstance]
     whole: bool
     heard_at: datetime
     length_s: float
@@ -58,19 +58,24 @@ class Lease:
         """
         return self.length_s + self.slack.total_seconds() if self.leased or not self.whole else 0.0
 
-    def given_up(self, now: datetime) -> bool:
+    def is_given_up(self, now: datetime) -> bool:
         """Say whether the site gets no further lease until it is heard of: its instances will move."""
-        return any(one.wanted for one in self.leased) and self.heard_at < now - SILENT - self.slack
+        return (
+            any(instance.wanted for instance in self.leased)
+            and self.heard_at < now - LOST_TIMEOUT - self.slack
+        )
 
-    def asked(self, now: datetime) -> float | None:
+    def compute_poll_lease_s(self, now: datetime) -> float | None:
         """Return the lease that a request for the job's state gives; None if it gives none.
 
         What is redeployed counts as lost before such a lease would end, so only answers to reports renew its lease.
         """
-        redeploys = any(one.redeploys for one in self.leased)
-        return None if redeploys or self.given_up(now) else self.seconds
+        redeploys = any(instance.redeploys for instance in self.leased)
+        return None if redeploys or self.is_given_up(now) else self.seconds
 
-    def asked_next(self, now: datetime) -> datetime:
+    def compute_next_poll_at(self, now: datetime) -> datetime:
         """Return when to ask the site for its job's state if it does not report: often enough to renew the lease."""
-        starts = any(not one.redeploys for one in self.leased)
-        return now + (USUAL / 3 if starts else timedelta(seconds=NUMBERS.part_poll_s)) + self.slack / 3
+        starts = any(not instance.redeploys for instance in self.leased)
+        return (
+            now + (DEFAULT_LEASE / 3 if starts else timedelta(seconds=NUMBERS.part_poll_s)) + self.slack / 3
+        )

@@ -5,43 +5,45 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from deployments.rules.reasons import Line, complete
+from deployments.rules.reasons import ReasonLine, fill_reason_fields
 from deployments.rules.states import Desired, PartState
 
 # The member of a part's problem that says that its site has refused the wanted part for lack of a right.
 FORBIDDEN: Final = "forbidden"
 
 
-def begins(state: PartState, desired: Desired) -> bool:
+def starts_new_work(state: PartState, desired: Desired) -> bool:
     """Say whether a wish asks something of a site that runs nothing. Its silence counts from then."""
     return desired in (Desired.HOLD, Desired.STANDBY, Desired.RUN) and state is not PartState.ALLOCATED
 
 
-def state_after_wish(state: PartState, desired: Desired) -> PartState:
+def derive_requested_part_state(state: PartState, desired: Desired) -> PartState:
     """Return the state of a part after a wish for some of its instances."""
-    if not begins(state, desired) or state is PartState.ALLOCATING:
+    if not starts_new_work(state, desired) or state is PartState.ALLOCATING:
         return state
     if desired is Desired.STANDBY:
         return PartState.COMMITTED
     return PartState.WANTED if desired is Desired.HOLD else PartState.ALLOCATING
 
 
-def state_when_confirmed(state: PartState) -> PartState:
+def derive_confirmed_part_state(state: PartState) -> PartState:
     """Return the state of a part whose site has reached its generation."""
-    following = {PartState.WANTED: PartState.COMMITTED, PartState.ALLOCATING: PartState.ALLOCATED}
-    return following.get(state, state)
+    next_states = {PartState.WANTED: PartState.COMMITTED, PartState.ALLOCATING: PartState.ALLOCATED}
+    return next_states.get(state, state)
 
 
-def name_between_sites(name: str, number: int, *, whole: bool) -> str:
+def format_wire_instance_name(name: str, number: int, *, whole: bool) -> str:
     """Return how messages name the instance of a round. A whole part has one instance of each allocation."""
     return name if whole else f"{name}~{number}"
 
 
-def refusal_lines(problem: Mapping[str, object], site: str) -> tuple[Line, ...]:
+def parse_refusal_reasons(problem: Mapping[str, object], site: str) -> tuple[ReasonLine, ...]:
     """Return why the site with this name did not keep its bid, from its problem document."""
     errors = problem.get("errors")
     if not isinstance(errors, list) or not errors:
         errors = [{"check": "commit", "message": problem.get("detail", "")}] if problem else []
     subject = {"subject": str(problem.get("nodes", ""))}
-    texts = ({str(key): str(value) for key, value in one.items()} for one in errors if isinstance(one, dict))
-    return tuple(complete(subject | one | {"peer": site}) for one in texts)
+    texts = (
+        {str(key): str(value) for key, value in error.items()} for error in errors if isinstance(error, dict)
+    )
+    return tuple(fill_reason_fields(subject | error | {"peer": site}) for error in texts)

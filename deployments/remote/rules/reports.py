@@ -10,7 +10,7 @@ from typing import Final, TypedDict
 from deployments.rules.events import TEXT_MAX
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus, Interruption
 
-LONGEST: Final = {
+MAX_LENGTHS: Final = {
     "reason": 40,
     "progress": 120,
     "execution_id": 80,
@@ -26,7 +26,7 @@ ATTEMPTS_MAX: Final = 2**30 - 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Observed:
+class ObservedState:
     """The facts of an instance, under the names of its columns."""
 
     status: str = ""
@@ -57,17 +57,17 @@ class Observed:
         """Whether it has ended."""
         return self.status in ALLOCATION_TERMINAL
 
-    def columns(self) -> dict[str, object]:
+    def to_columns(self) -> dict[str, object]:
         """Return the values by name."""
         return {name: getattr(self, name) for name in COLUMNS}
 
 
-COLUMNS: Final = tuple(one.name for one in fields(Observed))
+COLUMNS: Final = tuple(field.name for field in fields(ObservedState))
 TIMES: Final = tuple(name for name in COLUMNS if name.endswith("_at"))
 
 
 class InstanceDocument(TypedDict, total=False):
-    """An `InstanceReport` as JSON. A time that has not come is an empty text."""
+    """A `RemoteInstanceReport` as JSON. A time that has not come is an empty text."""
 
     name: str
     node: str
@@ -106,13 +106,13 @@ class InstanceDocument(TypedDict, total=False):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class InstanceReport:
+class RemoteInstanceReport:
     """An instance and its facts. Releases before 0.3 tell neither its round nor its ports."""
 
     name: str
     node: str
     round: int | None = None
-    observed: Observed
+    observed: ObservedState
     node_lost: bool = False
     wanted: bool = False  # the provider has no wish to stop it
     given_back: str = ""  # why the provider has retired or paused it
@@ -125,57 +125,63 @@ class InstanceReport:
     tells_up: bool = True  # release 0.1 does not
 
     @classmethod
-    def parse(cls, body: Mapping[str, object]) -> InstanceReport:
+    def parse(cls, body: Mapping[str, object]) -> RemoteInstanceReport:
         """Return the report of a JSON object. A member that makes no sense counts as empty."""
 
-        def text(name: str) -> str:
-            return str(body.get(name) or "").replace("\x00", "")[: LONGEST.get(name, TEXT_MAX)]
+        def read_text(name: str) -> str:
+            return str(body.get(name) or "").replace("\x00", "")[: MAX_LENGTHS.get(name, TEXT_MAX)]
 
         code, ports, in_way = body.get("exit_code"), body.get("ports"), body.get("in_way")
-        observed = Observed(
-            status=text("status") if text("status") in tuple(AllocationStatus) else "",
-            reason=text("reason"),
-            detail=text("detail"),
-            progress=text("progress"),
-            health=text("health"),
-            health_detail=text("health_detail"),
-            execution_id=text("execution_id"),
-            priv_addr=text("priv_addr"),
-            exposed=text("exposed"),
-            notes=text("notes"),
-            notices=text("notices"),
-            image=text("image"),
-            must_leave=text("must_leave"),
-            attempt=min(_count(body.get("attempt")), ATTEMPTS_MAX),
-            health_failures=_count(body.get("health_failures")),
-            early_ends=_count(body.get("early_ends")),
+        observed = ObservedState(
+            status=read_text("status") if read_text("status") in tuple(AllocationStatus) else "",
+            reason=read_text("reason"),
+            detail=read_text("detail"),
+            progress=read_text("progress"),
+            health=read_text("health"),
+            health_detail=read_text("health_detail"),
+            execution_id=read_text("execution_id"),
+            priv_addr=read_text("priv_addr"),
+            exposed=read_text("exposed"),
+            notes=read_text("notes"),
+            notices=read_text("notices"),
+            image=read_text("image"),
+            must_leave=read_text("must_leave"),
+            attempt=min(_parse_count(body.get("attempt")), ATTEMPTS_MAX),
+            health_failures=_parse_count(body.get("health_failures")),
+            early_ends=_parse_count(body.get("early_ends")),
             exit_code=int(code) if isinstance(code, int) and abs(code) <= COUNT_MAX else None,
-            prepared_at=_moment(text("prepared_at")),
-            started_at=_moment(text("started_at")),
-            ended_at=_moment(text("ended_at")),
-            health_checked_at=_moment(text("health_checked_at")),
-            up_at=_moment(text("up_at")),
+            prepared_at=_parse_time(read_text("prepared_at")),
+            started_at=_parse_time(read_text("started_at")),
+            ended_at=_parse_time(read_text("ended_at")),
+            health_checked_at=_parse_time(read_text("health_checked_at")),
+            up_at=_parse_time(read_text("up_at")),
         )
         return cls(
-            name=text("name"),
-            node=text("node"),
-            round=_count(body["round"]) if "round" in body else None,
+            name=read_text("name"),
+            node=read_text("node"),
+            round=_parse_count(body["round"]) if "round" in body else None,
             observed=observed,
             node_lost=body.get("node_lost") is True,
             wanted=body.get("wanted") is True,
-            given_back=text("given_back"),
+            given_back=read_text("given_back"),
             paused=body.get("paused") is True,
             interruption=next((kind for kind in Interruption if kind == body.get("interruption")), None),
-            ports=tuple(map(_count, ports)) if isinstance(ports, list) else (),
-            host=text("host")[:255],
-            in_way=tuple(one for one in in_way if isinstance(one, str)) if isinstance(in_way, list) else (),
-            gap=text("gap"),
+            ports=tuple(map(_parse_count, ports)) if isinstance(ports, list) else (),
+            host=read_text("host")[:255],
+            in_way=tuple(name for name in in_way if isinstance(name, str))
+            if isinstance(in_way, list)
+            else (),
+            gap=read_text("gap"),
             tells_up="up_at" in body,
         )
 
     def document(self) -> dict[str, object]:
         """Return the JSON object."""
-        body = {"name": self.name, "node": self.node, "node_lost": self.node_lost} | self.observed.columns()
+        body = {
+            "name": self.name,
+            "node": self.node,
+            "node_lost": self.node_lost,
+        } | self.observed.to_columns()
         body |= {name: at.isoformat() if (at := getattr(self.observed, name)) else "" for name in TIMES}
         if self.round is not None:
             body |= {
@@ -194,11 +200,11 @@ class InstanceReport:
         return body
 
 
-def _count(value: object) -> int:
+def _parse_count(value: object) -> int:
     return min(max(0, int(value)), COUNT_MAX) if isinstance(value, int) else 0
 
 
-def _moment(text: str) -> datetime | None:
+def _parse_time(text: str) -> datetime | None:
     try:
         moment = datetime.fromisoformat(text) if text else None
         return moment.astimezone(UTC) if moment and moment.tzinfo else None

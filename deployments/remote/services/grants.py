@@ -14,12 +14,12 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Token
 from capabilities.selectors import get_site_identity
 from capabilities.services import grant_capabilities
-from deployments.rules.paths import ensemble_path
+from deployments.rules.paths import build_ensemble_path
 
 
-def ensemble_grant(did: str, ensemble_id: str) -> None:
+def grant_ensemble_access(did: str, ensemble_id: str) -> None:
     """Allow a site to call the behaviors of an ensemble; renew the right if less than half of its time is left."""
-    now, path = timezone.now(), ensemble_path(ensemble_id)
+    now, path = timezone.now(), build_ensemble_path(ensemble_id)
     half = now + timedelta(seconds=NUMBERS.ensemble_grant_s / 2)
     tokens = Token.objects.filter(subject=did, capabilities=[path], revoked_at=None)
     if tokens.filter(expires_at__gt=half).exists():
@@ -31,6 +31,6 @@ def ensemble_grant(did: str, ensemble_id: str) -> None:
     Token.objects.filter(subject=did, capabilities=[path], warned_at=None).update(warned_at=now)
 
 
-def ensemble_ungrant(did: str, ensemble_id: str) -> None:
+def revoke_ensemble_access(did: str, ensemble_id: str) -> None:
     """Delete a site's right to an ensemble."""
-    Token.objects.filter(subject=did, capabilities=[ensemble_path(ensemble_id)]).delete()
+    Token.objects.filter(subject=did, capabilities=[build_ensemble_path(ensemble_id)]).delete()

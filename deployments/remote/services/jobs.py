@@ -11,17 +11,17 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import get_site_context
 from deployments.models import Allocation, Deployment, Job
-from deployments.placement.bids.services.bid_terms import hosts_of
+from deployments.placement.bids.services.bid_terms import resolve_public_hosts
 from deployments.remote.messages import CommitResponse, GivenPort
 from deployments.rules import states
-from deployments.selectors import allocation_of
-from deployments.services.stop import stop_ask
+from deployments.selectors import get_allocation_by_name
+from deployments.services.stop import request_deployment_stop
 
 
-def committed(deployment: Deployment) -> CommitResponse:
+def build_commit_response(deployment: Deployment) -> CommitResponse:
     """Return the answer to a commit: the ports of each allocation, each with its host, and one `host` for all."""
     rows = list(deployment.instances.filter(round=deployment.attempt).select_related("node").defer("spec"))
-    hosts = hosts_of({row.node for row in rows})
+    hosts = resolve_public_hosts({row.node for row in rows})
     until = Job.objects.values_list("committed_until", flat=True).get(pk=deployment.pk)
     return CommitResponse(
         ports={row.name: [GivenPort(**port, host=hosts[row.node_id]) for port in row.ports] for row in rows},
@@ -30,36 +30,36 @@ def committed(deployment: Deployment) -> CommitResponse:
     )
 
 
-def reported(deployment: Deployment) -> QuerySet[Allocation]:
+def list_reportable_instances(deployment: Deployment) -> QuerySet[Allocation]:
     """Return the instances that the reports on a job list: all but those that were replaced and have ended."""
     return deployment.instances.exclude(
         current=False, desired=states.Desired.RETIRE, status__in=states.ALLOCATION_TERMINAL
     )
 
 
-def ending(epoch: int) -> Refusal:
+def build_job_ending_refusal(epoch: int) -> Refusal:
     """Return the refusal of more work for a job that has yet to end."""
     detail = f"the job of round {epoch} is being stopped"
     return Refusal("previous_epoch_ending", detail, status=409, hint="ask again in a moment")
 
 
-def stale(asked: int, epoch: int) -> Refusal:
+def build_stale_epoch_refusal(requested: int, epoch: int) -> Refusal:
     """Return the refusal of a message for a job that a later one has replaced."""
     return Refusal(
         "stale_epoch",
-        f"round {asked} is over: this site has round {epoch}",
+        f"round {requested} is over: this site has round {epoch}",
         status=409,
         hint="messages of an older round have no effect",
     )
 
 
-def not_found(ensemble_id: str) -> Refusal:
+def build_job_not_found_refusal(ensemble_id: str) -> Refusal:
     """Return the refusal of a message for a job that this site does not have."""
     detail = f"no job of ensemble {ensemble_id[:64]} here"
     return Refusal("not_found", detail, status=404, hint="commit it first: /dms/deployment/part")
 
 
-def job_of(invoker: Identity, ensemble_id: str, epoch: int, *, lock: bool = False) -> tuple[Deployment, Job]:
+def get_job(invoker: Identity, ensemble_id: str, epoch: int, *, lock: bool = False) -> tuple[Deployment, Job]:
     """Return an orchestrator's job of a bidding round.
 
     Raise Refusal `not_found` if the orchestrator has no job here, `stale_epoch` for an older round than the job's, and
@@ -69,20 +69,20 @@ def job_of(invoker: Identity, ensemble_id: str, epoch: int, *, lock: bool = Fals
     deployment = rows.filter(pk=ensemble_id).first()
     job = Job.objects.filter(pk=ensemble_id, site=invoker.did).first()
     if deployment is None or job is None:
-        raise not_found(ensemble_id)
+        raise build_job_not_found_refusal(ensemble_id)
     if epoch < job.epoch:
-        raise stale(epoch, job.epoch)
+        raise build_stale_epoch_refusal(epoch, job.epoch)
     if epoch > job.epoch:
         raise Refusal("not_committed", f"round {epoch} has not been committed here", status=409)
     return deployment, job
 
 
-def instance_of(invoker: Identity, ensemble_id: str, epoch: int, name: str) -> Allocation:
+def get_job_instance(invoker: Identity, ensemble_id: str, epoch: int, name: str) -> Allocation:
     """Return an instance of an orchestrator's job: the current one of an allocation, or that of `NAME~ROUND`."""
-    return allocation_of(job_of(invoker, ensemble_id, epoch)[0], name, replaced=True)
+    return get_allocation_by_name(get_job(invoker, ensemble_id, epoch)[0], name, replaced=True)
 
 
-def job_confirmed(
+def record_job_confirmation(
     job: Job, now: datetime, lease_s: float | None = None, budget_s: float | None = None
 ) -> None:
     """Note that the orchestrator still wants the job, and the lease that its request gives.
@@ -93,48 +93,50 @@ def job_confirmed(
     if budget_s != job.budget_s:
         Job.objects.filter(pk=job.pk).update(budget_s=budget_s)
     if lease_s is None:
-        Job.objects.filter(Q(lease_s=0) | ~Exists(leased_in(job.pk)), pk=job.pk).update(confirmed_at=now)
+        Job.objects.filter(Q(lease_s=0) | ~Exists(list_leased_instances(job.pk)), pk=job.pk).update(
+            confirmed_at=now
+        )
     else:
         Job.objects.filter(pk=job.pk).update(confirmed_at=now, lease_s=lease_s)
 
 
-def leased_in(job_id: str | OuterRef) -> QuerySet[Allocation]:
+def list_leased_instances(job_id: str | OuterRef) -> QuerySet[Allocation]:
     """Return the instances of a job that end with its lease."""
     rows = Allocation.objects.filter(deployment=job_id, leased=True).exclude(desired=states.Desired.HOLD)
     return rows.exclude(status__in=states.ALLOCATION_TERMINAL)
 
 
-def job_end(deployment: Deployment, text: str) -> None:
+def request_job_stop(deployment: Deployment, text: str) -> None:
     """Begin to end a job; do nothing if it is ending or has ended."""
     if deployment.status not in states.TERMINAL and not deployment.stopping:
-        stop_ask(deployment, text)
+        request_deployment_stop(deployment, text)
 
 
-def lease_end(job: Job) -> datetime:
+def compute_lease_end(job: Job) -> datetime:
     """Return when the lease of a job ends, unless it is renewed."""
     return job.confirmed_at + timedelta(seconds=job.lease_s)
 
 
-def must_end_at(job: Job) -> datetime:
+def compute_stop_deadline(job: Job) -> datetime:
     """Return by when no leased instance of a job may run any more, unless the lease is renewed."""
-    return lease_end(job) + timedelta(seconds=NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s)
+    return compute_lease_end(job) + timedelta(seconds=NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s)
 
 
-def stop_grace_s(allocation: Allocation, now: datetime, usual_s: float) -> float:
+def compute_stop_grace_s(allocation: Allocation, now: datetime, usual_s: float) -> float:
     """Return how many seconds an allocation gets to stop by itself: usually `usual_s`.
 
     After the end of its lease it gets less, because the orchestrator will soon start it on another node.
     """
     leases = Job.objects.filter(pk=allocation.deployment_id, lease_s__gt=0).only("confirmed_at", "lease_s")
     job = leases.first() if allocation.leased else None
-    if job is not None and lease_end(job) < now:
+    if job is not None and compute_lease_end(job) < now:
         # Allocations are stopped one after the other, and all must have ended by the same time.
-        left_s = max(0.0, (must_end_at(job) - now).total_seconds())
+        left_s = max(0.0, (compute_stop_deadline(job) - now).total_seconds())
         return min(left_s, NUMBERS.lapse_stop_grace_s, usual_s)
     return usual_s
 
 
-def jobs_due(now: datetime) -> list[str]:
+def list_jobs_due_to_report(now: datetime) -> list[str]:
     """Return the jobs whose reports are due."""
     due = Job.objects.filter(over=False, next_at__lte=now).order_by("next_at")
     jobs = due.values_list("pk", "site")[:1000]

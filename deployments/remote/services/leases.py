@@ -7,26 +7,28 @@ import time
 from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.version.selectors import wanted_in
+from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import Part
-from deployments.remote.rules.leases import Lease, Leased
-from deployments.remote.services.parts import instances_of
+from deployments.remote.rules.leases import LeasedInstance, PartLease
+from deployments.remote.services.parts import list_part_instances
 from deployments.rules import states
 from deployments.rules.states import Desired
 
 
-def lease_of(part: Part) -> Lease:
+def load_part_lease(part: Part) -> PartLease:
     """Read the lease of a part."""
-    live = instances_of(part).filter(leased=True).exclude(status__in=states.ALLOCATION_TERMINAL)
+    live = list_part_instances(part).filter(leased=True).exclude(status__in=states.ALLOCATION_TERMINAL)
     rows = live.values_list("name", "version_id", "desired")
     leased = [
-        Leased(wanted_in(version)[name].redeploy, desired in (Desired.STANDBY, Desired.RUN))
+        LeasedInstance(
+            load_version_allocations(version)[name].redeploy, desired in (Desired.STANDBY, Desired.RUN)
+        )
         for name, version, desired in rows
     ]
-    return Lease(leased, part.whole, part.heard_at, _seconds(), part.slack)
+    return PartLease(leased, part.whole, part.heard_at, _compute_lease_length_s(), part.slack)
 
 
-def _seconds() -> float:
+def _compute_lease_length_s() -> float:
     """Return the length of a lease: longer than usual before a planned absence of this site."""
     try:
         left = float(settings.DMS_HOME.absent_until.read_text()) - time.time()

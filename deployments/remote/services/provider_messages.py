@@ -9,19 +9,21 @@ from typing import Any
 from django.db import transaction
 
 from deployments.models import BidRequest, Deployment, Part
-from deployments.placement.bids.services.rounds import round_answered
-from deployments.placement.bids.services.sampling import unentitled
+from deployments.placement.bids.services.rounds import record_site_bids
+from deployments.placement.bids.services.sampling import explain_unsolicited_bid
 from deployments.remote.messages import JobState
-from deployments.remote.services.grants import ensemble_grant
-from deployments.remote.services.parts import part_wake
-from deployments.remote.services.received_reports import report_take
+from deployments.remote.services.grants import grant_ensemble_access
+from deployments.remote.services.parts import wake_part_sender
+from deployments.remote.services.received_reports import apply_job_report
 from deployments.rules import states
-from deployments.services.stop import ADVANCE
+from deployments.services.stop import ADVANCE_TASK
 from node.models import Peer
 from node.wake import enqueue_on_commit
 
 
-def bids_arrived(did: str, ensemble_id: str, nonce: int, document: Mapping[str, Any], now: datetime) -> str:
+def receive_site_bids(
+    did: str, ensemble_id: str, nonce: int, document: Mapping[str, Any], now: datetime
+) -> str:
     """Store the bids of a site for an open round; return why they do not count, empty if they do."""
     request = BidRequest.objects.filter(deployment_id=ensemble_id, round=nonce).first()
     if request is None:
@@ -31,15 +33,15 @@ def bids_arrived(did: str, ensemble_id: str, nonce: int, document: Mapping[str, 
     peer = Peer.objects.filter(did=did).first()
     if peer is None:
         return "this site was not asked"
-    if did not in request.asked and (why := unentitled(request, peer)):
-        return why
+    if did not in request.asked and (reason := explain_unsolicited_bid(request, peer)):
+        return reason
     if request.bids.filter(node__site=did).exists():
         return "it has bid in this round already"
-    round_answered(request, peer, document)
+    record_site_bids(request, peer, document)
     return ""
 
 
-def job_reported(did: str, report: JobState, now: datetime) -> str:
+def receive_job_report(did: str, report: JobState, now: datetime) -> str:
     """Store a report; return why its job is no longer wanted, empty if it still is."""
     ensemble = f"ensemble {report.ensemble_id[:8]}"
     with transaction.atomic():
@@ -55,15 +57,17 @@ def job_reported(did: str, report: JobState, now: datetime) -> str:
         if part.whole and part.state == Part.State.WANTED:
             return ""  # the answer to the commit is under way and says more
         unreached = bool(part.tries)  # taking the report forgets the tries
-        report_take(part, report, now)
+        apply_job_report(part, report, now)
         if deployment.unreconciled:
-            enqueue_on_commit(ADVANCE, deployment.pk, queue="orchestrator")
+            enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
         if part.state not in (Part.State.REVERTING, Part.State.ENDED, Part.State.REFUSED):
-            ensemble_grant(did, deployment.pk)
+            grant_ensemble_access(did, deployment.pk)
         elif report.status not in states.TERMINAL:
             # The part that is under way says which instances are retired, and only those finish their answers.
-            told_soon = part.state == Part.State.REVERTING and part.behind and not (part.whole or unreached)
-            return "" if told_soon else f"round {report.epoch} of {ensemble} is over"
+            update_pending = (
+                part.state == Part.State.REVERTING and part.behind and not (part.whole or unreached)
+            )
+            return "" if update_pending else f"round {report.epoch} of {ensemble} is over"
         elif part.state == Part.State.REVERTING:
-            part_wake(part)  # only the answer to this site's message ends the part
+            wake_part_sender(part)  # only the answer to this site's message ends the part
     return ""

@@ -13,14 +13,14 @@ from django.db.models.functions import Greatest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules import gojson
-from deployments.access.subnet.provider import reports_of
-from deployments.billing.cost.services.meter import spans_told
+from deployments.access.subnet.provider import collect_router_reports
+from deployments.billing.cost.services.meter import list_spans_to_report
 from deployments.lifecycle.nodes.selectors import find_offline_time
 from deployments.models import Allocation, Deployment, Job
-from deployments.placement.bids.services.bid_terms import hosts_of
+from deployments.placement.bids.services.bid_terms import resolve_public_hosts
 from deployments.remote.messages import JobState, Wanted
-from deployments.remote.rules.reports import COLUMNS, InstanceReport, Observed
-from deployments.remote.services.jobs import job_end, reported
+from deployments.remote.rules.reports import COLUMNS, ObservedState, RemoteInstanceReport
+from deployments.remote.services.jobs import list_reportable_instances, request_job_stop
 from deployments.rules import states
 from deployments.rules.states import Desired, Interruption
 
@@ -28,7 +28,7 @@ Status = Allocation.Status
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class OutgoingJobReport:
     """The state of a job, and the job as it was then."""
 
     job: Job
@@ -40,12 +40,14 @@ class Report:
         return hashlib.sha256(gojson.dumpb(self.state.wire() | {"Sequence": 0})).hexdigest()
 
 
-def _report_of(deployment: Deployment, job: Job) -> Report:
+def _build_report(deployment: Deployment, job: Job) -> OutgoingJobReport:
     """Return the report on a job. Call it with the deployment's row locked."""
-    listed = deployment.instances.filter(round=job.epoch) if job.whole else reported(deployment)
-    rows = list(listed.select_related("node").defer("spec").order_by("level", "pk"))
+    instances = (
+        deployment.instances.filter(round=job.epoch) if job.whole else list_reportable_instances(deployment)
+    )
+    rows = list(instances.select_related("node").defer("spec").order_by("level", "pk"))
     with_ports = {row.node for row in rows if row.ports and not job.whole}
-    hosts = hosts_of(with_ports) if with_ports else {}
+    hosts = resolve_public_hosts(with_ports) if with_ports else {}
     ending = deployment.stopping and deployment.status not in states.TERMINAL
     state = JobState(
         ensemble_id=deployment.pk,
@@ -57,18 +59,18 @@ def _report_of(deployment: Deployment, job: Job) -> Report:
         reason=deployment.reason,
         lease_over=job.lapsed,
         generation=None if job.whole else job.generation,
-        allocations=[_instance(row, job, hosts.get(row.node_id, "")).document() for row in rows],
-        network=reports_of(deployment, job),
-        metered=None if job.whole else spans_told(deployment.pk, job.site, len(rows)),
+        allocations=[_build_instance_report(row, job, hosts.get(row.node_id, "")).document() for row in rows],
+        network=collect_router_reports(deployment, job),
+        metered=None if job.whole else list_spans_to_report(deployment.pk, job.site, len(rows)),
     )
-    return Report(job, state)
+    return OutgoingJobReport(job, state)
 
 
-def _instance(row: Allocation, job: Job, host: str) -> InstanceReport:
-    observed = Observed(**{name: getattr(row, name) for name in COLUMNS})
+def _build_instance_report(row: Allocation, job: Job, host: str) -> RemoteInstanceReport:
+    observed = ObservedState(**{name: getattr(row, name) for name in COLUMNS})
     if row.restart_why and not row.progress:
         observed = replace(observed, progress=f"restarting: {row.restart_why}"[:120])
-    return InstanceReport(
+    return RemoteInstanceReport(
         name=row.name,
         node=row.ensemble_node,
         round=None if job.whole else row.round,
@@ -85,7 +87,7 @@ def _instance(row: Allocation, job: Job, host: str) -> InstanceReport:
     )
 
 
-def report_answered(deployment_id: str, now: datetime) -> JobState:
+def respond_with_job_report(deployment_id: str, now: datetime) -> JobState:
     """Return the report on a job as the answer to its orchestrator's request, and note that the orchestrator has it.
 
     If the answer is lost, the orchestrator asks again.
@@ -93,7 +95,7 @@ def report_answered(deployment_id: str, now: datetime) -> JobState:
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=deployment_id)
         job = Job.objects.get(pk=deployment_id)
-        report = _report_of(deployment, job)
+        report = _build_report(deployment, job)
         Job.objects.filter(pk=deployment_id).update(
             digest=report.digest,
             sequence=report.state.sequence,
@@ -104,20 +106,24 @@ def report_answered(deployment_id: str, now: datetime) -> JobState:
     return report.state
 
 
-def report_due(deployment_id: str, now: datetime) -> Report | None:
+def find_due_job_report(deployment_id: str, now: datetime) -> OutgoingJobReport | None:
     """Return a job's report that is due; None if the orchestrator already knows its content."""
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).filter(pk=deployment_id).first()
         job = Job.objects.filter(pk=deployment_id, over=False).first()
         if deployment is None or job is None:
             return None
-        report = _report_of(deployment, job)
-    if job.next_at > now and job.digest and (report.digest == job.digest or _being_made(report.state)):
+        report = _build_report(deployment, job)
+    if (
+        job.next_at > now
+        and job.digest
+        and (report.digest == job.digest or _is_only_provisioning(report.state))
+    ):
         return None
     return report
 
 
-def _being_made(state: JobState) -> bool:
+def _is_only_provisioning(state: JobState) -> bool:
     """Return whether the only news is that the allocations are about to start.
 
     That needs no report of its own: nodes are busy at that moment, and the next report includes it.
@@ -126,13 +132,16 @@ def _being_made(state: JobState) -> bool:
         state.status == states.PROVISIONING
         and not state.network
         and all(
-            one.observed.status == Status.PENDING and not (one.observed.progress or one.observed.prepared_at)
-            for one in state.instances()
+            instance.observed.status == Status.PENDING
+            and not (instance.observed.progress or instance.observed.prepared_at)
+            for instance in state.parse_instance_reports()
         )
     )
 
 
-def report_heard(report: Report, answer: Wanted, sent: datetime, now: datetime) -> None:
+def record_report_acknowledged(
+    report: OutgoingJobReport, response: Wanted, sent: datetime, now: datetime
+) -> None:
     """Note the orchestrator's answer to a report: it renews the lease, or ends the job.
 
     The job is confirmed from the time at which the report was sent, to be safe.
@@ -142,8 +151,8 @@ def report_heard(report: Report, answer: Wanted, sent: datetime, now: datetime) 
         deployment = Deployment.objects.select_for_update(no_key=True).filter(pk=job.pk).first()
         # A later message of the orchestrator may have overtaken this answer.
         current = Job.objects.filter(pk=job.pk, epoch=job.epoch, generation=job.generation).update(
-            lease_s=F("lease_s") if answer.lease_s is None else answer.lease_s,
-            budget_s=answer.budget_s,
+            lease_s=F("lease_s") if response.lease_s is None else response.lease_s,
+            budget_s=response.budget_s,
             digest=report.digest,
             sequence=Greatest("sequence", report.state.sequence),
             confirmed_at=sent,
@@ -152,16 +161,16 @@ def report_heard(report: Report, answer: Wanted, sent: datetime, now: datetime) 
             next_at=now + timedelta(seconds=NUMBERS.job_report_s),
             over=report.state.status in states.TERMINAL,
         )
-        if deployment is not None and current and not answer.wanted:
-            job_end(deployment, f"no longer wanted: {answer.why}".replace("\x00", "")[:1000])
+        if deployment is not None and current and not response.wanted:
+            request_job_stop(deployment, f"no longer wanted: {response.why}".replace("\x00", "")[:1000])
 
 
-def report_lost(job: Job, why: str, now: datetime) -> None:
+def record_report_undelivered(job: Job, reason: str, now: datetime) -> None:
     """Note that the orchestrator has not answered, and send the report again after a growing pause."""
     pause_s = min(NUMBERS.job_report_s * 2 ** min(job.tries, 20), NUMBERS.job_backoff_max_s)
     if job.lease_s and now <= job.confirmed_at + timedelta(seconds=job.lease_s):
         # Retry quickly: an orchestrator that restarts must be reached again before the lease ends.
         pause_s = min(NUMBERS.job_lease_retry_s, job.lease_s / 4)
     Job.objects.filter(pk=job.pk).update(
-        tries=job.tries + 1, trouble=why[:500], next_at=now + timedelta(seconds=pause_s)
+        tries=job.tries + 1, trouble=reason[:500], next_at=now + timedelta(seconds=pause_s)
     )

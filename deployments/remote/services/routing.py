@@ -15,9 +15,9 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Deployment, Job, Part
 from deployments.remote.allocation_messages import OfAllocation
-from deployments.remote.rules.parts import name_between_sites
-from deployments.rules.paths import ensemble_path, path_at
-from deployments.selectors import with_id
+from deployments.remote.rules.parts import format_wire_instance_name
+from deployments.rules.paths import build_allocation_path, build_ensemble_path
+from deployments.selectors import build_instance_id_filter
 from node.actors.rules.envelope import Payload
 from node.models import Node, Peer
 from node.peers.rules.addresses import append_certificate_pin
@@ -28,7 +28,7 @@ from node.peers.services.sending import build_peer_destination, invoke_peer
 
 
 @dataclass(frozen=True, slots=True)
-class Routed:
+class RoutedResponse:
     """The answer of a site, and its addresses for a stream, in the form for transports.
 
     Those of HTTPS come first, because they are faster. One of libp2p is enough: the host knows the others.
@@ -38,53 +38,55 @@ class Routed:
     places: tuple[str, ...]
 
 
-def site_of(allocation: Allocation) -> str:
+def load_allocation_site(allocation: Allocation) -> str:
     """Return the DID of the site that runs an allocation; empty for this site."""
     site = Node.known.filter(pk=allocation.node_id).values_list("site", flat=True).first()
     return site or ""
 
 
-def naming(allocation: Allocation, agreement: Part | Job) -> OfAllocation:
+def build_instance_reference(allocation: Allocation, agreement: Part | Job) -> OfAllocation:
     """Return the members with which a message names an instance of a part or job."""
-    name = name_between_sites(str(allocation), allocation.round, whole=agreement.whole)
+    name = format_wire_instance_name(str(allocation), allocation.round, whole=agreement.whole)
     return OfAllocation(epoch=agreement.epoch, alloc_name=name)
 
 
 def route_to_allocation(
     allocation: Allocation,
-    what: str,
+    action: str,
     payload: Mapping[str, object],
     *,
     timeout_s: float = NUMBERS.stream_open_timeout_s,
-) -> Routed:
+) -> RoutedResponse:
     """Send a request to the site that runs the allocation; try each of its addresses twice.
 
     Raise Refusal if the site never had a part of the deployment, RefusedThere if it refuses, and Unreachable if it
     does not answer within `timeout_s` seconds.
     """
-    site = site_of(allocation)
+    site = load_allocation_site(allocation)
     part = Part.objects.filter(deployment=allocation.deployment_id, site=site).first()
     if part is None:
         raise Refusal("not_found", f"{get_site_name(site)} never had {allocation}", status=404)
-    asked = naming(allocation, part).wire() | dict(payload)
-    return route_to_site(site, path_at(allocation.deployment_id, what), asked, timeout_s=timeout_s)
+    request = build_instance_reference(allocation, part).wire() | dict(payload)
+    return route_to_site(
+        site, build_allocation_path(allocation.deployment_id, action), request, timeout_s=timeout_s
+    )
 
 
 def route_to_site(
-    site: str, behavior: str, asked: Payload, *, timeout_s: float = NUMBERS.stream_open_timeout_s
-) -> Routed:
+    site: str, behavior: str, request: Payload, *, timeout_s: float = NUMBERS.stream_open_timeout_s
+) -> RoutedResponse:
     """Send a request to a site; see `route_to_allocation`."""
     peer = Peer.objects.filter(did=site).first()
     if peer is None:
         raise Unreachable("address", f"{site} is no longer a known site")
     to = build_peer_destination(peer)
-    answer = invoke_peer(to, behavior, asked, timeout_s=timeout_s, rounds=2)
-    addresses = dict.fromkeys((answer.address, *to.addresses))
+    response = invoke_peer(to, behavior, request, timeout_s=timeout_s, rounds=2)
+    addresses = dict.fromkeys((response.address, *to.addresses))
     https = (
         append_certificate_pin(address, to.certificate) for address in addresses if not is_multiaddr(address)
     )
     places = (*https, *itertools.islice(filter(is_multiaddr, addresses), 1))
-    return Routed(answer.payload if isinstance(answer.payload, dict) else {}, places)
+    return RoutedResponse(response.payload if isinstance(response.payload, dict) else {}, places)
 
 
 # Behaviors of allocations in jobs, as actors and below `/dms/ensemble/<id>/allocation/`.
@@ -99,7 +101,7 @@ JOB_BEHAVIORS: Final = {
 }
 # The behaviors of allocations that this site orchestrates, on any node.
 OWN_INBOX: Final = "/dms/node/allocation/inbox/"
-OWN_BEHAVIORS: Final = {name: f"{OWN_INBOX}{what}" for name, what in JOB_BEHAVIORS.items()} | {
+OWN_BEHAVIORS: Final = {name: f"{OWN_INBOX}{action}" for name, action in JOB_BEHAVIORS.items()} | {
     "/dms/allocation/restart": "/dms/node/allocation/restart",
     "/dms/allocation/shutdown": "/dms/node/allocation/stop",
 }
@@ -114,50 +116,54 @@ ENSEMBLE_BEHAVIORS: Final = {
 }
 
 
-def to_ensemble(inbox: str, behavior: str, payload: Payload) -> tuple[str, Payload] | None:
+def resolve_ensemble_inbox(inbox: str, behavior: str, payload: Payload) -> tuple[str, Payload] | None:
     """Return the path and request for a message to an ensemble that this site orchestrates, None if it has none.
 
     The messages of its providers, below the ensemble's own path, stay as they are.
     """
     if not Deployment.objects.filter(pk=inbox, site="").exists():
         return None
-    given = dict(payload) if isinstance(payload, Mapping) else {}
-    if behavior.startswith(f"{ensemble_path(inbox)}/"):
-        return behavior, given
-    member = ENSEMBLE_BEHAVIORS.get(behavior)
-    if member is None:
-        raise _unknown("ensemble", behavior, ENSEMBLE_BEHAVIORS)
-    return behavior, given | {member: inbox}
+    request = dict(payload) if isinstance(payload, Mapping) else {}
+    if behavior.startswith(f"{build_ensemble_path(inbox)}/"):
+        return behavior, request
+    field = ENSEMBLE_BEHAVIORS.get(behavior)
+    if field is None:
+        raise _build_unknown_behavior_refusal("ensemble", behavior, ENSEMBLE_BEHAVIORS)
+    return behavior, request | {field: inbox}
 
 
-def to_allocation(inbox: str, behavior: str, payload: Payload) -> tuple[str, Payload] | None:
+def resolve_allocation_inbox(inbox: str, behavior: str, payload: Payload) -> tuple[str, Payload] | None:
     """Return the path and request for a message to an allocation, None if there is no such allocation.
 
     A message without an `Epoch` gets the one of the job.
     """
     row = (
-        Allocation.objects.filter(with_id(inbox)).only("deployment", "ensemble_node", "name", "round").first()
+        Allocation.objects.filter(build_instance_id_filter(inbox))
+        .only("deployment", "ensemble_node", "name", "round")
+        .first()
     )
     if row is None:
         return None
-    given = dict(payload) if isinstance(payload, Mapping) else {}
+    request = dict(payload) if isinstance(payload, Mapping) else {}
     job = Job.objects.filter(pk=row.deployment_id).first()
     behaviors = OWN_BEHAVIORS if job is None else JOB_BEHAVIORS
     target = behaviors.get(behavior)
     if target is None:
-        raise _unknown("allocation", behavior, behaviors)
+        raise _build_unknown_behavior_refusal("allocation", behavior, behaviors)
     if job is not None:
-        name = naming(row, job).alloc_name
-        return path_at(row.deployment_id, target), {"Epoch": job.epoch} | given | {"AllocName": name}
+        name = build_instance_reference(row, job).alloc_name
+        return build_allocation_path(row.deployment_id, target), {"Epoch": job.epoch} | request | {
+            "AllocName": name
+        }
     if target.startswith(OWN_INBOX):
-        return target, given | {"Epoch": 0, "AllocName": inbox}
+        return target, request | {"Epoch": 0, "AllocName": inbox}
     return target, {"ID": row.deployment_id, "AllocationName": str(row)}
 
 
-def _unknown(what: str, behavior: str, known: Iterable[str]) -> Refusal:
+def _build_unknown_behavior_refusal(kind: str, behavior: str, behaviors: Iterable[str]) -> Refusal:
     return Refusal(
         "unknown_behavior",
-        f"this {what} has no behavior {behavior[:255]}",
+        f"this {kind} has no behavior {behavior[:255]}",
         status=404,
-        hint=f"it has {', '.join(known)}",
+        hint=f"it has {', '.join(behaviors)}",
     )

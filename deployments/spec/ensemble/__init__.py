@@ -2,11 +2,11 @@
 
 parsed = parse(text)            # never raises; every error with path, line, column and hint
 ensemble = parsed.required()    # or the Refusal `invalid_ensemble`
-ensemble_document(ensemble)     # the V1 JSON; ensemble_of reads it back
+serialize_ensemble(ensemble)     # the V1 JSON; ensemble_of reads it back
 levels(ensemble)                # {allocation: level} by depends_on
 """
 
-from deployments.spec.ensemble.graph import Cycle, levels
+from deployments.spec.ensemble.graph import DependencyCycleError, compute_start_levels
 from deployments.spec.ensemble.model import (
     AllocationSpec,
     EdgeSpec,
@@ -16,21 +16,21 @@ from deployments.spec.ensemble.model import (
     ResourceSpec,
     VolumeSpec,
 )
-from deployments.spec.ensemble.parse import Parsed, parse, parse_document
+from deployments.spec.ensemble.parse import EnsembleParseResult, parse_ensemble, parse_ensemble_document
 from deployments.spec.ensemble.problems import Problem
 
 __all__ = [
     "AllocationSpec",
-    "Cycle",
+    "DependencyCycleError",
     "EdgeSpec",
     "Ensemble",
     "NodeSpec",
-    "Parsed",
+    "EnsembleParseResult",
     "PortSpec",
     "Problem",
     "ResourceSpec",
     "VolumeSpec",
-    "levels",
-    "parse",
-    "parse_document",
+    "compute_start_levels",
+    "parse_ensemble",
+    "parse_ensemble_document",
 ]

@@ -8,20 +8,20 @@ from typing import Any
 from deployments.spec.ensemble.model import Ensemble, Timing, VolumeSpec
 
 
-def ensemble_document(ensemble: Ensemble) -> dict[str, Any]:
+def serialize_ensemble(ensemble: Ensemble) -> dict[str, Any]:
     """Return `{"V1": {...}}` with those optional members that are set."""
     return {"V1": ensemble.document() | ensemble.timing.document()}
 
 
-def ensemble_of(document: Mapping[str, object]) -> Ensemble:
+def deserialize_ensemble(document: Mapping[str, object]) -> Ensemble:
     """Return the ensemble of a V1 document (with or without the `V1` around it). Raise ValueError for another one."""
     body = document.get("V1", document)
     try:
         return Ensemble.load(body, timing=Timing.load(body))
-    except (KeyError, TypeError, AttributeError, ArithmeticError, ValueError) as fault:
-        raise ValueError(f"not a V1 ensemble document: {type(fault).__name__}: {fault}") from None
+    except (KeyError, TypeError, AttributeError, ArithmeticError, ValueError) as error:
+        raise ValueError(f"not a V1 ensemble document: {type(error).__name__}: {error}") from None
 
 
-def volumes_of(items: Iterable[object] | None) -> tuple[VolumeSpec, ...]:
+def deserialize_volumes(items: Iterable[object] | None) -> tuple[VolumeSpec, ...]:
     """Return the volumes of an allocation's member `volume`, for a query that reads only that."""
     return tuple(map(VolumeSpec.load, items or ()))

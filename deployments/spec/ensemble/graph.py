@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping
 from deployments.spec.ensemble.model import COMPLETED, NONE, STARTED, AllocationSpec, Ensemble
 
 
-class Cycle(ValueError):
+class DependencyCycleError(ValueError):
     """Allocations depend on each other in a cycle. `names` lists one cycle and ends with its first name again."""
 
     def __init__(self, names: list[str]) -> None:
@@ -15,79 +15,90 @@ class Cycle(ValueError):
         self.names = names
 
 
-def levels(ensemble: Ensemble) -> dict[str, int]:
-    """Return the level of each allocation: 0 waits for nothing, n only for lower levels. Raise Cycle."""
-    return levels_of({name: spec.depends_on for name, spec in ensemble.allocations.items()})
+def compute_start_levels(ensemble: Ensemble) -> dict[str, int]:
+    """Return the level of each allocation: 0 waits for nothing, n only for lower levels. Raise DependencyCycleError."""
+    return compute_graph_levels({name: spec.depends_on for name, spec in ensemble.allocations.items()})
 
 
-def far_dependencies(ensemble: Ensemble) -> dict[str, tuple[str, ...]]:
+def map_cross_node_dependencies(ensemble: Ensemble) -> dict[str, tuple[str, ...]]:
     """Return the dependencies on other ensemble nodes, for each allocation that has any."""
     homes = {name: node.name for node in ensemble.nodes.values() for name in node.allocations}
-    found = {
+    dependencies = {
         name: tuple(
             other for other in ensemble.allocations[name].depends_on if homes.get(other, home) != home
         )
         for name, home in homes.items()
     }
-    return {name: others for name, others in found.items() if others}
+    return {name: others for name, others in dependencies.items() if others}
 
 
-def tasks_between(ensemble: Ensemble, starting: Collection[str]) -> set[str]:
+def list_intermediate_tasks(ensemble: Ensemble, starting: Collection[str]) -> set[str]:
     """Return the tasks through which one of the starting allocations waits for another, such as a migration.
 
     They run again, as with Compose. A task that stayed completed would let its dependents start at once.
     """
-    specs, depth = ensemble.allocations, levels(ensemble)
+    specs, depth = ensemble.allocations, compute_start_levels(ensemble)
     tasks = sorted(
         (name for name, spec in specs.items() if spec.ready_when == COMPLETED), key=depth.__getitem__
     )
-    behind = set(starting)
+    downstream = set(starting)
     for name in tasks:
-        if not behind.isdisjoint(specs[name].depends_on):
-            behind.add(name)
-    found = {name for name in starting if name in specs}
+        if not downstream.isdisjoint(specs[name].depends_on):
+            downstream.add(name)
+    on_path = {name for name in starting if name in specs}
     for name in reversed(tasks):
-        if name in behind and any(name in specs[other].depends_on for other in found):
-            found.add(name)
-    return found.difference(starting)
+        if name in downstream and any(name in specs[other].depends_on for other in on_path):
+            on_path.add(name)
+    return on_path.difference(starting)
 
 
-def starts_sooner(spec: AllocationSpec, specs: Mapping[str, AllocationSpec]) -> bool:
+def has_early_start_condition(spec: AllocationSpec, specs: Mapping[str, AllocationSpec]) -> bool:
     """Say whether one of an allocation's conditions is known to hold before a plain `depends_on` would."""
 
-    def sooner(other: AllocationSpec, condition: str) -> bool:
+    def is_earlier(other: AllocationSpec, condition: str) -> bool:
         checked = other.healthcheck is not None and other.healthcheck.type != NONE
         return (condition == STARTED and checked) or (
             condition != COMPLETED and other.ready_when == COMPLETED
         )
 
-    return any(sooner(specs[name], condition) for name, condition in spec.wait_for.items() if name in specs)
+    return any(
+        is_earlier(specs[name], condition) for name, condition in spec.wait_for.items() if name in specs
+    )
 
 
-def levels_of(depends_on: Mapping[str, Iterable[str]]) -> dict[str, int]:
-    """Return the levels of a graph by Kahn's algorithm. Unknown names count as started. Raise Cycle."""
-    waits = {name: {other for other in wanted if other in depends_on} for name, wanted in depends_on.items()}
+def compute_graph_levels(depends_on: Mapping[str, Iterable[str]]) -> dict[str, int]:
+    """Return the levels of a graph by Kahn's algorithm. Unknown names count as started. Raise DependencyCycleError."""
+    waits = {
+        name: {other for other in dependencies if other in depends_on}
+        for name, dependencies in depends_on.items()
+    }
     followers: dict[str, list[str]] = {name: [] for name in waits}
-    for name, wanted in waits.items():
-        for other in wanted:
+    for name, dependencies in waits.items():
+        for other in dependencies:
             followers[other].append(name)
-    missing = {name: len(wanted) for name, wanted in waits.items()}
-    found = {name: 0 for name, count in missing.items() if not count}
-    ready = list(found)
+    missing = {name: len(dependencies) for name, dependencies in waits.items()}
+    level_by_name = {name: 0 for name, count in missing.items() if not count}
+    ready = list(level_by_name)
     for name in ready:
         for follower in followers[name]:
             missing[follower] -= 1
             if not missing[follower]:
-                found[follower] = found[name] + 1
+                level_by_name[follower] = level_by_name[name] + 1
                 ready.append(follower)
-    if len(found) < len(waits):
-        raise Cycle(
-            _cycle({name: wanted - found.keys() for name, wanted in waits.items() if name not in found})
+    if len(level_by_name) < len(waits):
+        raise DependencyCycleError(
+            _extract_cycle(
+                {
+                    name: dependencies - level_by_name.keys()
+                    for name, dependencies in waits.items()
+                    if name not in level_by_name
+                }
+            )
         )
-    return {name: found[name] for name in waits}
+    return {name: level_by_name[name] for name in waits}
 
 
-def _cycle(waits: Mapping[str, set[str]]) -> list[str]:
+def _extract_cycle(waits: Mapping[str, set[str]]) -> list[str]:
     """Return one cycle of a graph in which every name waits for another."""
     name = min(waits)
     trail: dict[str, int] = {}

@@ -25,7 +25,7 @@ SNIPPETS: Mapping[str, str] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Key:
+class KeywordHelp:
     """A key with its description, its possible values, its default and the text that the editor inserts."""
 
     name: str
@@ -36,15 +36,15 @@ class Key:
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class KeywordGroup:
     """The keys that may stand at one place in an ensemble."""
 
     name: str
-    keys: tuple[Key, ...]
+    keys: tuple[KeywordHelp, ...]
 
 
 @cache
-def keywords() -> tuple[Group, ...]:
+def list_keyword_groups() -> tuple[KeywordGroup, ...]:
     """Return the keys, grouped by the places where they may stand."""
     root = ensemble_schema()["properties"]
     places = (
@@ -55,12 +55,18 @@ def keywords() -> tuple[Group, ...]:
         ("In an edge", root["edges"]["items"]["properties"]),
     )
     return tuple(
-        Group(title, tuple(_key(name, spec, SNIPPETS if of is root else {}) for name, spec in of.items()))
-        for title, of in places
+        KeywordGroup(
+            title,
+            tuple(
+                _build_keyword_help(name, spec, SNIPPETS if properties is root else {})
+                for name, spec in properties.items()
+            ),
+        )
+        for title, properties in places
     )
 
 
-def _key(name: str, spec: Mapping[str, Any], snippets: Mapping[str, str]) -> Key:
+def _build_keyword_help(name: str, spec: Mapping[str, Any], snippets: Mapping[str, str]) -> KeywordHelp:
     low, high = spec.get("minimum"), spec.get("maximum")
     values = ", ".join(map(str, spec.get("enum", ())))
     if not values and high is not None:
@@ -68,7 +74,7 @@ def _key(name: str, spec: Mapping[str, Any], snippets: Mapping[str, str]) -> Key
     default = spec.get("default")
     if isinstance(default, bool | float):
         default = str(default).lower() if isinstance(default, bool) else f"{default:g}"
-    return Key(
+    return KeywordHelp(
         name,
         str(spec.get("description", "")),
         values,

@@ -20,22 +20,22 @@ DNS_SUFFIX = ".internal"
 Json = Mapping[str, Any]
 
 
-def manifest_key(node: str, allocation: str) -> str:
+def format_manifest_key(node: str, allocation: str) -> str:
     """Return the key of an allocation in its manifest."""
     return f"{node}.{allocation}"
 
 
-def allocation_id(ensemble: str, node: str, allocation: str) -> str:
+def format_allocation_id(ensemble: str, node: str, allocation: str) -> str:
     """Return the id of an allocation, which is the same on every site: `<deployment>_<node>.<allocation>`."""
-    return f"{ensemble}_{manifest_key(node, allocation)}"
+    return f"{ensemble}_{format_manifest_key(node, allocation)}"
 
 
-def dns_record(dns_name: str) -> str:
+def format_internal_dns_name(dns_name: str) -> str:
     """Return the name under which an allocation is resolved."""
     return f"{dns_name}{DNS_SUFFIX}"
 
 
-def allocation_manifest(
+def build_allocation_manifest(
     *,
     id: str,
     type: str,
@@ -54,13 +54,13 @@ def allocation_manifest(
     A public port may serve TCP and UDP at once, so the key of a UDP port is `<public>/udp`. The key of a port on a
     single address begins with the address: `127.0.0.1:20432`.
     """
-    mapped = {_public(port): port["private"] for port in ports}
+    mapped = {_format_port_key(port): port["private"] for port in ports}
     return {
         "id": id,
         "type": type,
         "node_id": node_id,
         "handle": handle.copy(),
-        "dns_name": dns_record(dns_name),
+        "dns_name": format_internal_dns_name(dns_name),
         "priv_addr": priv_addr,
         "ports": mapped,
         "healthcheck": dict(healthcheck or {}),
@@ -70,12 +70,12 @@ def allocation_manifest(
     }
 
 
-def _public(port: Json) -> str:
+def _format_port_key(port: Json) -> str:
     text = str(format_port_binding(str(port.get("address") or ""), port["public"]))
     return text if port.get("protocol", "tcp") == "tcp" else f"{text}/udp"
 
 
-def node_manifest(
+def build_node_manifest(
     *,
     id: str,
     peer: str,
@@ -99,7 +99,7 @@ def node_manifest(
     }
 
 
-def subnet_manifest(
+def build_subnet_manifest(
     *,
     subnet: IPv4Network | None,
     gateway: str,
@@ -119,7 +119,7 @@ def subnet_manifest(
     }
 
 
-def ensemble_manifest(
+def build_ensemble_manifest(
     *,
     id: str,
     orchestrator: HandleDocument,

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Self, TypeVar
 
-from deployments.spec.ensemble import fragments
-from deployments.spec.ensemble.members import forms, resources, root_members
-from deployments.spec.ensemble.members.allocations import (
+from deployments.spec.ensemble import schema_fragments
+from deployments.spec.ensemble.fields import field_types, resources, root_fields
+from deployments.spec.ensemble.fields.allocations import (
     COMPLETED,
     HEALTHY,
     MAY_COMPLETE,
@@ -22,19 +22,18 @@ from deployments.spec.ensemble.members.allocations import (
     AllocationType,
     KeySpec,
 )
-from deployments.spec.ensemble.members.autoscale import AutoscaleSpec
-from deployments.spec.ensemble.members.backup import BackupSpec
-from deployments.spec.ensemble.members.fields import Fields
-from deployments.spec.ensemble.members.healthcheck import (
+from deployments.spec.ensemble.fields.autoscale import AutoscaleSpec
+from deployments.spec.ensemble.fields.backup import BackupSpec
+from deployments.spec.ensemble.fields.healthcheck import (
     END,
     IMAGE,
     KEEP,
     NONE,
     RETRIES_MAX,
+    ExpectedResponse,
     HealthcheckSpec,
-    Response,
 )
-from deployments.spec.ensemble.members.lifetime import (
+from deployments.spec.ensemble.fields.lifetime import (
     IDLE_TIME,
     SLEEP_AFTER,
     IfMissed,
@@ -42,12 +41,13 @@ from deployments.spec.ensemble.members.lifetime import (
     RestartSpec,
     Timing,
 )
-from deployments.spec.ensemble.members.nodes import REDEPLOY, LocationSpec, NodeSpec, PortSpec
-from deployments.spec.ensemble.members.records import Form, Spec, member
-from deployments.spec.ensemble.members.resources import LIMIT, OFFER, ResourceSpec
-from deployments.spec.ensemble.members.root_members import ContractSpec, EdgeSpec, SupervisorSpec
-from deployments.spec.ensemble.members.updates import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
-from deployments.spec.ensemble.members.volumes import VolumeSpec
+from deployments.spec.ensemble.fields.nodes import REDEPLOY, LocationSpec, NodeSpec, PortSpec
+from deployments.spec.ensemble.fields.reader import FieldReader
+from deployments.spec.ensemble.fields.records import FieldType, Spec, declare_field
+from deployments.spec.ensemble.fields.resources import LIMIT, OFFER, ResourceSpec
+from deployments.spec.ensemble.fields.root_fields import ContractSpec, EdgeSpec, SupervisorSpec
+from deployments.spec.ensemble.fields.updates import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
+from deployments.spec.ensemble.fields.volumes import VolumeSpec
 from deployments.spec.ensemble.names import LABEL, NODE_NAME
 from deployments.spec.ensemble.workload.model import EXECUTORS
 
@@ -87,7 +87,7 @@ __all__ = [
     "REDEPLOY",
     "RETRIES_MAX",
     "ResourceSpec",
-    "Response",
+    "ExpectedResponse",
     "RestartSpec",
     "SLEEP_AFTER",
     "STARTED",
@@ -106,11 +106,16 @@ EXTERNAL_VOLUMES = "external_volumes"
 NETWORK_VOLUMES = "network_volumes"
 
 
-def _named(kind: type[Named], about: str, pattern: str) -> Form[Mapping[str, Named]]:
+def _make_named_records_type(kind: type[Named], about: str, pattern: str) -> FieldType[Mapping[str, Named]]:
     def load(value: object) -> Mapping[str, Named]:
-        return {name: kind.load(body, name=name) for name, body in forms.stored_as(dict)(value).items()}
+        return {
+            name: kind.load(body, name=name)
+            for name, body in field_types.make_type_loader(dict)(value).items()
+        }
 
-    return forms.apart(fragments.named(kind.schema(about), "", pattern), {}, load)
+    return field_types.externally_read(
+        schema_fragments.build_map_schema(kind.build_schema(about), "", pattern), {}, load
+    )
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -119,75 +124,84 @@ class Ensemble(Spec):
 
     WHAT, REQUIRED = "an ensemble", ("allocations", "nodes")
 
-    allocations: Mapping[str, AllocationSpec] = member(
-        _named(AllocationSpec, "one workload", LABEL.pattern), "the workloads by name", always=True
+    allocations: Mapping[str, AllocationSpec] = declare_field(
+        _make_named_records_type(AllocationSpec, "one workload", LABEL.pattern),
+        "the workloads by name",
+        always=True,
     )
-    nodes: Mapping[str, NodeSpec] = member(
-        _named(NodeSpec, "what sits together on one machine", NODE_NAME.pattern),
+    nodes: Mapping[str, NodeSpec] = declare_field(
+        _make_named_records_type(NodeSpec, "what sits together on one machine", NODE_NAME.pattern),
         "the nodes by name",
         always=True,
     )
-    edges: tuple[EdgeSpec, ...] = member(forms.records(EdgeSpec), "constraints between nodes")
-    supervisor: SupervisorSpec | None = member(
-        replace(forms.record(SupervisorSpec), schema=root_members.SUPERVISOR_REF),
+    edges: tuple[EdgeSpec, ...] = declare_field(
+        field_types.record_list(EdgeSpec), "constraints between nodes"
+    )
+    supervisor: SupervisorSpec | None = declare_field(
+        replace(field_types.nested_record(SupervisorSpec), schema=root_fields.SUPERVISOR_REF),
         "what is restarted together",
     )
-    keys: Mapping[str, str] = member(root_members.TEXTS, "named keys")
-    scripts: Mapping[str, bytes] = member(root_members.SCRIPTS, "provisioning scripts by name")
-    subnet_join: bool | None = member(root_members.SUBNET, "the ensemble's private network", key="subnet")
-    exclude_peers: tuple[str, ...] = member(forms.names(), "peer ids that are not asked")
-    metadata: Mapping[str, str] = member(root_members.TEXTS, "free texts; name is what people see")
-    contracts: Mapping[str, ContractSpec] = member(
-        root_members.CONTRACTS, "the contracts under which it runs, by name"
+    keys: Mapping[str, str] = declare_field(root_fields.TEXTS, "named keys")
+    scripts: Mapping[str, bytes] = declare_field(root_fields.SCRIPTS, "provisioning scripts by name")
+    subnet_join: bool | None = declare_field(
+        root_fields.SUBNET, "the ensemble's private network", key="subnet"
     )
-    escalation_strategy: str = member(forms.word((REDEPLOY, "teardown")), "when recovery fails")
-    max_runtime_ns: int = member(
-        forms.period("the longest time from Running to its end", example="2h or 7d"), key="max_runtime"
+    exclude_peers: tuple[str, ...] = declare_field(field_types.text_list(), "peer ids that are not asked")
+    metadata: Mapping[str, str] = declare_field(root_fields.TEXTS, "free texts; name is what people see")
+    contracts: Mapping[str, ContractSpec] = declare_field(
+        root_fields.CONTRACTS, "the contracts under which it runs, by name"
     )
-    sleep_after_ns: int | None = member(
+    escalation_strategy: str = declare_field(
+        field_types.choice_with_default((REDEPLOY, "teardown")), "when recovery fails"
+    )
+    max_runtime_ns: int = declare_field(
+        field_types.duration_with_default("the longest time from Running to its end", example="2h or 7d"),
+        key="max_runtime",
+    )
+    sleep_after_ns: int | None = declare_field(
         IDLE_TIME, "it frees its room after so long without use, and the next use wakes it", key=SLEEP_AFTER
     )
-    spread: bool = member(forms.flag(), "no two nodes on the same machine")
-    spread_evenly: bool = member(
-        forms.flag(),
+    spread: bool = declare_field(field_types.flag(), "no two nodes on the same machine")
+    spread_evenly: bool = declare_field(
+        field_types.flag(),
         "the nodes go to different machines as far as those bid, and share them evenly otherwise",
     )
-    weights: Mapping[str, float] = member(
-        root_members.BID_WEIGHTS, "how much each part of a bid's cost counts"
+    weights: Mapping[str, float] = declare_field(
+        root_fields.BID_WEIGHTS, "how much each part of a bid's cost counts"
     )
-    egress: str = member(
-        forms.word((NO_EGRESS, PUBLIC_EGRESS)),
+    egress: str = declare_field(
+        field_types.choice_with_default((NO_EGRESS, PUBLIC_EGRESS)),
         "none: the workloads reach nothing outside their deployment; internet: at most what guests reach",
     )
     timing: Timing = Timing()
 
     @classmethod
-    def properties(cls) -> fragments.Schema:
+    def build_property_schemas(cls) -> schema_fragments.Schema:
         """Return the schema of each member, also of those that the parser resolves."""
         return {
-            "version": fragments.one_of(("V1",), "the format's version", "V1"),
-            **super().properties(),
-            "resources": fragments.named(resources.SCHEMA, "templates by name"),
-            "volumes": fragments.named(VolumeSpec.schema(), "templates by name"),
-            **Timing.properties(),
+            "version": schema_fragments.build_enum_schema(("V1",), "the format's version", "V1"),
+            **super().build_property_schemas(),
+            "resources": schema_fragments.build_map_schema(resources.SCHEMA, "templates by name"),
+            "volumes": schema_fragments.build_map_schema(VolumeSpec.build_schema(), "templates by name"),
+            **Timing.build_property_schemas(),
         }
 
-    def checked(self, written: Fields) -> Self:
-        timing = Timing.read(written)
+    def check_and_normalize(self, reader: FieldReader) -> Self:
+        timing = Timing.read(reader)
         if timing.hours and timing.schedule:
-            written.error(
+            reader.error(
                 "hours", "an ensemble has `hours` or a `schedule`, not both", "a cron line can name hours"
             )
         elif timing.hours and self.allocations and self.only_tasks:
-            written.error(
+            reader.error(
                 "hours", "hours are for services, and this has only tasks", 'write `schedule: "0 8 * * *"`'
             )
-        timed = replace(self, timing=timing, sleep_after_ns=self._sleep_after(written))
+        timed = replace(self, timing=timing, sleep_after_ns=self._resolve_sleep_after(reader))
         if timed.sleep_after_ns and self.allocations and (obstacle := timed.sleep_obstacle):
-            written.error(SLEEP_AFTER, obstacle, "leave it out")
+            reader.error(SLEEP_AFTER, obstacle, "leave it out")
         return timed
 
-    def _sleep_after(self, written: Fields) -> int | None:
+    def _resolve_sleep_after(self, reader: FieldReader) -> int | None:
         """Return `sleep_after`, which follows from `autoscale` if every service may be without a copy."""
         services = [spec for spec in self.allocations.values() if spec.type == AllocationType.SERVICE]
         times = [
@@ -196,8 +210,8 @@ class Ensemble(Spec):
         if not times or self.sleep_after_ns:
             return self.sleep_after_ns
         if len(times) < len(services) or self.sleep_after_ns == 0:
-            said = "with `min: 0`, the last copy ends only when the whole deployment sleeps"
-            written.error(SLEEP_AFTER, said, "write `sleep_after: 10m`, or deploy that service by itself")
+            message = "with `min: 0`, the last copy ends only when the whole deployment sleeps"
+            reader.error(SLEEP_AFTER, message, "write `sleep_after: 10m`, or deploy that service by itself")
         return max(times)
 
     @property
@@ -236,6 +250,6 @@ class Ensemble(Spec):
         """Whether the deployment ends by itself, because every allocation is a task."""
         return all(allocation.type == AllocationType.TASK for allocation in self.allocations.values())
 
-    def node_of(self, allocation: str) -> NodeSpec | None:
+    def find_allocation_node(self, allocation: str) -> NodeSpec | None:
         """Return the node that holds `allocation`."""
         return next((node for node in self.nodes.values() if allocation in node.allocations), None)

@@ -38,12 +38,12 @@ def is_image(text: str) -> bool:
     return len(text) <= MAX_IMAGE and _IMAGE.fullmatch(text) is not None
 
 
-def numbered(name: str, number: int) -> str:
+def format_replica_name(name: str, number: int) -> str:
     """Return the name of a copy: `web-2` for `web`, and `shop-2.example` for `shop.example`."""
     first, dot, rest = name.partition(".")
     return f"{first[: MAX_LABEL - 1 - len(str(number))]}-{number}{dot}{rest}"
 
 
-def unnumbered(name: str) -> str:
+def strip_replica_number(name: str) -> str:
     """Return the name of a copy without its number."""
     return re.sub(r"^([^.]+)-[0-9]+(?=\.|$)", r"\1", name)

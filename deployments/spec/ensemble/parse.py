@@ -14,21 +14,21 @@ from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.spec.ensemble import consistency
-from deployments.spec.ensemble.copies import expanded
-from deployments.spec.ensemble.effects import Effects, effects
-from deployments.spec.ensemble.members import root_members
-from deployments.spec.ensemble.members.allocations import Roots, read_allocation
-from deployments.spec.ensemble.members.fields import Context, Fields
-from deployments.spec.ensemble.members.nodes import read_node
-from deployments.spec.ensemble.members.replicas import check_replicas
-from deployments.spec.ensemble.members.volumes import named
+from deployments.spec.ensemble.fields import root_fields
+from deployments.spec.ensemble.fields.allocations import RootDefinitions, read_allocation
+from deployments.spec.ensemble.fields.nodes import read_node
+from deployments.spec.ensemble.fields.reader import FieldReader, ParseContext
+from deployments.spec.ensemble.fields.replicas import check_replicas
+from deployments.spec.ensemble.fields.volumes import index_templates_by_name
 from deployments.spec.ensemble.model import Ensemble, SupervisorSpec
-from deployments.spec.ensemble.problems import Mark, Problem, Report, TooMuch
-from deployments.spec.ensemble.text.load import load
-from deployments.spec.ensemble.text.tree import Mapping, Tree, grow, kind
+from deployments.spec.ensemble.problems import ParserLimitError, Problem, ProblemReport, SourcePosition
+from deployments.spec.ensemble.replica_expansion import expand_replicas
+from deployments.spec.ensemble.text.loader import load_yaml_tree
+from deployments.spec.ensemble.text.tree import Mapping, Tree, describe_node_type, json_to_tree
+from deployments.spec.ensemble.unsupported_fields import UnsupportedFields, collect_unsupported_fields
 
 ROOT = replace(
-    Ensemble.shape(),
+    Ensemble.get_shape(),
     quiet={"edge_constraints": "edges"},
     unknown="ignored (fine when it only holds anchors)",
     member="root key",
@@ -38,7 +38,7 @@ _NODES = "write `nodes: {node1: {allocations: [NAME]}}`"
 
 
 @dataclass(frozen=True, slots=True)
-class Parsed:
+class EnsembleParseResult:
     """The result: an ensemble if there are no errors. `effects` lists its members that do not work.
 
     `written` is the same ensemble before its `replicas` have become copies.
@@ -47,116 +47,127 @@ class Parsed:
     ensemble: Ensemble | None
     errors: tuple[Problem, ...] = ()
     warnings: tuple[Problem, ...] = ()
-    effects: Effects = Effects()
+    effects: UnsupportedFields = UnsupportedFields()
     written: Ensemble | None = None
 
     @property
-    def faults(self) -> tuple[Problem, ...]:
+    def all_errors(self) -> tuple[Problem, ...]:
         """All reasons why it cannot run anywhere: errors, and members that no node accepts."""
-        return _sorted((*self.errors, *self.effects.refused))
+        return _sort_problems((*self.errors, *self.effects.refused))
 
     @property
-    def doubts(self) -> tuple[Problem, ...]:
+    def all_warnings(self) -> tuple[Problem, ...]:
         """Everything to report before it runs: warnings, and members without an effect."""
-        return _sorted((*self.warnings, *self.effects.idle))
+        return _sort_problems((*self.warnings, *self.effects.idle))
 
     def document(self) -> dict[str, Any]:
         """Return `{valid, errors[], warnings[]}`."""
         return {
-            "valid": not self.faults,
-            "errors": [problem.document() for problem in self.faults],
-            "warnings": [problem.document() for problem in self.doubts],
+            "valid": not self.all_errors,
+            "errors": [problem.document() for problem in self.all_errors],
+            "warnings": [problem.document() for problem in self.all_warnings],
         }
 
-    def strictly(self) -> None:
+    def require_no_warnings(self) -> None:
         """Raise the Refusal `warnings` if there is any warning or a member without an effect."""
-        if self.doubts:
-            raise _refusal("warnings", "strict", self.doubts, "correct it, or deploy without strict")
+        if self.all_warnings:
+            raise _build_refusal(
+                "warnings", "strict", self.all_warnings, "correct it, or deploy without strict"
+            )
 
-    def required(self) -> Ensemble:
+    def require_ensemble(self) -> Ensemble:
         """Return the ensemble. Raise the Refusal `invalid_ensemble` with every error if there is none."""
         if self.ensemble is None:
             hint = f"{DMS} validate FILE shows every error with its line"
-            raise _refusal("invalid_ensemble", "the ensemble is invalid", self.errors, hint, lines=True)
+            raise _build_refusal("invalid_ensemble", "the ensemble is invalid", self.errors, hint, lines=True)
         return self.ensemble
 
 
-def _refusal(
-    check: str, told: str, problems: Sequence[Problem], hint: str, *, lines: bool = False
+def _build_refusal(
+    check: str, summary: str, problems: Sequence[Problem], hint: str, *, lines: bool = False
 ) -> Refusal:
     """Return a refusal that quotes the first problem and lists all, with `lines` each after its line number."""
 
-    def line(problem: Problem) -> str:
+    def format_line_prefix(problem: Problem) -> str:
         return f"line {problem.line}: " if lines and problem.line else ""
 
     first = problems[0]
-    place = line(first) + (f"{first.path}: " if first.path else "")
+    place = format_line_prefix(first) + (f"{first.path}: " if first.path else "")
     more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
     return Refusal(
         check,
-        f"{told}: {place}{first.message}{more}",
+        f"{summary}: {place}{first.message}{more}",
         status=422,
         hint=first.hint or hint,
         reasons=tuple(
-            Reason("ensemble", line(one) + one.message, path=one.path, hint=one.hint) for one in problems
+            Reason("ensemble", format_line_prefix(error) + error.message, path=error.path, hint=error.hint)
+            for error in problems
         ),
-        problems=[one.document() for one in problems],
+        problems=[error.document() for error in problems],
     )
 
 
-def parse(text: str | bytes, *, numbers: Numbers = NUMBERS) -> Parsed:
+def parse_ensemble(text: str | bytes, *, numbers: Numbers = NUMBERS) -> EnsembleParseResult:
     """Return the ensemble in `text` (YAML or JSON), or what is wrong with it. No text makes it raise an exception."""
-    report = Report()
-    root = load(text, report, numbers=numbers)
-    return _parsed(root, report, numbers)
+    report = ProblemReport()
+    root = load_yaml_tree(text, report, numbers=numbers)
+    return _parse_tree(root, report, numbers)
 
 
 def has_schedule(text: str) -> bool:
     """Say whether an ensemble has `schedule`. Most do not have the word, and need not be parsed again."""
-    ensemble = parse(text).ensemble if "schedule" in text else None
+    ensemble = parse_ensemble(text).ensemble if "schedule" in text else None
     return ensemble is not None and bool(ensemble.timing.schedule)
 
 
-def parse_document(document: MappingABC[str, Any], *, numbers: Numbers = NUMBERS) -> Parsed:
+def parse_ensemble_document(
+    document: MappingABC[str, Any], *, numbers: Numbers = NUMBERS
+) -> EnsembleParseResult:
     """Return the ensemble of V1 JSON (`{"V1": {..}}`) from outside, or what is wrong with it."""
-    report = Report()
+    report = ProblemReport()
     try:
-        root = grow(document)
-    except (ValueError, RecursionError) as fault:
-        report.error("", Mark(), f"not a V1 document: {fault}", "give the V1 JSON of an ensemble")
-        return Parsed(None, tuple(report.errors))
+        root = json_to_tree(document)
+    except (ValueError, RecursionError) as error:
+        report.error("", SourcePosition(), f"not a V1 document: {error}", "give the V1 JSON of an ensemble")
+        return EnsembleParseResult(None, tuple(report.errors))
     if root.depth > numbers.ensemble_max_depth or root.units > numbers.ensemble_max_nodes:
-        most = f"{numbers.ensemble_max_depth} levels or {numbers.ensemble_max_nodes} values"
-        report.error("", Mark(), f"the document has more than {most}", "split the ensemble")
-        return Parsed(None, tuple(report.errors))
-    return _parsed(root, report, numbers)
+        limits_text = f"{numbers.ensemble_max_depth} levels or {numbers.ensemble_max_nodes} values"
+        report.error("", SourcePosition(), f"the document has more than {limits_text}", "split the ensemble")
+        return EnsembleParseResult(None, tuple(report.errors))
+    return _parse_tree(root, report, numbers)
 
 
-def _parsed(root: Tree | None, report: Report, numbers: Numbers) -> Parsed:
+def _parse_tree(root: Tree | None, report: ProblemReport, numbers: Numbers) -> EnsembleParseResult:
     ensemble = None
     if isinstance(root, Mapping):
         try:
-            ensemble = _read(root, report, numbers)
-        except TooMuch as fault:
-            report.errors[:] = [fault.problem]
+            ensemble = _read_ensemble(root, report, numbers)
+        except ParserLimitError as error:
+            report.errors[:] = [error.problem]
     elif not report.errors:
-        what = "the document is empty" if root is None else f"an ensemble is a map, not {kind(root)}"
-        report.error("", root.mark if root else Mark(1, 1), what, _ALLOCATIONS)
+        what = (
+            "the document is empty"
+            if root is None
+            else f"an ensemble is a map, not {describe_node_type(root)}"
+        )
+        report.error("", root.mark if root else SourcePosition(1, 1), what, _ALLOCATIONS)
     written = None if report.errors else ensemble
-    return Parsed(
-        written and expanded(written),
-        _sorted(report.errors),
-        _sorted(report.warnings),
-        effects(_members(root), ensemble) if isinstance(root, Mapping) else Effects(),
+    return EnsembleParseResult(
+        written and expand_replicas(written),
+        _sort_problems(report.errors),
+        _sort_problems(report.warnings),
+        collect_unsupported_fields(_unwrap_root(root), ensemble)
+        if isinstance(root, Mapping)
+        else UnsupportedFields(),
         written,
     )
 
 
-def _sorted(problems: Iterable[Problem]) -> tuple[Problem, ...]:
+def _sort_problems(problems: Iterable[Problem]) -> tuple[Problem, ...]:
     return tuple(sorted(problems, key=lambda problem: (problem.line, problem.column)))
 
 
-def _members(root: Mapping) -> Mapping:
+def _unwrap_root(root: Mapping) -> Mapping:
     """Return the map that holds the members. In V1 JSON and in an older form it is one level down."""
     for key in ("V1", "ensembleV1"):
         if "allocations" not in root.items and isinstance(inner := root.items.get(key), Mapping):
@@ -164,12 +175,12 @@ def _members(root: Mapping) -> Mapping:
     return root
 
 
-def _lacks(top: Fields, key: str) -> bool:
+def _is_missing_or_empty(top: FieldReader, key: str) -> bool:
     node = top.find(key)
     return node is None or (isinstance(node, Mapping) and not node.items)
 
 
-def _read(root: Mapping, report: Report, numbers: Numbers) -> Ensemble:
+def _read_ensemble(root: Mapping, report: ProblemReport, numbers: Numbers) -> Ensemble:
     inner = root.items.get("V1")
     canonical = isinstance(inner, Mapping) and "allocations" not in root.items
     if canonical and isinstance(inner, Mapping):
@@ -178,9 +189,11 @@ def _read(root: Mapping, report: Report, numbers: Numbers) -> Ensemble:
         report.warn("ensembleV1", root.mark, "`ensembleV1` around the members is an older form", "remove it")
         root = wrapped
     offered = (numbers.port_range_from, numbers.port_range_to)
-    top = Fields(Context(report, canonical, numbers.ensemble_max_nodes, offered), ROOT, root, "", root.mark)
-    root_members.one_version(top.context, top.items.get("version"))
-    names = top.names("allocations")
+    top = FieldReader(
+        ParseContext(report, canonical, numbers.ensemble_max_nodes, offered), ROOT, root, "", root.mark
+    )
+    root_fields.check_format_version(top.context, top.items.get("version"))
+    names = top.read_map("allocations")
     if len(names) > numbers.ensemble_max_allocations:
         top.error(
             "allocations",
@@ -188,12 +201,12 @@ def _read(root: Mapping, report: Report, numbers: Numbers) -> Ensemble:
             "split the ensemble",
         )
         return Ensemble()
-    if _lacks(top, "allocations"):
+    if _is_missing_or_empty(top, "allocations"):
         top.error("allocations", "an ensemble needs at least one allocation", _ALLOCATIONS)
-    scripts = root_members.SCRIPTS.read(top, "scripts")
-    keys = root_members.TEXTS.read(top, "keys")
-    templates = named(top.find("resources"))
-    roots = Roots(templates, named(top.find("volumes")), frozenset(scripts), keys)
+    scripts = root_fields.SCRIPTS.read(top, "scripts")
+    keys = root_fields.TEXTS.read(top, "keys")
+    templates = index_templates_by_name(top.find("resources"))
+    roots = RootDefinitions(templates, index_templates_by_name(top.find("volumes")), frozenset(scripts), keys)
     allocations = {
         name: spec
         for name, mark, node in names
@@ -201,21 +214,21 @@ def _read(root: Mapping, report: Report, numbers: Numbers) -> Ensemble:
     }
     nodes = {
         name: node_spec
-        for name, mark, node in top.names("nodes")
+        for name, mark, node in top.read_map("nodes")
         if (node_spec := read_node(top.context, name, node, mark)) is not None
     }
-    if _lacks(top, "nodes"):
+    if _is_missing_or_empty(top, "nodes"):
         top.error("nodes", "an ensemble needs at least one node", _NODES)
-    supervisor = top.child("supervisor", SupervisorSpec.shape())
+    supervisor = top.open_child("supervisor", SupervisorSpec.get_shape())
     ensemble = Ensemble.read(
         top,
         allocations=allocations,
         nodes=nodes,
-        edges=root_members.read_edges(top, nodes),
-        supervisor=supervisor and root_members.read_supervisor(supervisor, allocations),
+        edges=root_fields.read_edges(top, nodes),
+        supervisor=supervisor and root_fields.read_supervisor(supervisor, allocations),
         scripts=scripts,
         keys=keys,
     )
-    consistency.check(ensemble, top)
+    consistency.check_consistency(ensemble, top)
     check_replicas(ensemble, top, numbers.ensemble_max_allocations)
     return ensemble

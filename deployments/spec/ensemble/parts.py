@@ -7,8 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from capabilities.rules.version import is_version_at_least
-from deployments.spec.ensemble.copies import ports_apart
-from deployments.spec.ensemble.graph import far_dependencies
+from deployments.spec.ensemble.graph import map_cross_node_dependencies
 from deployments.spec.ensemble.model import (
     END,
     IMAGE,
@@ -21,11 +20,12 @@ from deployments.spec.ensemble.model import (
     SupervisorSpec,
     Timing,
 )
+from deployments.spec.ensemble.replica_expansion import deduplicate_public_ports
 from deployments.spec.ensemble.workload.model import KEEPING_SINCE
 from node.machine.rules.binding import is_loopback
 
 
-def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
+def extract_ensemble_part(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     """Return the ensemble with only these ensemble nodes and what belongs to them.
 
     Pins, locations, standbys and edges are left out: they concern the placement, which is over. So are dependencies
@@ -49,16 +49,16 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
             spec,
             backup=None,
             autoscale=None,
-            volumes=tuple(replace(one, shared=False) for one in spec.volumes),
+            volumes=tuple(replace(volume, shared=False) for volume in spec.volumes),
         )
         for name, spec in ensemble.allocations.items()
         if name in kept
     }
-    for name, others in far_dependencies(ensemble).items():
+    for name, others in map_cross_node_dependencies(ensemble).items():
         if name in kept:
             allocations[name] = allocations[name].with_dependencies(dict.fromkeys(others, ()))
     scripts = {item for spec in allocations.values() for item in spec.provision}
-    supervisor = _supervised(ensemble.supervisor, kept) if ensemble.supervisor else None
+    supervisor = _restrict_supervisor(ensemble.supervisor, kept) if ensemble.supervisor else None
     return replace(
         ensemble,
         nodes=nodes,
@@ -76,7 +76,7 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     )
 
 
-def for_release(ensemble: Ensemble, version: str) -> Ensemble:
+def downgrade_for_release(ensemble: Ensemble, version: str) -> Ensemble:
     """Return the ensemble in the form that a site of release `version` runs correctly; an empty one counts as 0.1.
 
     Releases before 0.3 keep neither containers nor unnamed volumes, and have no load balancers. They follow
@@ -90,9 +90,10 @@ def for_release(ensemble: Ensemble, version: str) -> Ensemble:
         specs = {name: replace(spec, fresh_results=False) for name, spec in ensemble.allocations.items()}
         ensemble = replace(ensemble, allocations=specs)
     if not is_version_at_least(version, KEEPING_SINCE):
-        specs = {name: _before_0_3(spec) for name, spec in ensemble.allocations.items()}
+        specs = {name: _downgrade_before_0_3(spec) for name, spec in ensemble.allocations.items()}
         nodes = {
-            name: replace(one, ports=ports_apart(one.ports, specs)) for name, one in ensemble.nodes.items()
+            name: replace(node, ports=deduplicate_public_ports(node.ports, specs))
+            for name, node in ensemble.nodes.items()
         }
         ensemble = replace(ensemble, allocations=specs, nodes=nodes)
     if is_version_at_least(version, "0.2.0"):
@@ -109,32 +110,32 @@ def for_release(ensemble: Ensemble, version: str) -> Ensemble:
     return replace(ensemble, allocations=changed)
 
 
-def _before_0_3(spec: AllocationSpec) -> AllocationSpec:
+def _downgrade_before_0_3(spec: AllocationSpec) -> AllocationSpec:
     undated = tuple(replace(file, modified="") for file in spec.workload.files)
     workload = replace(spec.workload, keep_container=None, unnamed_volumes=(), files=undated)
-    spec = replace(spec, volumes=tuple(replace(one, stands_for="") for one in spec.volumes))
+    spec = replace(spec, volumes=tuple(replace(volume, stands_for="") for volume in spec.volumes))
     return replace(spec, workload=workload, copy_of="", update=None, rollback=None, revision="", wait_for={})
 
 
-def _supervised(spec: SupervisorSpec, kept: Collection[str]) -> SupervisorSpec:
+def _restrict_supervisor(spec: SupervisorSpec, kept: Collection[str]) -> SupervisorSpec:
     return SupervisorSpec(
         spec.strategy,
         tuple(name for name in spec.allocations if name in kept),
-        tuple(_supervised(child, kept) for child in spec.children),
+        tuple(_restrict_supervisor(child, kept) for child in spec.children),
     )
 
 
-def with_environment(spec: AllocationSpec, values: Mapping[str, str]) -> AllocationSpec:
+def add_default_environment(spec: AllocationSpec, values: Mapping[str, str]) -> AllocationSpec:
     """Return the allocation with further environment variables. Those that the ensemble sets keep their values."""
-    listed = spec.workload.environment
-    known = {item.partition("=")[0] for item in listed}
-    more = [f"{name}={value}" for name, value in sorted(values.items()) if name not in known]
-    if not more:
+    environment = spec.workload.environment
+    defined_names = {item.partition("=")[0] for item in environment}
+    added = [f"{name}={value}" for name, value in sorted(values.items()) if name not in defined_names]
+    if not added:
         return spec
-    return replace(spec, workload=replace(spec.workload, environment=(*listed, *more)))
+    return replace(spec, workload=replace(spec.workload, environment=(*environment, *added)))
 
 
-def addresses_of(
+def build_address_variables(
     ports: Mapping[str, Collection[Mapping[str, Any]]], hosts: Mapping[str, str], names: Mapping[str, str]
 ) -> dict[str, str]:
     """Return environment variables that say where the public ports of allocations are.
@@ -142,15 +143,15 @@ def addresses_of(
     They are called `DMS_WEB_HOST`, and `DMS_WEB_PORT_80` for each port `{public, private}`. `hosts` has the host of
     each allocation, and `names` its name in the private network, which becomes `DMS_WEB_NAME`.
     """
-    found = {}
-    for name, given in ports.items():
+    variables = {}
+    for name, allocation_ports in ports.items():
         # Other machines cannot reach a port on this machine's loopback.
-        listed = [port for port in given if not is_loopback(str(port.get("address") or ""))]
-        if not listed or not hosts.get(name):
+        reachable = [port for port in allocation_ports if not is_loopback(str(port.get("address") or ""))]
+        if not reachable or not hosts.get(name):
             continue
-        word = "".join(letter if letter.isalnum() else "_" for letter in name).upper()
-        found[f"DMS_{word}_HOST"] = hosts[name]
-        found[f"DMS_{word}_NAME"] = names[name]
-        for port in listed:
-            found[f"DMS_{word}_PORT_{port['private']}"] = str(port["public"])
-    return found
+        prefix = "".join(letter if letter.isalnum() else "_" for letter in name).upper()
+        variables[f"DMS_{prefix}_HOST"] = hosts[name]
+        variables[f"DMS_{prefix}_NAME"] = names[name]
+        for port in reachable:
+            variables[f"DMS_{prefix}_PORT_{port['private']}"] = str(port["public"])
+    return variables

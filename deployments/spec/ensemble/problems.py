@@ -32,17 +32,17 @@ class Problem:
 
     def document(self) -> Doubt:
         """Return it as the JSON object that the CLI, the API and the editor show."""
-        found: Doubt = {
+        document: Doubt = {
             "path": self.path,
             "line": self.line,
             "column": self.column,
             "message": self.message,
             "hint": self.hint,
         }
-        return found | {"file": self.file} if self.file else found
+        return document | {"file": self.file} if self.file else document
 
 
-class Mark(NamedTuple):
+class SourcePosition(NamedTuple):
     """A place in the text, counted from 1. `file` is empty for the first file.
 
     It is a tuple because every value has one, and a frozen dataclass takes three times as long to make.
@@ -53,7 +53,7 @@ class Mark(NamedTuple):
     file: str = ""
 
 
-class TooMuch(Exception):
+class ParserLimitError(Exception):
     """Reading on would exceed a limit. `problem` then replaces all other errors."""
 
     def __init__(self, problem: Problem) -> None:
@@ -62,42 +62,42 @@ class TooMuch(Exception):
 
 
 @dataclass(slots=True)
-class Report:
+class ProblemReport:
     """Collects errors and warnings in the order of their discovery, at most MAX_PROBLEMS of each."""
 
     errors: list[Problem] = field(default_factory=list)
     warnings: list[Problem] = field(default_factory=list)
     compared: int = 0
 
-    def suggest(self, word: str, known: Collection[str]) -> str:
-        """Return the hint for a word that is not `known`, or none if the document has had many."""
+    def suggest(self, word: str, candidates: Collection[str]) -> str:
+        """Return the hint for a word that is not `candidates`, or none if the document has had many."""
         if self.compared > COMPARISONS_MAX:
             return ""
-        self.compared += len(known)
-        return suggest(word, known)
+        self.compared += len(candidates)
+        return suggest_close_match(word, candidates)
 
-    def error(self, path: str, mark: Mark, message: str, hint: str = "") -> None:
+    def error(self, path: str, mark: SourcePosition, message: str, hint: str = "") -> None:
         """Add an error; the ensemble is then refused."""
         _add(self.errors, path, mark, message, hint)
 
     @property
-    def many_warnings(self) -> bool:
+    def has_too_many_warnings(self) -> bool:
         """Whether there are so many warnings that further ones are dropped."""
         return len(self.warnings) > MAX_PROBLEMS
 
-    def warn(self, path: str, mark: Mark, message: str, hint: str = "") -> None:
+    def warn(self, path: str, mark: SourcePosition, message: str, hint: str = "") -> None:
         """Add a warning; the ensemble is still accepted."""
         _add(self.warnings, path, mark, message, hint)
 
 
-def _add(problems: list[Problem], path: str, mark: Mark, message: str, hint: str) -> None:
+def _add(problems: list[Problem], path: str, mark: SourcePosition, message: str, hint: str) -> None:
     if len(problems) < MAX_PROBLEMS:
         problems.append(Problem(path, mark.line, mark.column, message, hint, mark.file))
     elif len(problems) == MAX_PROBLEMS:
         problems.append(Problem(path, mark.line, mark.column, "there are more; these are the first 200"))
 
 
-def join(path: str, key: str | int) -> str:
+def join_field_path(path: str, key: str | int) -> str:
     """Return `path` extended by a key or an index: `nodes.node1.ports[0]`."""
     if isinstance(key, int):
         return f"{path}[{key}]"
@@ -107,9 +107,9 @@ def join(path: str, key: str | int) -> str:
     return f"{path}.{key}" if path else key
 
 
-def suggest(word: str, known: Iterable[str]) -> str:
+def suggest_close_match(word: str, candidates: Iterable[str]) -> str:
     """Return `did you mean ...?` when a known word is close, else the known words (up to 12)."""
-    words = sorted(known)
+    words = sorted(candidates)
     close = get_close_matches(word[:80].lower(), [name.lower() for name in words[:1000]], n=1, cutoff=0.6)
     if close:
         return f"did you mean {next(name for name in words if name.lower() == close[0])}?"

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from copy import deepcopy
 
-from deployments.spec.ensemble.fragments import Schema
 from deployments.spec.ensemble.model import Ensemble, SupervisorSpec
+from deployments.spec.ensemble.schema_fragments import Schema
 
 
 def ensemble_schema() -> Schema:
@@ -17,8 +17,8 @@ def ensemble_schema() -> Schema:
     schema = {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         "title": "Ensemble",
-        **Ensemble.schema("what shall run, where, and under which constraints"),
-        "$defs": {"supervisor": SupervisorSpec.schema("a supervision tree")},
+        **Ensemble.build_schema("what shall run, where, and under which constraints"),
+        "$defs": {"supervisor": SupervisorSpec.build_schema("a supervision tree")},
     }
     # The caller gets a copy, because the readers know their members by the same tables.
     return deepcopy(schema)

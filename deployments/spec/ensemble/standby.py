@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from deployments.spec.ensemble.model import Ensemble, NodeSpec
-from deployments.spec.ensemble.problems import Problem, join
+from deployments.spec.ensemble.problems import Problem, join_field_path
 
 HINT = "let the service copy its data to another machine by itself, or leave `redundancy` out"
 
 
-def standby_name(node: str, number: int) -> str:
+def format_standby_name(node: str, number: int) -> str:
     """Return the id that a standby of an ensemble node has in the manifest. `number` counts from 1."""
     return f"{node}-standby-{number}"
 
 
-def data_warning(ensemble: Ensemble, node: NodeSpec) -> Problem | None:
+def find_standby_data_warning(ensemble: Ensemble, node: NodeSpec) -> Problem | None:
     """Return which data a standby of an ensemble node will not have; None if it has no standby, or no volume."""
     specs = (ensemble.allocations[name] for name in node.allocations if name in ensemble.allocations)
     paths = [
@@ -24,14 +24,16 @@ def data_warning(ensemble: Ensemble, node: NodeSpec) -> Problem | None:
     ]
     if not paths:
         return None
-    listed = ", ".join(paths[:3]) + (f" and {len(paths) - 3} more" if len(paths) > 3 else "")
+    paths_text = ", ".join(paths[:3]) + (f" and {len(paths) - 3} more" if len(paths) > 3 else "")
     text = (
-        f"a standby of {node.name} will not have what was written to {listed}: volumes stay on their machine, "
+        f"a standby of {node.name} will not have what was written to {paths_text}: volumes stay on their machine, "
         "so it takes over with empty ones, or with an older copy"
     )
-    return Problem(join(join("nodes", node.name), "redundancy"), 0, 0, text, HINT)
+    return Problem(join_field_path(join_field_path("nodes", node.name), "redundancy"), 0, 0, text, HINT)
 
 
-def data_warnings(ensemble: Ensemble) -> list[Problem]:
-    """Return `data_warning` for all ensemble nodes."""
-    return [found for node in ensemble.nodes.values() if (found := data_warning(ensemble, node))]
+def list_standby_data_warnings(ensemble: Ensemble) -> list[Problem]:
+    """Return `find_standby_data_warning` for all ensemble nodes."""
+    return [
+        warning for node in ensemble.nodes.values() if (warning := find_standby_data_warning(ensemble, node))
+    ]

@@ -31,56 +31,56 @@ _QUANTITY = re.compile(
 _LONGEST = 64
 
 
-class UnitFault(ValueError):
+class InvalidQuantityError(ValueError):
     """The text is no quantity. The message says why."""
 
 
-def number(text: str) -> Decimal:
-    """Return the bare number `text`. Raise UnitFault for other text."""
+def parse_bare_number(text: str) -> Decimal:
+    """Return the bare number `text`. Raise InvalidQuantityError for other text."""
     value, unit = _split(text)
     if unit:
-        raise UnitFault(f"{text.strip()!r} must be a number without a unit")
+        raise InvalidQuantityError(f"{text.strip()!r} must be a number without a unit")
     return value
 
 
-def quantity(text: str, units: dict[str, int], default: int) -> int:
+def parse_quantity(text: str, units: dict[str, int], default: int) -> int:
     """Return `text` (a number, perhaps with one of `units`) in the base unit, rounded up to a whole one.
 
-    `default` is the factor of a bare number. Raises UnitFault.
+    `default` is the factor of a bare number. Raises InvalidQuantityError.
     """
     value, unit = _split(text)
     factor = default if not unit else units.get(unit.lower())
     if factor is None:
         names = ", ".join(sorted(units, key=lambda name: units[name]))
-        raise UnitFault(f"unknown unit {unit[:20]!r}; known: {names}")
-    return whole(value * factor)
+        raise InvalidQuantityError(f"unknown unit {unit[:20]!r}; known: {names}")
+    return ceil_to_int64(value * factor)
 
 
-def whole(value: Decimal) -> int:
-    """Return `value` rounded up to an integer. Raises UnitFault when it exceeds 64 bits."""
+def ceil_to_int64(value: Decimal) -> int:
+    """Return `value` rounded up to an integer. Raises InvalidQuantityError when it exceeds 64 bits."""
     if value.adjusted() > 18 or abs(value) > MAX_INTEGER:
-        raise UnitFault("the number is too large")
+        raise InvalidQuantityError("the number is too large")
     return int(value.to_integral_value(rounding=ROUND_CEILING))
 
 
-def centicores(cores: Decimal) -> int:
+def to_centicores(cores: Decimal) -> int:
     """Return hundredths of a core, rounded up: two decimals are exact."""
-    return whole(cores * 100)
+    return ceil_to_int64(cores * 100)
 
 
-def duration_ns(text: str) -> int:
-    """Return a duration such as `30s` or `1m30s` in nanoseconds. Raises UnitFault."""
+def parse_duration_ns(text: str) -> int:
+    """Return a duration such as `30s` or `1m30s` in nanoseconds. Raises InvalidQuantityError."""
     total = parse_span_ns(text)
     if total is None:
-        raise UnitFault(f"{text.strip()[:_LONGEST]!r} is not a duration")
-    return whole(total)
+        raise InvalidQuantityError(f"{text.strip()[:_LONGEST]!r} is not a duration")
+    return ceil_to_int64(total)
 
 
 def _split(text: str) -> tuple[Decimal, str]:
     match = _QUANTITY.fullmatch(text) if len(text) <= _LONGEST else None
     if match is None:
-        raise UnitFault(f"{text.strip()[:_LONGEST]!r} must be a valid number")
+        raise InvalidQuantityError(f"{text.strip()[:_LONGEST]!r} must be a valid number")
     value = Decimal(match[1])
     if value and not -30 < value.adjusted() < 30:
-        raise UnitFault("the number is too large or too small")
+        raise InvalidQuantityError("the number is too large or too small")
     return value, match[2]

@@ -13,13 +13,13 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from deployments.spec.formats.entries import MODE_MAX, shown
+from deployments.spec.formats.entries import MODE_MAX, quote_file_name
 
 BLOCK: Final = tarfile.BLOCKSIZE
 END: Final = b"\0" * (2 * BLOCK)
 BUFFER_BYTES: Final = 1 << 20
 # Headers that describe the one after them: pax, and GNU's long names.
-DESCRIBING: Final = frozenset({b"x", b"X", b"L", b"K"})
+EXTENDED_HEADER_TYPES: Final = frozenset({b"x", b"X", b"L", b"K"})
 DESCRIPTION_MAX_BYTES: Final = 1 << 16
 FILES: Final = frozenset({tarfile.REGTYPE, tarfile.AREGTYPE})
 WITHOUT_CONTENT: Final = frozenset({tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE})
@@ -35,16 +35,16 @@ NAME, MODE, CHECKSUM, KIND, PREFIX = (
 Rename = Callable[[bytes], bytes]
 
 
-class Broken(ValueError):
+class InvalidArchiveError(ValueError):
     """An archive ends early, or is none."""
 
 
-class Chunks(io.RawIOBase):
+class ChunkReader(io.RawIOBase):
     """Chunks of bytes as a file that can be read once."""
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = iter(chunks)
-        self._held = memoryview(b"")
+        self._buffer = memoryview(b"")
 
     def readable(self) -> bool:
         """Say that it can be read."""
@@ -52,14 +52,14 @@ class Chunks(io.RawIOBase):
 
     def readinto(self, target: bytearray | memoryview) -> int:  # type: ignore[override]
         """Fill `target` with the next bytes; return their number, 0 at the end."""
-        while not self._held:
+        while not self._buffer:
             chunk = next(self._chunks, None)
             if chunk is None:
                 return 0
-            self._held = memoryview(chunk)
-        count = min(len(target), len(self._held))
-        target[:count] = self._held[:count]
-        self._held = self._held[count:]
+            self._buffer = memoryview(chunk)
+        count = min(len(target), len(self._buffer))
+        target[:count] = self._buffer[:count]
+        self._buffer = self._buffer[count:]
         return count
 
     def close(self) -> None:
@@ -69,44 +69,44 @@ class Chunks(io.RawIOBase):
         super().close()
 
 
-def opened(chunks: Iterable[bytes]) -> io.BufferedReader:
+def open_chunk_stream(chunks: Iterable[bytes]) -> io.BufferedReader:
     """Return an archive that comes in chunks as a file."""
-    return io.BufferedReader(Chunks(chunks), BUFFER_BYTES)
+    return io.BufferedReader(ChunkReader(chunks), BUFFER_BYTES)
 
 
-def stored(path: str | os.PathLike[str]) -> io.BufferedReader:
+def open_archive_file(path: str | os.PathLike[str]) -> io.BufferedReader:
     """Open an archive on the disk."""
     return io.BufferedReader(io.FileIO(path), BUFFER_BYTES)
 
 
-def gathered(chunks: Iterable[bytes], size: int = BUFFER_BYTES) -> Iterator[bytes]:
+def coalesce_chunks(chunks: Iterable[bytes], size: int = BUFFER_BYTES) -> Iterator[bytes]:
     """Join small chunks, because each one that is passed on has a price."""
-    held: list[bytes] = []
+    pending: list[bytes] = []
     count = 0
     for chunk in chunks:
-        held.append(chunk)
+        pending.append(chunk)
         count += len(chunk)
         if count >= size:
-            yield b"".join(held) if len(held) > 1 else chunk
-            held, count = [], 0
-    if held:
-        yield b"".join(held)
+            yield b"".join(pending) if len(pending) > 1 else chunk
+            pending, count = [], 0
+    if pending:
+        yield b"".join(pending)
 
 
-def dated(entry: tarfile.TarInfo, time: str) -> None:
+def set_entry_mtime(entry: tarfile.TarInfo, time: str) -> None:
     """Give an entry of a pax archive a time that matches `TIME`, with the fraction that make looks at."""
     entry.mtime = int(time.partition(".")[0])
     if "." in time:
         entry.pax_headers = {"mtime": time}
 
 
-def filled(size: int) -> int:
+def round_up_to_blocks(size: int) -> int:
     """Return the size that a file has in an archive, in whole blocks."""
     return -(-size // BLOCK) * BLOCK
 
 
 @dataclass(frozen=True, slots=True)
-class Item:
+class TarEntry:
     """An entry of an archive. `head` has its headers, `to` the first name of a hard link."""
 
     head: bytes
@@ -116,7 +116,7 @@ class Item:
     to: bytes = b""
 
 
-class Sieve:
+class ArchiveFilter:
     """Passes on files, folders and links below the top of an archive, without setuid and setgid bits.
 
     `fits` is asked for each entry with its size in the archive. `leave_out` hears what else stays behind, and why.
@@ -135,53 +135,57 @@ class Sieve:
         self._unwanted: dict[int, tuple[int, int]] = {}
         self._links: set[bytes] = set()
 
-    def entries(self, archive: io.BufferedReader) -> Iterator[bytes]:
-        """Yield the entries with their new names, but not the end of the archive. Raise Broken."""
-        while (item := _item(archive)) is not None:
+    def filter_entries(self, archive: io.BufferedReader) -> Iterator[bytes]:
+        """Yield the entries with their new names, but not the end of the archive. Raise InvalidArchiveError."""
+        while (item := _read_entry(archive)) is not None:
             start = archive.tell() if archive.seekable() else -1
             new = self._rename(item.name)
-            header, (at, size) = self._header(item, new) if new else (b"", (-1, 0))
-            if header and self._fits(len(header) + filled(size)):
+            header, (at, size) = self._rewrite_header(item, new) if new else (b"", (-1, 0))
+            if header and self._fits(len(header) + round_up_to_blocks(size)):
                 self._passed.add(hash(item.name))
-                if item.kind == tarfile.SYMTYPE or (item.to and _bare(self._rename(item.to)) in self._links):
-                    self._links.add(_bare(new))
+                if item.kind == tarfile.SYMTYPE or (
+                    item.to and _normalize_name(self._rename(item.to)) in self._links
+                ):
+                    self._links.add(_normalize_name(new))
                 yield header
                 if at < 0:
-                    yield from _content(archive, filled(size))
+                    yield from _iter_content(archive, round_up_to_blocks(size))
                     continue
                 archive.seek(at)
-                yield from _content(archive, filled(size))
+                yield from _iter_content(archive, round_up_to_blocks(size))
             elif not new and item.kind in FILES and start >= 0:
                 self._unwanted[hash(item.name)] = (start, item.size)
             if start >= 0:
-                archive.seek(start + filled(item.size))
+                archive.seek(start + round_up_to_blocks(item.size))
             else:
-                for _ in _content(archive, filled(item.size)):
+                for _ in _iter_content(archive, round_up_to_blocks(item.size)):
                     continue
 
-    def _header(self, item: Item, new: bytes) -> tuple[bytes, tuple[int, int]]:
+    def _rewrite_header(self, item: TarEntry, new: bytes) -> tuple[bytes, tuple[int, int]]:
         """Return the new header, empty if the entry stays behind, and the place and size of the content.
 
         The place is -1 if the content follows the old header.
         """
         own = (-1, item.size)
-        if why := self._harm(item, new):
-            self._leave_out(f"{shown(new)} {why}")
+        if reason := self._describe_unsafe_entry(item, new):
+            self._leave_out(f"{quote_file_name(new)} {reason}")
             return b"", own
         if item.kind != tarfile.LNKTYPE:
-            return _quickly(item.head, new) or _thoroughly(item.head, new), own
+            return _rename_plain_header(item.head, new) or _rebuild_header(item.head, new), own
         if hash(item.to) in self._passed:
-            return _thoroughly(item.head, new, to=self._rename(item.to)), own
+            return _rebuild_header(item.head, new, to=self._rename(item.to)), own
         if first := self._unwanted.get(hash(item.to)):  # only its first name has the content
-            return _thoroughly(item.head, new, size=first[1]), first
-        self._leave_out(f"{shown(new)} is another name of {shown(item.to)}, which is missing")
+            return _rebuild_header(item.head, new, size=first[1]), first
+        self._leave_out(
+            f"{quote_file_name(new)} is another name of {quote_file_name(item.to)}, which is missing"
+        )
         return b"", own
 
-    def _harm(self, item: Item, new: bytes) -> str:
+    def _describe_unsafe_entry(self, item: TarEntry, new: bytes) -> str:
         """Say why an entry must not go on; empty if it may."""
         if item.kind not in FILES and item.kind not in WITHOUT_CONTENT:
             return "is no file, folder or link"
-        steps = _bare(new).split(b"/")
+        steps = _normalize_name(new).split(b"/")
         if b"" in steps or b".." in steps or (b"." in steps and len(steps) > 1) or b"\0" in new:
             return "is no path inside the archive"
         if steps == [b"."] and item.kind != tarfile.DIRTYPE:
@@ -191,12 +195,12 @@ class Sieve:
         return ""
 
 
-def called(top: bytes) -> Rename:
+def make_root_renamer(top: bytes) -> Rename:
     """Return what gives the one file or folder of an archive the name `top`."""
     return lambda name: top + b"".join(name.partition(b"/")[1:])
 
 
-def part(archive: io.BufferedReader, path: bytes, top: bytes) -> Iterator[bytes]:
+def extract_subarchive(archive: io.BufferedReader, path: bytes, top: bytes) -> Iterator[bytes]:
     """Yield an archive of the file or folder at `path`, which is called `top` in it; all of it without a `path`.
 
     The first chunk raises KeyError if the archive does not have it.
@@ -208,7 +212,7 @@ def part(archive: io.BufferedReader, path: bytes, top: bytes) -> Iterator[bytes]
         rest = name[len(path) :]
         return top + rest if name.startswith(path) and rest[:1] in (b"", b"/") else b""
 
-    chunks = Sieve(rename).entries(archive)
+    chunks = ArchiveFilter(rename).filter_entries(archive)
     first = next(chunks, None)
     if first is None:
         raise KeyError(path)
@@ -217,66 +221,68 @@ def part(archive: io.BufferedReader, path: bytes, top: bytes) -> Iterator[bytes]
     yield END
 
 
-def sifted(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the harmless entries of an archive that comes in chunks, and read it to its end. Raise Broken."""
-    with opened(chunks) as archive:
-        yield from gathered(Sieve().entries(archive))
+def sanitize_archive(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the harmless entries of an archive that comes in chunks, and read it to its end. Raise InvalidArchiveError."""
+    with open_chunk_stream(chunks) as archive:
+        yield from coalesce_chunks(ArchiveFilter().filter_entries(archive))
         while archive.read(BUFFER_BYTES):
             continue
     yield END
 
 
-def selected(archive: io.BufferedReader, is_wanted: Callable[[Item], bool]) -> Iterator[bytes]:
-    """Yield an archive of the wanted entries as they are, also harmful ones: only for a container. Raise Broken."""
-    while (item := _item(archive)) is not None:
+def select_archive_entries(
+    archive: io.BufferedReader, is_wanted: Callable[[TarEntry], bool]
+) -> Iterator[bytes]:
+    """Yield an archive of the wanted entries as they are, also harmful ones: only for a container. Raise InvalidArchiveError."""
+    while (item := _read_entry(archive)) is not None:
         if wanted := is_wanted(item):
             yield item.head
-        for data in _content(archive, filled(item.size)):
+        for data in _iter_content(archive, round_up_to_blocks(item.size)):
             if wanted:
                 yield data
     yield END
 
 
-def _bare(name: bytes) -> bytes:
+def _normalize_name(name: bytes) -> bytes:
     return name.removesuffix(b"/").removeprefix(b"./")
 
 
-def _item(archive: io.BufferedReader) -> Item | None:
+def _read_entry(archive: io.BufferedReader) -> TarEntry | None:
     """Read the headers of the next entry; None at the end."""
-    head = block = _exactly(archive, BLOCK)
+    head = block = _read_exactly(archive, BLOCK)
     if not any(block):
         return None
     try:
-        while block[KIND] in DESCRIBING:
-            if not 0 <= _size(block) <= DESCRIPTION_MAX_BYTES - len(head):
-                raise Broken("a header of the archive is too large")
-            head += _exactly(archive, filled(_size(block)))
-            head += (block := _exactly(archive, BLOCK))
-        item = _plain(block) if PLAIN.fullmatch(head) else _described(head)
-    except (tarfile.TarError, ValueError, IndexError) as fault:
-        raise Broken(f"the archive has an invalid header: {fault}"[:200]) from None
+        while block[KIND] in EXTENDED_HEADER_TYPES:
+            if not 0 <= _parse_size(block) <= DESCRIPTION_MAX_BYTES - len(head):
+                raise InvalidArchiveError("a header of the archive is too large")
+            head += _read_exactly(archive, round_up_to_blocks(_parse_size(block)))
+            head += (block := _read_exactly(archive, BLOCK))
+        item = _parse_plain_header(block) if PLAIN.fullmatch(head) else _parse_extended_header(head)
+    except (tarfile.TarError, ValueError, IndexError) as error:
+        raise InvalidArchiveError(f"the archive has an invalid header: {error}"[:200]) from None
     # Programs disagree on whether content follows, so it could hide further entries.
     if item.size < 0 or item.size and (item.kind in WITHOUT_CONTENT or item.name.endswith(b"/")):
-        raise Broken(f"{shown(item.name)} has the size {item.size}")
+        raise InvalidArchiveError(f"{quote_file_name(item.name)} has the size {item.size}")
     return item
 
 
-def _plain(block: bytes) -> Item:
-    if int(block[CHECKSUM].strip(b"\0 "), 8) != _checksum(block):
+def _parse_plain_header(block: bytes) -> TarEntry:
+    if int(block[CHECKSUM].strip(b"\0 "), 8) != _compute_checksum(block):
         raise ValueError("its checksum is wrong")
     name, prefix = (block[field].partition(b"\0")[0] for field in (NAME, PREFIX))
-    return Item(block, prefix + b"/" + name if prefix else name, block[KIND], _size(block))
+    return TarEntry(block, prefix + b"/" + name if prefix else name, block[KIND], _parse_size(block))
 
 
-def _described(head: bytes) -> Item:
-    entry = _entry(head)
+def _parse_extended_header(head: bytes) -> TarEntry:
+    entry = _parse_tar_info(head)
     if entry.sparse is not None:
         raise ValueError("the file has holes")
     to = os.fsencode(entry.linkname) if entry.islnk() else b""
-    return Item(head, os.fsencode(entry.name + "/" * entry.isdir()), entry.type, entry.size, to)
+    return TarEntry(head, os.fsencode(entry.name + "/" * entry.isdir()), entry.type, entry.size, to)
 
 
-def _entry(head: bytes) -> tarfile.TarInfo:
+def _parse_tar_info(head: bytes) -> tarfile.TarInfo:
     with tarfile.open(fileobj=io.BytesIO(head), mode="r:", encoding="utf-8", errors="surrogateescape") as tar:
         entry = tar.next()
     if entry is None:
@@ -284,31 +290,31 @@ def _entry(head: bytes) -> tarfile.TarInfo:
     return entry
 
 
-def _content(archive: io.BufferedReader, size: int) -> Iterator[bytes]:
+def _iter_content(archive: io.BufferedReader, size: int) -> Iterator[bytes]:
     while size:
-        data = _exactly(archive, min(size, BUFFER_BYTES))
+        data = _read_exactly(archive, min(size, BUFFER_BYTES))
         size -= len(data)
         yield data
 
 
-def _exactly(archive: io.BufferedReader, size: int) -> bytes:
+def _read_exactly(archive: io.BufferedReader, size: int) -> bytes:
     data = archive.read(size)
     if len(data) < size:
-        raise Broken("the archive ends early")
+        raise InvalidArchiveError("the archive ends early")
     return data
 
 
-def _checksum(block: bytes | bytearray) -> int:
+def _compute_checksum(block: bytes | bytearray) -> int:
     return sum(block) - sum(block[CHECKSUM]) + 8 * ord(" ")
 
 
-def _size(block: bytes) -> int:
+def _parse_size(block: bytes) -> int:
     if block[124] & 0x80:  # too large for octal digits
         return int.from_bytes(block[125:136], "big")
     return int(block[124:136].strip(b"\0 ") or b"0", 8)
 
 
-def _quickly(head: bytes, name: bytes) -> bytes:
+def _rename_plain_header(head: bytes, name: bytes) -> bytes:
     """Return a plain header with another name; empty if it has no room for that. Nearly all headers have."""
     if not PLAIN.fullmatch(head):
         return b""
@@ -322,14 +328,14 @@ def _quickly(head: bytes, name: bytes) -> bytes:
     block = bytearray(head)
     block[NAME], block[PREFIX] = name.ljust(NAME.stop, b"\0"), prefix.ljust(PREFIX.stop - PREFIX.start, b"\0")
     block[MODE] = b"%07o\0" % (int(head[MODE].strip(b"\0 "), 8) & MODE_MAX)
-    block[CHECKSUM] = b"%06o\0 " % _checksum(block)
+    block[CHECKSUM] = b"%06o\0 " % _compute_checksum(block)
     return bytes(block)
 
 
-def _thoroughly(head: bytes, name: bytes, *, to: bytes = b"", size: int | None = None) -> bytes:
+def _rebuild_header(head: bytes, name: bytes, *, to: bytes = b"", size: int | None = None) -> bytes:
     """Return any header with another name. A hard link gets the target `to`, or becomes a file of this `size`."""
     try:
-        entry = _entry(head)
+        entry = _parse_tar_info(head)
         # Other records could give a program rights, or would go before the new name.
         entry.pax_headers = {key: text for key, text in entry.pax_headers.items() if key == "mtime"}
         entry.name, entry.mode = os.fsdecode(name), entry.mode & MODE_MAX
@@ -338,5 +344,5 @@ def _thoroughly(head: bytes, name: bytes, *, to: bytes = b"", size: int | None =
         if size is not None:
             entry.type, entry.size = tarfile.REGTYPE, size
         return entry.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
-    except (tarfile.TarError, ValueError, OverflowError) as fault:
-        raise Broken(f"{shown(name)} has an invalid header: {fault}"[:400]) from None
+    except (tarfile.TarError, ValueError, OverflowError) as error:
+        raise InvalidArchiveError(f"{quote_file_name(name)} has an invalid header: {error}"[:400]) from None

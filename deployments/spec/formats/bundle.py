@@ -24,15 +24,15 @@ from deployments.spec.formats.entries import (
     FILE,
     FOLDER,
     SIZE_MAX,
-    Entry,
-    Unfit,
-    checked,
+    BundleEntry,
+    InvalidBundleError,
     is_digest,
+    validate_entry_stream,
 )
 from deployments.spec.formats.repository import Repository
 
 # A request names at most so many chunks. With their digests it stays far below 1 MiB.
-ASKED_MAX: Final = 4_000
+CHUNKS_PER_REQUEST_MAX: Final = 4_000
 # The longest line: a file of 4 TiB.
 LINE_MAX: Final = 1 << 29
 
@@ -45,7 +45,7 @@ DATASETS_VOLUME, COPIES_VOLUME = ".datasets", ".dataset-copies"
 # The site fills these volumes itself, and no ensemble can name one.
 MANAGED_VOLUMES: Final = (FILES_VOLUME, CACHES_VOLUME, DATASETS_VOLUME, COPIES_VOLUME)
 
-Reads = Callable[[str], bytes]
+ChunkLoader = Callable[[str], bytes]
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,35 +68,39 @@ class Bundle:
     @property
     def digest(self) -> str:
         """The name of the bundle."""
-        return digest_of(self.document())
+        return compute_chunk_digest(self.document())
 
     @classmethod
     def parse(cls, data: bytes) -> Bundle:
-        """Return the bundle of a document; raise Unfit if it is none."""
+        """Return the bundle of a document; raise InvalidBundleError if it is none."""
         try:
             body = json.loads(data)["V1"]
-            found = cls(body["type"], body["entries"], body["bytes"], tuple(body["list"]), _origin(body))
-            numbers = all(type(one) is int and 0 <= one <= SIZE_MAX for one in (found.entries, found.size))
-            if not numbers or found.type not in (FILE, FOLDER) or not all(map(is_digest, found.list)):
+            bundle = cls(
+                body["type"], body["entries"], body["bytes"], tuple(body["list"]), _parse_origin(body)
+            )
+            numbers = all(
+                type(number) is int and 0 <= number <= SIZE_MAX for number in (bundle.entries, bundle.size)
+            )
+            if not numbers or bundle.type not in (FILE, FOLDER) or not all(map(is_digest, bundle.list)):
                 raise ValueError("a member has an invalid value")
-        except (ValueError, KeyError, TypeError, RecursionError) as fault:
-            raise Unfit(f"this is no bundle: {type(fault).__name__}: {fault}"[:200]) from None
-        return found
+        except (ValueError, KeyError, TypeError, RecursionError) as error:
+            raise InvalidBundleError(f"this is no bundle: {type(error).__name__}: {error}"[:200]) from None
+        return bundle
 
-    def read(self, read: Reads, *, most: int, most_bytes: int) -> Iterator[Entry]:
-        """Yield the entries, whose chunks `read` returns; raise Unfit where they break a rule."""
-        entries = (Entry.parse(line) for line in lines(map(read, self.list)))
+    def read_entries(self, read: ChunkLoader, *, most: int, most_bytes: int) -> Iterator[BundleEntry]:
+        """Yield the entries, whose chunks `read` returns; raise InvalidBundleError where they break a rule."""
+        entries = (BundleEntry.parse(line) for line in split_into_lines(map(read, self.list)))
         count = size = 0
-        for entry in checked(entries, most=most, most_bytes=most_bytes):
+        for entry in validate_entry_stream(entries, most=most, most_bytes=most_bytes):
             if count == 0 and (entry.type == FILE) != (self.type == FILE):
-                raise Unfit(f"this is no {self.type}")
+                raise InvalidBundleError(f"this is no {self.type}")
             count, size = count + 1, size + entry.size
             yield entry
         if (count, size) != (self.entries, self.size):
-            raise Unfit("the list of entries does not match the bundle")
+            raise InvalidBundleError("the list of entries does not match the bundle")
 
 
-def _origin(body: Any) -> Repository | None:
+def _parse_origin(body: Any) -> Repository | None:
     """Return the repository of a document. The files are of use without it, so an unreadable one counts as none."""
     match body:
         case {"git": {"address": str(address), "dockerfile": str() | None as dockerfile}}:
@@ -105,7 +109,7 @@ def _origin(body: Any) -> Repository | None:
     return None
 
 
-def digest_of(data: bytes) -> str:
+def compute_chunk_digest(data: bytes) -> str:
     """Return the name of a chunk.
 
     Both ends of an upload hash every byte. SHA-256 is slower than the disk on processors without instructions for it.
@@ -113,62 +117,62 @@ def digest_of(data: bytes) -> str:
     return blake3(data).hexdigest()
 
 
-def pieces(blocks: Iterable[bytes]) -> Iterator[bytes]:
+def split_into_chunks(blocks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the same bytes in pieces of the size of a chunk; only the last one may be smaller."""
-    held = bytearray()
+    pending = bytearray()
     for block in blocks:
-        held += block
-        while len(held) >= BUNDLE_CHUNK_BYTES:
-            yield bytes(held[:BUNDLE_CHUNK_BYTES])
-            del held[:BUNDLE_CHUNK_BYTES]
-    if held:
-        yield bytes(held)
+        pending += block
+        while len(pending) >= BUNDLE_CHUNK_BYTES:
+            yield bytes(pending[:BUNDLE_CHUNK_BYTES])
+            del pending[:BUNDLE_CHUNK_BYTES]
+    if pending:
+        yield bytes(pending)
 
 
-def lines(blocks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the lines of a text that comes in blocks; raise Unfit if its end is missing."""
-    held: list[bytes] = []
+def split_into_lines(blocks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the lines of a text that comes in blocks; raise InvalidBundleError if its end is missing."""
+    pending: list[bytes] = []
     for block in blocks:
         first, *more = block.split(b"\n")
-        held.append(first)
+        pending.append(first)
         for piece in more:
-            yield b"".join(held)
-            held = [piece]
-        if sum(map(len, held)) > LINE_MAX:
-            raise Unfit("an entry is too long")
-    if any(held):
-        raise Unfit("the list of entries ends in the middle")
+            yield b"".join(pending)
+            pending = [piece]
+        if sum(map(len, pending)) > LINE_MAX:
+            raise InvalidBundleError("an entry is too long")
+    if any(pending):
+        raise InvalidBundleError("the list of entries ends in the middle")
 
 
-def frame(chunk: bytes) -> bytes:
+def encode_length_prefix(chunk: bytes) -> bytes:
     """Return what comes before a chunk in a body: its length in four bytes, the highest first."""
     return len(chunk).to_bytes(4, "big")
 
 
-def framed(chunks: Iterable[bytes]) -> bytes:
+def encode_chunk_frames(chunks: Iterable[bytes]) -> bytes:
     """Return chunks as one body."""
-    return b"".join(piece for chunk in chunks for piece in (frame(chunk), chunk))
+    return b"".join(piece for chunk in chunks for piece in (encode_length_prefix(chunk), chunk))
 
 
-def unframed(body: bytes) -> list[bytes]:
-    """Return the chunks of a body; raise Unfit if it ends in the middle."""
-    found, at = [], 0
+def decode_chunk_frames(body: bytes) -> list[bytes]:
+    """Return the chunks of a body; raise InvalidBundleError if it ends in the middle."""
+    chunks, at = [], 0
     while at < len(body):
         end = at + 4 + int.from_bytes(body[at : at + 4], "big")
         if end > len(body) or end < at + 4 or len(body) < at + 4:
-            raise Unfit("the body ends in the middle of a chunk")
-        found.append(body[at + 4 : end])
+            raise InvalidBundleError("the body ends in the middle of a chunk")
+        chunks.append(body[at + 4 : end])
         at = end
-    return found
+    return chunks
 
 
-def batches(chunks: Iterable[tuple[str, int]]) -> Iterator[list[str]]:
+def batch_chunk_digests(chunks: Iterable[tuple[str, int]]) -> Iterator[list[str]]:
     """Group chunks, given with their sizes, so that the content of each group fits into one message."""
     group: list[str] = []
     size = 0
     for digest, length in chunks:
         # Each chunk also costs a few bytes in the message.
-        if group and (size + length + 64 > BUNDLE_CHUNK_BYTES or len(group) >= ASKED_MAX):
+        if group and (size + length + 64 > BUNDLE_CHUNK_BYTES or len(group) >= CHUNKS_PER_REQUEST_MAX):
             yield group
             group, size = [], 0
         group.append(digest)
@@ -177,7 +181,7 @@ def batches(chunks: Iterable[tuple[str, int]]) -> Iterator[list[str]]:
         yield group
 
 
-def sized_chunks(entries: Iterable[Entry]) -> Iterator[tuple[str, int]]:
+def iter_chunk_sizes(entries: Iterable[BundleEntry]) -> Iterator[tuple[str, int]]:
     """Yield the chunks that hold the files of these entries, with their sizes."""
     shared, size = "", 0
     for entry in entries:

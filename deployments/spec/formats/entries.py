@@ -41,7 +41,7 @@ NS: Final = 10**9
 DIGEST: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
 
 
-class Unfit(Refusal):
+class InvalidBundleError(Refusal):
     """An entry, or what it belongs to, breaks a rule. The text says which one, and where."""
 
     def __init__(self, detail: str) -> None:
@@ -49,14 +49,14 @@ class Unfit(Refusal):
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class BundleEntry:
     """A file, folder or link. `chunks` has the digest of each chunk of a file, `to` the target of a link.
 
     `within`: the shared chunk that holds a small file, and where it begins. It says nothing about the file itself.
     `modified`: its time as `TIME` has it; empty if it gets the time of its arrival.
     `owner`: its uid and gid; None if the node chooses them.
     Entries that differ only in these three are equal.
-    `links`: the names and targets of the links in a folder that lead out; see `with_links`.
+    `links`: the names and targets of the links in a folder that lead out; see `include_external_links`.
     """
 
     path: bytes
@@ -71,79 +71,89 @@ class Entry:
     owner: tuple[int, int] | None = field(default=None, compare=False)
 
     @property
-    def steps(self) -> tuple[bytes, ...]:
+    def path_segments(self) -> tuple[bytes, ...]:
         """The names on the way to it, from the folder that travels; none for that folder itself."""
         return () if self.path == ROOT else tuple(self.path.split(b"/"))
 
-    def line(self) -> bytes:
+    def to_json_line(self) -> bytes:
         """Return the line that describes it."""
         # A folder may have a hundred thousand files, and a dictionary for each would take several times as long.
-        found = f'{{"path":{quoted(text_of(self.path))},"type":"{self.type}"'
-        found += f',"to":{quoted(text_of(self.to))}' if self.type == LINK else f',"mode":{self.mode}'
+        json_text = f'{{"path":{quoted(decode_file_name(self.path))},"type":"{self.type}"'
+        json_text += (
+            f',"to":{quoted(decode_file_name(self.to))}' if self.type == LINK else f',"mode":{self.mode}'
+        )
         if self.type == FILE:
             chunks = ",".join(f'"{chunk}"' for chunk in self.chunks)
-            found += f',"size":{self.size},"parts":[{chunks}]'
+            json_text += f',"size":{self.size},"parts":[{chunks}]'
             if self.within:
-                found += f',"in":["{self.within[0]}",{self.within[1]}]'
+                json_text += f',"in":["{self.within[0]}",{self.within[1]}]'
         if self.modified:
-            found += f',"modified":"{self.modified}"'
+            json_text += f',"modified":"{self.modified}"'
         if self.links:
-            pairs = ",".join(f"{quoted(text_of(name))}:{quoted(text_of(to))}" for name, to in self.links)
-            found += f',"links":{{{pairs}}}'
+            pairs = ",".join(
+                f"{quoted(decode_file_name(name))}:{quoted(decode_file_name(to))}" for name, to in self.links
+            )
+            json_text += f',"links":{{{pairs}}}'
         if self.owner:
-            found += f',"owner":[{self.owner[0]},{self.owner[1]}]'
-        return f"{found}}}\n".encode()
+            json_text += f',"owner":[{self.owner[0]},{self.owner[1]}]'
+        return f"{json_text}}}\n".encode()
 
     @classmethod
-    def parse(cls, line: bytes) -> Entry:
-        """Return the entry of a line; raise Unfit if it is none."""
+    def parse(cls, line: bytes) -> BundleEntry:
+        """Return the entry of a line; raise InvalidBundleError if it is none."""
         try:
             document = json.loads(line)
             kind = document["type"]
             entry = cls(
-                path=_bytes_of(document["path"]),
+                path=_encode_file_name(document["path"]),
                 type=kind,
                 mode=0 if kind == LINK else document["mode"],
                 size=document["size"] if kind == FILE else 0,
                 chunks=tuple(document["parts"]) if kind == FILE else (),
-                to=_bytes_of(document["to"]) if kind == LINK else b"",
+                to=_encode_file_name(document["to"]) if kind == LINK else b"",
                 within=tuple(document["in"]) if "in" in document else None,
                 modified=document.get("modified", ""),
                 links=tuple(
-                    (_bytes_of(name), _bytes_of(to)) for name, to in document.get("links", {}).items()
+                    (_encode_file_name(name), _encode_file_name(to))
+                    for name, to in document.get("links", {}).items()
                 ),
                 owner=tuple(document["owner"]) if "owner" in document else None,
             )
-        except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as fault:
-            raise Unfit(f"no entry of a folder: {type(fault).__name__}: {fault}"[:200]) from None
-        entry.check()
+        except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+            raise InvalidBundleError(f"no entry of a folder: {type(error).__name__}: {error}"[:200]) from None
+        entry.validate()
         return entry
 
-    def check(self) -> None:
-        """Raise Unfit if the entry alone breaks a rule."""
-        steps = self.steps
+    def validate(self) -> None:
+        """Raise InvalidBundleError if the entry alone breaks a rule."""
+        steps = self.path_segments
         if len(self.path) > PATH_MAX or not all(map(_is_name, steps)):
-            raise Unfit(f"{shown(self.path)} is no path inside the folder")
+            raise InvalidBundleError(f"{quote_file_name(self.path)} is no path inside the folder")
         if self.type not in (FILE, FOLDER, LINK) or not (steps or self.type == FOLDER):
-            raise Unfit(f"{shown(self.path)} is no file, folder or link")
+            raise InvalidBundleError(f"{quote_file_name(self.path)} is no file, folder or link")
         if self.modified != "" and not (isinstance(self.modified, str) and TIME.fullmatch(self.modified)):
-            raise Unfit(f"{shown(self.path)} has no valid time")
+            raise InvalidBundleError(f"{quote_file_name(self.path)} has no valid time")
         if not all(self.type == FOLDER and _is_name(name) and is_target(to) for name, to in self.links):
-            raise Unfit(f"{shown(self.path)} has a link without a valid name or target")
-        if self.owner is not None and [_is_count(one, ID_MAX) for one in self.owner] != [True, True]:
-            raise Unfit(f"{shown(self.path)} has no valid owner")
+            raise InvalidBundleError(
+                f"{quote_file_name(self.path)} has a link without a valid name or target"
+            )
+        if self.owner is not None and [_is_count(owner_id, ID_MAX) for owner_id in self.owner] != [
+            True,
+            True,
+        ]:
+            raise InvalidBundleError(f"{quote_file_name(self.path)} has no valid owner")
         if self.type == LINK:
-            if why := leaves(self.to, len(steps) - 1):
-                raise Unfit(f"the link {shown(self.path)} {why}")
+            if reason := describe_link_escape(self.to, len(steps) - 1):
+                raise InvalidBundleError(f"the link {quote_file_name(self.path)} {reason}")
             return
         if not _is_count(self.mode, MODE_MAX):
-            raise Unfit(f"{shown(self.path)} has no valid mode")
+            raise InvalidBundleError(f"{quote_file_name(self.path)} has no valid mode")
         if self.type == FILE:
             count = -(-self.size // BUNDLE_CHUNK_BYTES) if _is_count(self.size, SIZE_MAX) else -1
             if len(self.chunks) != count or not all(map(is_digest, self.chunks)):
-                raise Unfit(f"the chunks of {shown(self.path)} do not match its size")
+                raise InvalidBundleError(f"the chunks of {quote_file_name(self.path)} do not match its size")
         if self.within is not None and not self._is_within(*self.within):
-            raise Unfit(f"{shown(self.path)} lies in no shared chunk")
+            raise InvalidBundleError(f"{quote_file_name(self.path)} lies in no shared chunk")
 
     def _is_within(self, digest: object = None, at: object = None, *more: object) -> bool:
         """Say whether a small file can lie in a shared chunk in this way."""
@@ -155,7 +165,7 @@ class Entry:
         )
 
 
-def leaves(to: bytes, depth: int) -> str:
+def describe_link_escape(to: bytes, depth: int) -> str:
     """Say why a link that lies `depth` folders deep may lead out of the folder; empty if it cannot.
 
     `..` counts only at the beginning: behind the name of another link it could lead anywhere.
@@ -165,7 +175,7 @@ def leaves(to: bytes, depth: int) -> str:
     if not is_target(to):
         return "has no valid target"
     if to.startswith(b"/") or up > depth or b".." in steps[up:]:
-        return f"leads out of the folder, to {shown(to)}"
+        return f"leads out of the folder, to {quote_file_name(to)}"
     return ""
 
 
@@ -174,19 +184,23 @@ def is_target(to: bytes) -> bool:
     return 0 < len(to) <= PATH_MAX and b"\0" not in to and max(map(len, to.split(b"/"))) <= NAME_MAX
 
 
-def with_links(entries: Iterable[Entry]) -> list[Entry]:
+def include_external_links(entries: Iterable[BundleEntry]) -> list[BundleEntry]:
     """Return the entries, and among them the links that their folders list apart. They are only for an image."""
-    found: dict[tuple[bytes, ...], Entry] = {}
+    by_path: dict[tuple[bytes, ...], BundleEntry] = {}
     for entry in entries:
         # An entry of the same name comes later and replaces the link, so nothing ever lies behind a link.
-        found[entry.steps] = replace(entry, links=()) if entry.links else entry
+        by_path[entry.path_segments] = replace(entry, links=()) if entry.links else entry
         for name, to in entry.links:
-            found[*entry.steps, name] = Entry(b"/".join((*entry.steps, name)), LINK, to=to)
-    return [found[steps] for steps in sorted(found)]
+            by_path[*entry.path_segments, name] = BundleEntry(
+                b"/".join((*entry.path_segments, name)), LINK, to=to
+            )
+    return [by_path[steps] for steps in sorted(by_path)]
 
 
-def checked(entries: Iterable[Entry], *, most: int, most_bytes: int) -> Iterator[Entry]:
-    """Yield the entries, and raise Unfit as soon as one breaks a rule of the whole.
+def validate_entry_stream(
+    entries: Iterable[BundleEntry], *, most: int, most_bytes: int
+) -> Iterator[BundleEntry]:
+    """Yield the entries, and raise InvalidBundleError as soon as one breaks a rule of the whole.
 
     The order is that of the paths, name by name. So each folder comes before its content, and no path comes twice.
     """
@@ -195,45 +209,47 @@ def checked(entries: Iterable[Entry], *, most: int, most_bytes: int) -> Iterator
     count = size = 0
     single = False
     for entry in entries:
-        steps = entry.steps
+        steps = entry.path_segments
         if last is not None and (single or steps <= last):
-            raise Unfit(f"{shown(entry.path)} is out of order")
+            raise InvalidBundleError(f"{quote_file_name(entry.path)} is out of order")
         if last is None:
             single = entry.type == FILE and len(steps) == 1
             if steps and not single:
-                raise Unfit(f"{shown(entry.path)} comes before the folder that travels")
+                raise InvalidBundleError(
+                    f"{quote_file_name(entry.path)} comes before the folder that travels"
+                )
         while folders and folders[-1] != steps[: len(folders[-1])]:
             folders.pop()
         if steps and not single and (not folders or folders[-1] != steps[:-1]):
-            raise Unfit(f"{shown(entry.path)} lies in no folder")
+            raise InvalidBundleError(f"{quote_file_name(entry.path)} lies in no folder")
         if entry.type == FOLDER:
             folders.append(steps)
         count, size, last = count + 1 + len(entry.links), size + entry.size, steps
         if count > most:
-            raise Unfit(f"there are more than {most} files and folders")
+            raise InvalidBundleError(f"there are more than {most} files and folders")
         if size > most_bytes:
-            raise Unfit(f"the files have more than {most_bytes} bytes together")
+            raise InvalidBundleError(f"the files have more than {most_bytes} bytes together")
         yield entry
     if last is None:
-        raise Unfit("there is no entry")
+        raise InvalidBundleError("there is no entry")
 
 
-def side_by_side(*lists: Iterable[Entry]) -> Iterator[list[Entry | None]]:
+def align_entries_by_path(*lists: Iterable[BundleEntry]) -> Iterator[list[BundleEntry | None]]:
     """Yield for each path what each list has there. All come in the usual order."""
     numbered = [zip(entries, repeat(number)) for number, entries in enumerate(lists)]
-    merged = heapq.merge(*numbered, key=lambda pair: pair[0].steps)
+    merged = heapq.merge(*numbered, key=lambda pair: pair[0].path_segments)
     for _, pairs in groupby(merged, key=lambda pair: pair[0].path):
-        found = {number: entry for entry, number in pairs}
-        yield [found.get(number) for number in range(len(lists))]
+        by_list_index = {number: entry for entry, number in pairs}
+        yield [by_list_index.get(number) for number in range(len(lists))]
 
 
-def time_of(nanoseconds: int) -> str:
+def format_mtime(nanoseconds: int) -> str:
     """Return the time of a file as text, which JSON does not round. Tar's headers write it in the same way."""
     seconds, rest = divmod(min(max(nanoseconds, 0), 2**33 * NS - 1), NS)
     return f"{seconds}.{rest:09}".rstrip("0").rstrip(".")
 
 
-def nanoseconds_of(time: str) -> int:
+def parse_mtime_ns(time: str) -> int:
     """Return the number of a time that matches `TIME`."""
     seconds, _, rest = time.partition(".")
     return min(int(seconds), 2**33) * NS + int(rest.ljust(9, "0"))
@@ -244,17 +260,17 @@ def is_digest(text: object) -> bool:
     return isinstance(text, str) and DIGEST.fullmatch(text) is not None
 
 
-def text_of(name: bytes) -> str:
+def decode_file_name(name: bytes) -> str:
     """Return a name as text from which its bytes can be had again."""
     return name.decode("utf-8", "surrogateescape")
 
 
-def shown(name: bytes) -> str:
+def quote_file_name(name: bytes) -> str:
     """Return a name for messages: on one line, and not too long."""
     return repr(name[:200].decode("utf-8", "backslashreplace"))
 
 
-def _bytes_of(text: str) -> bytes:
+def _encode_file_name(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")
 
 
@@ -262,5 +278,5 @@ def _is_name(step: bytes) -> bool:
     return 0 < len(step) <= NAME_MAX and step not in (b".", b"..") and b"\0" not in step and b"/" not in step
 
 
-def _is_count(value: object, most: int) -> bool:
-    return type(value) is int and 0 <= value <= most
+def _is_count(value: object, maximum: int) -> bool:
+    return type(value) is int and 0 <= value <= maximum

@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.entries import FOLDER, Entry, text_of
+from deployments.spec.formats.entries import FOLDER, BundleEntry, decode_file_name
 
 DMSIGNORE, DOCKERIGNORE = ".dmsignore", ".dockerignore"
 IGNORE_MAX_BYTES: Final = 1 << 17
@@ -25,10 +25,10 @@ _RANGE: Final = re.compile(r"\\?(.)(?:-\\?(.))?", re.DOTALL)
 STAR, ANY, FOLDERS, END = "*", "**", "**/", ""
 
 # Returns the content of a file of the folder; None if there is none.
-Read = Callable[[str], bytes | None]
+FileReader = Callable[[str], bytes | None]
 
 
-class Patterns:
+class IgnorePatterns:
     """The patterns of one file. Raises Refusal for one that Docker refuses, too."""
 
     def __init__(self, content: bytes, name: str) -> None:
@@ -37,78 +37,80 @@ class Patterns:
         self._steps: list[str] = []
         starts: list[int] = []
         of_exceptions: list[int] = []
-        for number, line in enumerate(text_of(content).removeprefix("\ufeff").split("\n"), 1):
+        for number, line in enumerate(decode_file_name(content).removeprefix("\ufeff").split("\n"), 1):
             if line.startswith("#") or not (text := line.strip()):
                 continue
             starts.append(len(self._steps))
-            self._steps += _steps(text, f"{name}, line {number}")
+            self._steps += _compile_pattern(text, f"{name}, line {number}")
             if text.startswith("!"):
                 of_exceptions += range(starts[-1], len(self._steps))
         self._stars, self._any, self._folders, self._last = (
-            self._where(kind.__eq__) for kind in (STAR, ANY, FOLDERS, END)
+            self._build_step_mask(kind.__eq__) for kind in (STAR, ANY, FOLDERS, END)
         )
-        self._exceptions = self._bits(of_exceptions)
-        self._start = self._skipped(self._bits(starts))
-        self._taking = lru_cache(1_024)(lambda letter: self._where(lambda step: _takes(step, letter)))
-        self._inside = lru_cache(64)(self._entered)
+        self._exceptions = self._build_bitmask(of_exceptions)
+        self._start = self._skip_empty_wildcards(self._build_bitmask(starts))
+        self._taking = lru_cache(1_024)(
+            lambda letter: self._build_step_mask(lambda step: _accepts_letter(step, letter))
+        )
+        self._inside = lru_cache(64)(self._enter_folder)
 
     def matches(self, path: str) -> bool:
         """Say whether the file or folder at `path` is left out."""
         folder, _, name = path.rpartition("/")
-        return self._judged(*self._inside(folder), name)[0]
+        return self._match_name(*self._inside(folder), name)[0]
 
-    def excepts_below(self, folder: str) -> bool:
+    def has_exception_below(self, folder: str) -> bool:
         """Say whether an exception could name something in a folder."""
         return bool(self._inside(folder)[0] & self._exceptions)
 
-    def _entered(self, folder: str) -> tuple[int, int]:
+    def _enter_folder(self, folder: str) -> tuple[int, int]:
         """Return the state behind the slash of a folder, and the patterns that hold for all that is in it."""
         state, held = self._start, 0
         for name in folder.split("/") if folder else ():
-            _, state, held = self._judged(state, held, name)
-            state = self._after(state, "/")
+            _, state, held = self._match_name(state, held, name)
+            state = self._advance(state, "/")
         return state, held
 
-    def _judged(self, state: int, held: int, name: str) -> tuple[bool, int, int]:
+    def _match_name(self, state: int, held: int, name: str) -> tuple[bool, int, int]:
         """Return whether a name is left out, the state behind it, and the patterns that hold from here on.
 
         The last pattern decides. Docker skips one that could not change the verdict so far, and then it does not hold
         for the content of a folder either.
         """
         for letter in name:
-            state = self._after(state, letter)
-        left_out, found = False, state & self._last | held
-        while found:
-            bit = found & -found
-            found ^= bit
+            state = self._advance(state, letter)
+        left_out, matching_bits = False, state & self._last | held
+        while matching_bits:
+            bit = matching_bits & -matching_bits
+            matching_bits ^= bit
             exception = bool(bit & self._exceptions)
             if bit & held or exception == left_out:
                 held |= bit
                 left_out = not exception
         return left_out, state, held
 
-    def _after(self, state: int, letter: str) -> int:
+    def _advance(self, state: int, letter: str) -> int:
         staying = self._any if letter == "/" else self._any | self._stars
-        return self._skipped((state & self._taking(letter)) << 1 | state & staying)
+        return self._skip_empty_wildcards((state & self._taking(letter)) << 1 | state & staying)
 
-    def _skipped(self, state: int) -> int:
+    def _skip_empty_wildcards(self, state: int) -> int:
         """Add the steps behind wildcards that match nothing."""
         empty = self._stars | self._any | self._folders
         while (more := state | (state & empty) << 1 | (state & self._folders) << 3) != state:
             state = more
         return state
 
-    def _where(self, test: Callable[[str], bool]) -> int:
-        return self._bits(number for number, step in enumerate(self._steps) if test(step))
+    def _build_step_mask(self, test: Callable[[str], bool]) -> int:
+        return self._build_bitmask(number for number, step in enumerate(self._steps) if test(step))
 
-    def _bits(self, numbers: Iterable[int]) -> int:
-        found = bytearray(len(self._steps) // 8 + 1)
+    def _build_bitmask(self, numbers: Iterable[int]) -> int:
+        mask = bytearray(len(self._steps) // 8 + 1)
         for number in numbers:
-            found[number // 8] |= 1 << number % 8
-        return int.from_bytes(found, "little")
+            mask[number // 8] |= 1 << number % 8
+        return int.from_bytes(mask, "little")
 
 
-def _steps(text: str, place: str) -> list[str]:
+def _compile_pattern(text: str, place: str) -> list[str]:
     """Return the steps of a pattern: wildcards, and what takes one letter."""
     body = text.removeprefix("!").strip()
     pattern = body and posixpath.normpath(body).lstrip("/")
@@ -123,17 +125,17 @@ def _steps(text: str, place: str) -> list[str]:
     # `**` stands for whole folders, except at the end, and at the beginning before plain text.
     suffix = pattern.startswith("**") and not set(pattern[2:]) & set("*?[]\\")
     steps: list[str] = []
-    for number, one in enumerate(tokens):
-        if one == ANY and (suffix or number == len(tokens) - 1):
+    for number, token_text in enumerate(tokens):
+        if token_text == ANY and (suffix or number == len(tokens) - 1):
             steps.append(ANY)
-        elif one not in (ANY, FOLDERS):
-            steps.append(one)
+        elif token_text not in (ANY, FOLDERS):
+            steps.append(token_text)
         elif steps[-3:-2] != [FOLDERS]:
             steps += [FOLDERS, ANY, "/"]
     return [*steps, END]
 
 
-def _takes(step: str, letter: str) -> bool:
+def _accepts_letter(step: str, letter: str) -> bool:
     if step in (STAR, ANY, FOLDERS, END):
         return False
     if step == "?":
@@ -145,51 +147,53 @@ def _takes(step: str, letter: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Ignored:
+class IgnoreRules:
     """The files of a folder that stay behind: all that one of the ignore files names, except the paths in `keep`."""
 
-    files: Sequence[Patterns] = ()
+    files: Sequence[IgnorePatterns] = ()
     keep: Collection[str] = ()
 
     @classmethod
-    def for_upload(cls, read: Read) -> Ignored:
+    def for_upload(cls, read: FileReader) -> IgnoreRules:
         """Return what `.dmsignore` names, or else `.dockerignore`."""
-        return cls(list(_first(read, DMSIGNORE, DOCKERIGNORE).values()))
+        return cls(list(_load_first_ignore_file(read, DMSIGNORE, DOCKERIGNORE).values()))
 
     @classmethod
-    def for_build(cls, read: Read, dockerfile: str) -> Ignored:
+    def for_build(cls, read: FileReader, dockerfile: str) -> IgnoreRules:
         """Return what Docker leaves out of an image, and what `.dmsignore` names. An inline Dockerfile has no path.
 
         The node needs the Dockerfile and Docker's patterns, so they are kept. It leaves them out of the image itself.
         """
         dockerfile = dockerfile and posixpath.normpath(dockerfile)
-        docker = _first(read, *([f"{dockerfile}{DOCKERIGNORE}"] if dockerfile else []), DOCKERIGNORE)
-        files = [*docker.values(), *_first(read, DMSIGNORE).values()]
+        docker = _load_first_ignore_file(
+            read, *([f"{dockerfile}{DOCKERIGNORE}"] if dockerfile else []), DOCKERIGNORE
+        )
+        files = [*docker.values(), *_load_first_ignore_file(read, DMSIGNORE).values()]
         if (
             docker and DOCKERIGNORE not in docker
         ):  # the node must not use it in place of one that does not travel
-            files.append(Patterns(DOCKERIGNORE.encode(), DOCKERIGNORE))
+            files.append(IgnorePatterns(DOCKERIGNORE.encode(), DOCKERIGNORE))
         return cls(files, (dockerfile, *docker))
 
     def matches(self, path: bytes) -> bool:
         """Say whether the file or folder at `path` stays behind, unless something in it travels."""
-        text = text_of(path)
-        return text not in self.keep and any(one.matches(text) for one in self.files)
+        text = decode_file_name(path)
+        return text not in self.keep and any(patterns.matches(text) for patterns in self.files)
 
     def matches_all(self, path: bytes) -> bool:
         """Say whether a folder stays behind with everything in it."""
-        text = text_of(path)
-        return not any(one.startswith(f"{text}/") for one in self.keep) and any(
-            one.matches(text) and not one.excepts_below(text) for one in self.files
+        text = decode_file_name(path)
+        return not any(kept_path.startswith(f"{text}/") for kept_path in self.keep) and any(
+            patterns.matches(text) and not patterns.has_exception_below(text) for patterns in self.files
         )
 
-    def kept(self, entries: Iterable[Entry]) -> Iterator[Entry]:
+    def filter_entries(self, entries: Iterable[BundleEntry]) -> Iterator[BundleEntry]:
         """Yield the entries that do not stay behind, with the folders on their way."""
-        waiting: list[Entry] = []
+        waiting: list[BundleEntry] = []
         for entry in entries:
             while waiting and not entry.path.startswith(waiting[-1].path + b"/"):
                 waiting.pop()
-            if not entry.steps or not self.matches(entry.path):
+            if not entry.path_segments or not self.matches(entry.path):
                 yield from waiting
                 waiting.clear()
                 yield entry
@@ -197,9 +201,9 @@ class Ignored:
                 waiting.append(entry)
 
 
-def _first(read: Read, *names: str) -> dict[str, Patterns]:
+def _load_first_ignore_file(read: FileReader, *names: str) -> dict[str, IgnorePatterns]:
     """Return the first of these files that exists, by its name."""
     for name in names:
         if (content := read(name)) is not None:
-            return {name: Patterns(content, name)}
+            return {name: IgnorePatterns(content, name)}
     return {}

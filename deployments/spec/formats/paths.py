@@ -5,6 +5,6 @@ from __future__ import annotations
 import posixpath
 
 
-def rooted(path: str) -> str:
+def normalize_from_root(path: str) -> str:
     """Return a path from the root, without `..` and doubled slashes. `normpath` alone would keep two at its start."""
     return posixpath.normpath(f"/{path.lstrip('/')}")

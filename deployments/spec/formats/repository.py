@@ -16,7 +16,7 @@ _ADDRESS: Final = re.compile(r"[a-z+]+://|git@|github\.com/", re.IGNORECASE)
 _HOST: Final = re.compile(r"[a-z0-9.-]+(?::[0-9]+)?")
 
 
-def is_address(text: str) -> bool:
+def is_repository_address(text: str) -> bool:
     """Say whether a folder is that of a repository, and not on this machine."""
     return _ADDRESS.match(text) is not None
 
@@ -44,7 +44,7 @@ class Repository:
         return f"{self.url}#{place}" if place else self.url
 
     @property
-    def secrets(self) -> list[str]:
+    def login_secret_names(self) -> list[str]:
         """The names of the secrets that may hold its login: first that of the repository, last that of the host."""
         parts = urlsplit(self.url)
         if not _HOST.fullmatch(host := parts.netloc.lower()):
@@ -56,9 +56,9 @@ class Repository:
     @property
     def login_hint(self) -> str:
         """Advice for a repository that its server does not show."""
-        if not self.secrets:
+        if not self.login_secret_names:
             return self.HINT
-        return f"check the address; a private repository needs a token: {DMS} secret set {self.secrets[-1]}"
+        return f"check the address; a private repository needs a token: {DMS} secret set {self.login_secret_names[-1]}"
 
     @classmethod
     def parse(cls, text: str) -> Repository:

@@ -5,8 +5,14 @@ from __future__ import annotations
 from pydantic import Field
 
 from deployments.spec.formats.repository import ADDRESS_MAX
-from deployments.spec.template.folder import changed_folder, own_folder
-from deployments.spec.template.services import Source, document, source_add, source_remove, sources
+from deployments.spec.template.folder import edit_template_folder, fetch_template_folder
+from deployments.spec.template.services import (
+    TemplateRepository,
+    add_template_source,
+    iter_template_sources,
+    remove_template_source,
+    serialize_template_source,
+)
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 
@@ -41,14 +47,16 @@ class TemplateListResponse(Message):
     sources: list[TemplateSource] = Field(alias="Sources")
 
 
-def _answer(source: Source) -> TemplateSource:
-    return TemplateSource.model_validate(document(source))
+def _build_source_message(source: TemplateRepository) -> TemplateSource:
+    return TemplateSource.model_validate(serialize_template_source(source))
 
 
 @behavior("/dms/node/template/list", request=Empty, response=TemplateListResponse)
 def template_list(call: Call, request: Empty) -> TemplateListResponse:
     """List the Git repositories from which the site has templates."""
-    return TemplateListResponse(sources=[_answer(one) for one in sources(own_folder())])
+    return TemplateListResponse(
+        sources=[_build_source_message(source) for source in iter_template_sources(fetch_template_folder())]
+    )
 
 
 @behavior(
@@ -60,8 +68,8 @@ def template_list(call: Call, request: Empty) -> TemplateListResponse:
 )
 def template_add(call: Call, request: TemplateAddRequest) -> TemplateSource:
     """Offer the templates of a Git repository on the page "New deployment", or bring them up to date."""
-    with changed_folder() as own:
-        return _answer(source_add(own, request.address, call.invoker))
+    with edit_template_folder() as own:
+        return _build_source_message(add_template_source(own, request.address, call.invoker))
 
 
 @behavior(
@@ -73,5 +81,5 @@ def template_add(call: Call, request: TemplateAddRequest) -> TemplateSource:
 )
 def template_remove(call: Call, request: TemplateRemoveRequest) -> TemplateSource:
     """Remove the templates of a repository from the site. Deployments stay."""
-    with changed_folder() as own:
-        return _answer(source_remove(own, request.name))
+    with edit_template_folder() as own:
+        return _build_source_message(remove_template_source(own, request.name))

@@ -12,9 +12,9 @@ from typing import Final
 
 from pydantic import TypeAdapter
 
-from deployments.spec.template.compose.filling import Verdict, verdict_of
-from deployments.spec.template.compose.form import compose_template
-from deployments.spec.template.compose.head import Head, head_of, printable
+from deployments.spec.template.compose.form import build_compose_template
+from deployments.spec.template.compose.header import TemplateHeader, parse_template_header, strip_unprintable
+from deployments.spec.template.compose.renderer import TemplateAssessment, assess_template
 from deployments.spec.template.rules import Template
 
 # Below the folder of a repository.
@@ -36,7 +36,7 @@ Reader = Callable[[str], bytes | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Card:
+class TemplateCard:
     """A template in a list. `logo` is the name of a file in the folder of its catalogue."""
 
     name: str
@@ -46,10 +46,10 @@ class Card:
     tags: tuple[str, ...] = ()
     catalogue: str = ""
     logo: str = ""
-    verdict: Verdict = Verdict()
+    verdict: TemplateAssessment = TemplateAssessment()
 
     @classmethod
-    def of(cls, template: Template, logo: str = "") -> Card:
+    def from_template(cls, template: Template, logo: str = "") -> TemplateCard:
         """Return the card of a template."""
         return cls(
             name=template.name,
@@ -59,22 +59,22 @@ class Card:
             tags=template.head.tags if template.head else (),
             catalogue=template.catalogue,
             logo=logo,
-            verdict=verdict_of(template),
+            verdict=assess_template(template),
         )
 
 
 @dataclass(frozen=True, slots=True)
-class Index:
+class CatalogueIndex:
     """The templates of one commit. `wrong` says why other files are left out."""
 
     commit: str = ""
-    cards: tuple[Card, ...] = ()
+    cards: tuple[TemplateCard, ...] = ()
     wrong: tuple[str, ...] = ()
     # See `Template`. An index of an earlier release lacks it, and its cards were all made so.
     coolify: bool = True
 
 
-_INDEX: Final = TypeAdapter(Index)
+_INDEX: Final = TypeAdapter(CatalogueIndex)
 
 
 def is_compose(text: str) -> bool:
@@ -82,56 +82,58 @@ def is_compose(text: str) -> bool:
     return re.search(r"^services:", text, re.MULTILINE) is not None
 
 
-def index_of(source: Path) -> Index:
+def load_catalogue_index(source: Path) -> CatalogueIndex:
     """Return the index in the folder of a repository; an empty one if it has none."""
     try:
         return _INDEX.validate_json((source / FOLDER / INDEX).read_bytes())
     except (OSError, ValueError):
-        return Index()
+        return CatalogueIndex()
 
 
-def template_in(source: Path, stem: str) -> Template | None:
+def find_catalogue_template(source: Path, stem: str) -> Template | None:
     """Return one template in the folder of a repository."""
     try:
         text = (source / FOLDER / f"{stem}.yaml").read_text(encoding="utf-8")
     except OSError:
         return None
-    index = index_of(source)
-    return compose_template(stem, text, source.name, index.commit, coolify=index.coolify)
+    index = load_catalogue_index(source)
+    return build_compose_template(stem, text, source.name, index.commit, coolify=index.coolify)
 
 
-def catalogue_write(source: Path, commit: str, paths: Iterable[str], read: Reader, *, coolify: bool) -> None:
+def write_catalogue(source: Path, commit: str, paths: Iterable[str], read: Reader, *, coolify: bool) -> None:
     """Store those of the files that are compose files, and try each."""
     folder = source / FOLDER
     folder.mkdir()
-    cards: dict[str, Card] = {}
-    wrong, ignored = [], []
+    cards: dict[str, TemplateCard] = {}
+    problems, ignored = [], []
     for path in paths:
         stem, content = posixpath.splitext(posixpath.basename(path))[0], read(path)
         text = (content or b"").decode("utf-8-sig", "replace")
-        head = head_of(text)
+        head = parse_template_header(text)
         if content is None:
-            wrong.append(f"{printable(stem)}: the file is larger than {SIZE_MAX >> 20} MiB")
+            problems.append(f"{strip_unprintable(stem)}: the file is larger than {SIZE_MAX >> 20} MiB")
         elif not is_compose(text):
             continue
         elif not NAME.fullmatch(stem) or stem in cards:
-            wrong.append(
-                f"{printable(path)}: a name has up to 64 letters, digits, _, - and dots, and only one file"
+            problems.append(
+                f"{strip_unprintable(path)}: a name has up to 64 letters, digits, _, - and dots, and only one file"
             )
         elif head.ignored:
             ignored.append(stem)
         else:
             (folder / f"{stem}.yaml").write_text(text, encoding="utf-8")
-            logo = _logo_write(folder, head, posixpath.dirname(path), read)
-            cards[stem] = Card.of(compose_template(stem, text, source.name, commit, coolify=coolify), logo)
+            logo = _write_logo(folder, head, posixpath.dirname(path), read)
+            cards[stem] = TemplateCard.from_template(
+                build_compose_template(stem, text, source.name, commit, coolify=coolify), logo
+            )
     if ignored:
-        wrong.append(f"{', '.join(ignored)}: withdrawn by the catalogue")
+        problems.append(f"{', '.join(ignored)}: withdrawn by the catalogue")
     (folder / INDEX).write_bytes(
-        _INDEX.dump_json(Index(commit, tuple(cards.values()), tuple(wrong), coolify))
+        _INDEX.dump_json(CatalogueIndex(commit, tuple(cards.values()), tuple(problems), coolify))
     )
 
 
-def _logo_write(folder: Path, head: Head, beside: str, read: Reader) -> str:
+def _write_logo(folder: Path, head: TemplateHeader, beside: str, read: Reader) -> str:
     """Store the logo of a template, and return the name of its file; empty if the repository does not have it."""
     ending = posixpath.splitext(head.logo)[1].lower()
     for base in (beside, "public") if ending in LOGO_TYPES else ():

@@ -10,25 +10,25 @@ from pathlib import Path
 from django.conf import settings
 
 from capabilities.rules.refusal import Refusal
-from deployments.outside import OUTSIDE
-from deployments.spec.template.library import OWN
+from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.spec.template.library import SITE_TEMPLATES_FOLDER
 
 logger = logging.getLogger(__name__)
 
 
-def own_folder() -> Path:
+def fetch_template_folder() -> Path:
     """Return the folder for reading. While the storage is away, pages offer the templates that the home has."""
     try:
-        if OUTSIDE.templates:
-            OUTSIDE.templates.fetch()
+        if WORKER_INTERFACES.templates:
+            WORKER_INTERFACES.templates.fetch()
     except Refusal as refusal:
         logger.warning("fetching the templates: %s", refusal.detail)
-    folder: Path = settings.DMS_HOME.path(OWN)
+    folder: Path = settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER)
     return folder
 
 
 @contextmanager
-def changed_folder() -> Iterator[Path]:
+def edit_template_folder() -> Iterator[Path]:
     """Give the folder for a change. Raise Refusal if the site's storage does not take it."""
-    with OUTSIDE.templates.changing() if OUTSIDE.templates else nullcontext():
-        yield settings.DMS_HOME.path(OWN)
+    with WORKER_INTERFACES.templates.changing() if WORKER_INTERFACES.templates else nullcontext():
+        yield settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER)

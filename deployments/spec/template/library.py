@@ -10,40 +10,51 @@ from typing import Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.template import catalogue
-from deployments.spec.template.catalogue import SIZE_MAX, Card
-from deployments.spec.template.compose.form import compose_template
-from deployments.spec.template.rules import Template, template
+from deployments.spec.template.catalogue import SIZE_MAX, TemplateCard
+from deployments.spec.template.compose.form import build_compose_template
+from deployments.spec.template.rules import Template, parse_template
 
 logger = logging.getLogger(__name__)
-OURS: Final = Path(__file__).resolve().parents[3] / "examples" / "templates"
+BUILT_IN_FOLDER: Final = Path(__file__).resolve().parents[3] / "examples" / "templates"
 # The folder of the site's own templates, below its home.
-OWN: Final = "templates"
-FORM: Final = ".form.json"
+SITE_TEMPLATES_FOLDER: Final = "templates"
+FORM_SUFFIX: Final = ".form.json"
 # The file that marks the folder of a repository.
-SOURCE: Final = ".source.json"
+SOURCE_FILE: Final = ".source.json"
 FIRST: Final = "container"
 
 
-def templates(own: Path) -> dict[str, Template]:
-    """Return the templates by name, but no catalogues. One of the site, below `own`, replaces ours of its name."""
-    found: dict[str, Template] = {}
-    for folder in (OURS, own, *(sorted(one for one in own.glob("*/") if one.is_dir()))):
-        found |= {one.name: one for one in _in(folder)}
-    return dict(sorted(found.items(), key=lambda item: (item[0] != FIRST, item[1].title.lower())))
+def load_templates(site_folder: Path) -> dict[str, Template]:
+    """Return the templates by name, but no catalogues. One of the site, below `site_folder`, replaces ours of its name."""
+    by_name: dict[str, Template] = {}
+    for folder in (
+        BUILT_IN_FOLDER,
+        site_folder,
+        *(sorted(subfolder for subfolder in site_folder.glob("*/") if subfolder.is_dir())),
+    ):
+        by_name |= {loaded.name: loaded for loaded in _iter_folder_templates(folder)}
+    return dict(sorted(by_name.items(), key=lambda item: (item[0] != FIRST, item[1].title.lower())))
 
 
-def cards(own: Path) -> list[Card]:
+def list_template_cards(site_folder: Path) -> list[TemplateCard]:
     """Return all templates for a list. Those of catalogues come last."""
-    return [*map(Card.of, templates(own).values()), *catalogued(own)]
+    return [
+        *map(TemplateCard.from_template, load_templates(site_folder).values()),
+        *list_catalogue_cards(site_folder),
+    ]
 
 
-def catalogued(own: Path) -> list[Card]:
+def list_catalogue_cards(site_folder: Path) -> list[TemplateCard]:
     """Return the templates of all catalogues."""
-    listed = (card for source in sorted(own.glob("*/")) for card in catalogue.index_of(source).cards)
-    return sorted(listed, key=lambda card: card.title.lower())
+    all_cards = (
+        card
+        for source in sorted(site_folder.glob("*/"))
+        for card in catalogue.load_catalogue_index(source).cards
+    )
+    return sorted(all_cards, key=lambda card: card.title.lower())
 
 
-def matching(listed: Iterable[Card], search: str) -> list[Card]:
+def search_template_cards(candidates: Iterable[TemplateCard], search: str) -> list[TemplateCard]:
     """Return the cards that have all words of a search. Those that have them in their title come first."""
     words = search.lower().split()
 
@@ -51,62 +62,64 @@ def matching(listed: Iterable[Card], search: str) -> list[Card]:
         return all(word in " ".join(texts).lower() for word in words)
 
     matches = (
-        card for card in listed if has_words(card.name, card.title, card.about, card.group, *card.tags)
+        card for card in candidates if has_words(card.name, card.title, card.about, card.group, *card.tags)
     )
     return sorted(matches, key=lambda card: not has_words(card.title))
 
 
-def template_named(own: Path, name: str) -> Template | None:
+def find_template(site_folder: Path, name: str) -> Template | None:
     """Return a template. That of a catalogue is `CATALOGUE/NAME`, and also `NAME` while no other has that name."""
     if "/" not in name:
-        if (ours := templates(own).get(name)) or not name:
-            return ours
-        meant = [card.name for card in catalogued(own) if card.name.endswith(f"/{name}")]
-        name = meant[0] if len(meant) == 1 else ""
+        if (local := load_templates(site_folder).get(name)) or not name:
+            return local
+        matching_names = [
+            card.name for card in list_catalogue_cards(site_folder) if card.name.endswith(f"/{name}")
+        ]
+        name = matching_names[0] if len(matching_names) == 1 else ""
     source, _, stem = name.partition("/")
     return (
-        catalogue.template_in(own / source, stem)
+        catalogue.find_catalogue_template(site_folder / source, stem)
         if all(map(catalogue.NAME.fullmatch, (source, stem)))
         else None
     )
 
 
-def logo_file(own: Path, source: str, name: str) -> Path | None:
+def find_logo_file(site_folder: Path, source: str, name: str) -> Path | None:
     """Return the file of a logo in a catalogue."""
-    file = own / source / catalogue.FOLDER / name
+    file = site_folder / source / catalogue.FOLDER / name
     names = (source, name.removesuffix(file.suffix))
     is_logo = file.suffix in catalogue.LOGO_TYPES and all(map(catalogue.NAME.fullmatch, names))
     return file if is_logo and file.is_file() else None
 
 
-def _in(folder: Path) -> Iterator[Template]:
+def _iter_folder_templates(folder: Path) -> Iterator[Template]:
     """Yield the templates in a folder. One that is wrong is left out, and the log says why."""
-    for form in sorted(folder.glob(f"*{FORM}")):
+    for form in sorted(folder.glob(f"*{FORM_SUFFIX}")):
         try:
             yield read_template(form)
         except Refusal as refusal:
             logger.warning("the template %s is left out: %s", form, refusal.detail_with_hint)
     # Earlier releases have left the compose files of a repository here. They are not the site's own.
-    if not (folder / SOURCE).exists():
-        yield from _compose_files(folder)
+    if not (folder / SOURCE_FILE).exists():
+        yield from _iter_compose_templates(folder)
 
 
-def _compose_files(folder: Path) -> Iterator[Template]:
+def _iter_compose_templates(folder: Path) -> Iterator[Template]:
     for file in sorted(folder.glob("*.y*ml")):
-        if file.suffix not in catalogue.ENDINGS or file.with_suffix(FORM).exists():
+        if file.suffix not in catalogue.ENDINGS or file.with_suffix(FORM_SUFFIX).exists():
             continue
         try:
             text = file.read_text(encoding="utf-8-sig")
-        except (OSError, ValueError) as fault:
-            logger.warning("the template %s is left out: %s", file, fault)
+        except (OSError, ValueError) as error:
+            logger.warning("the template %s is left out: %s", file, error)
             continue
         if catalogue.is_compose(text):
-            yield compose_template(file.stem, text)
+            yield build_compose_template(file.stem, text)
 
 
 def read_template(form: Path) -> Template:
     """Return the template of a form and the ensemble beside it. Raise Refusal if a file is missing or wrong."""
-    name = form.name.removesuffix(FORM)
+    name = form.name.removesuffix(FORM_SUFFIX)
     text = form.with_name(f"{name}.yaml")
     try:
         if max(form.stat().st_size, text.stat().st_size) > SIZE_MAX:
@@ -114,6 +127,6 @@ def read_template(form: Path) -> Template:
         fields = json.loads(form.read_text(encoding="utf-8"))
         if not isinstance(fields, dict):
             raise Refusal("invalid_template", f"{name}: the form is no JSON object")
-        return template(name, text.read_text(encoding="utf-8"), fields)
-    except (OSError, ValueError, RecursionError) as fault:
-        raise Refusal("invalid_template", f"{name}: {fault}") from fault
+        return parse_template(name, text.read_text(encoding="utf-8"), fields)
+    except (OSError, ValueError, RecursionError) as error:
+        raise Refusal("invalid_template", f"{name}: {error}") from error

@@ -13,14 +13,14 @@ from typing import Final
 from django.core.signing import BadSignature, Signer
 from pydantic import TypeAdapter
 
-from deployments.spec.ensemble.text.editing import json_of
+from deployments.spec.ensemble.text.editing import dump_yaml_safe_json
 from deployments.spec.template.rules import Template
 
-_BEGINNING: Final = "# Filled in from "
+_LINE_PREFIX: Final = "# Filled in from "
 
 
 @dataclass(frozen=True, slots=True)
-class Origin:
+class TemplateOrigin:
     """A template, and the values that an update keeps. The other fields follow its defaults."""
 
     template: str
@@ -28,26 +28,32 @@ class Origin:
     values: dict[str, str]
 
 
-def origin_line(did: str, template: Template, values: Mapping[str, str], typed: Collection[str]) -> str:
+def format_origin_line(
+    did: str, template: Template, values: Mapping[str, str], typed: Collection[str]
+) -> str:
     """Return the line for the values that the person with this DID has given.
 
     It has those that differ from their defaults, and those of the fields `typed`.
     """
-    given = {name: values.get(name, "").strip() for name in template.defaults}
-    changed = given.items() - template.defaults.items()
-    kept = {name: value for name, value in sorted(given.items()) if name in typed or (name, value) in changed}
-    origin = Origin(template.name, template.commit, kept)
-    return f"{_BEGINNING}{_signer(did).sign(json_of(asdict(origin)))}\n"
+    submitted = {name: values.get(name, "").strip() for name in template.defaults}
+    changed = submitted.items() - template.defaults.items()
+    kept = {
+        name: value for name, value in sorted(submitted.items()) if name in typed or (name, value) in changed
+    }
+    origin = TemplateOrigin(template.name, template.commit, kept)
+    return f"{_LINE_PREFIX}{_make_signer(did).sign(dump_yaml_safe_json(asdict(origin)))}\n"
 
 
-def origin_of(did: str, text: str) -> Origin | None:
+def find_template_origin(did: str, text: str) -> TemplateOrigin | None:
     """Return the origin of an ensemble; None unless this person has filled in a compose template for it."""
     line = text.partition("\n")[0].rstrip()
     try:
-        return TypeAdapter(Origin).validate_json(_signer(did).unsign(line.removeprefix(_BEGINNING)))
+        return TypeAdapter(TemplateOrigin).validate_json(
+            _make_signer(did).unsign(line.removeprefix(_LINE_PREFIX))
+        )
     except (BadSignature, ValueError):
         return None
 
 
-def _signer(did: str) -> Signer:
+def _make_signer(did: str) -> Signer:
     return Signer(salt=f"dms.template.{did}")

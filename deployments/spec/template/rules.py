@@ -16,13 +16,17 @@ from enum import StrEnum
 from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.limits import shell_words
-from deployments.spec.ensemble.text.editing import json_of
+from deployments.spec.ensemble.limits import split_shell_command
+from deployments.spec.ensemble.text.editing import dump_yaml_safe_json
 from deployments.spec.ensemble.text.gpu_shorthand import COUNT_MAX, EXAMPLES, format_gpus, parse_gpus
-from deployments.spec.ensemble.text.placeholders import escape, held, unescape
-from deployments.spec.ensemble.text.shorthand import Unclear
+from deployments.spec.ensemble.text.placeholders import (
+    escape_placeholders,
+    protect_secret_references,
+    unescape_placeholders,
+)
+from deployments.spec.ensemble.text.shorthand import ShorthandError
 from deployments.spec.formats.entries import is_digest
-from deployments.spec.template.compose.head import Head
+from deployments.spec.template.compose.header import TemplateHeader
 
 MARK: Final = re.compile(r"\{\{ ?(\w+) ?\}\}")
 # The categories of fields: those that a size fills in, and those that the page shows under "More options".
@@ -32,7 +36,7 @@ IMAGE: Final = "image"
 NAMES_SHOWN: Final = 3
 # The value that every form has for an uploaded folder, and the lines that bring it.
 FOLDER: Final = "folder"
-BROUGHT: Final = re.compile(
+UPLOADED_FOLDER_LINES: Final = re.compile(
     r"^( +)working_directory: /work\n\1files:\n\1  - \{path: /work, bundle: (\w+), read_only: false\}\n",
     re.MULTILINE,
 )
@@ -65,7 +69,7 @@ class Kind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Field:
+class TemplateField:
     """One field of the form. The names of its members are those of the original's files.
 
     `example` is shown in an empty field, and is never a value. `requires` has what the template's own image needs of
@@ -99,9 +103,9 @@ class Template:
     title: str
     about: str
     text: str
-    fields: tuple[Field, ...] = field(default=())
+    fields: tuple[TemplateField, ...] = field(default=())
     group: str = ""
-    head: Head | None = None
+    head: TemplateHeader | None = None
     catalogue: str = ""
     commit: str = ""
     coolify: bool = False
@@ -109,261 +113,287 @@ class Template:
     @property
     def generated(self) -> list[str]:
         """The variables for which the site generates secrets."""
-        return [one.name for one in self.fields if one.kind is Kind.GENERATED]
+        return [form_field.name for form_field in self.fields if form_field.kind is Kind.GENERATED]
 
     @property
     def defaults(self) -> dict[str, str]:
         """The values with which the form begins."""
-        return {one.name: one.default for one in self.fields}
+        return {form_field.name: form_field.default for form_field in self.fields}
 
     @property
     def samples(self) -> dict[str, str]:
         """Values with which the template is complete: the defaults, and examples for what is required."""
-        return {one.name: one.default or (one.example if one.required else "") for one in self.fields}
+        return {
+            form_field.name: form_field.default or (form_field.example if form_field.required else "")
+            for form_field in self.fields
+        }
 
 
-def template(name: str, text: str, form: Mapping[str, Any]) -> Template:
+def parse_template(name: str, text: str, form: Mapping[str, Any]) -> Template:
     """Return the template of a pair of files. Raise Refusal if they do not belong together."""
-    given = form.get("fields")
-    if not isinstance(given, Mapping) or not all(isinstance(one, Mapping) for one in given.values()):
+    declarations = form.get("fields")
+    if not isinstance(declarations, Mapping) or not all(
+        isinstance(declaration, Mapping) for declaration in declarations.values()
+    ):
         raise Refusal("invalid_template", f"{name}: the form has no map `fields` of fields")
-    fields = tuple(_field(f"{name}: {key}", str(key), one) for key, one in given.items())
+    fields = tuple(
+        _parse_field(f"{name}: {key}", str(key), declaration) for key, declaration in declarations.items()
+    )
     marks = set(MARK.findall(text))
-    if without := sorted(marks - {one.name for one in fields}):
-        raise Refusal("invalid_template", f"{name}: the form has no field for {', '.join(without)}")
+    if undeclared := sorted(marks - {form_field.name for form_field in fields}):
+        raise Refusal("invalid_template", f"{name}: the form has no field for {', '.join(undeclared)}")
     about = str(form.get("description") or "")
     title, group = str(form.get("name") or name), str(form.get("group") or "").lower()
     return Template(name=name, title=title, about=about, text=text, fields=fields, group=group)
 
 
-def _field(where: str, name: str, given: Mapping[str, Any]) -> Field:
+def _parse_field(where: str, name: str, declaration: Mapping[str, Any]) -> TemplateField:
     try:
-        kind = Kind(str(given.get("type") or Kind.TEXT))
-        limits = {key: float(given[key]) for key in ("min", "max", "step") if given.get(key) is not None}
-        options = tuple(map(str, given.get("options") or ()))
-        requires = tuple((str(key), str(value)) for key, value in dict(given.get("requires") or {}).items())
-    except (ValueError, TypeError, OverflowError) as fault:
-        raise Refusal("invalid_template", f"{where}: {fault}", hint=f"types: {', '.join(Kind)}") from fault
-    default = given.get("default")
-    return Field(
+        kind = Kind(str(declaration.get("type") or Kind.TEXT))
+        limits = {
+            key: float(declaration[key]) for key in ("min", "max", "step") if declaration.get(key) is not None
+        }
+        options = tuple(map(str, declaration.get("options") or ()))
+        requires = tuple(
+            (str(key), str(value)) for key, value in dict(declaration.get("requires") or {}).items()
+        )
+    except (ValueError, TypeError, OverflowError) as error:
+        raise Refusal("invalid_template", f"{where}: {error}", hint=f"types: {', '.join(Kind)}") from error
+    default = declaration.get("default")
+    return TemplateField(
         name=name,
-        label=str(given.get("label") or name),
+        label=str(declaration.get("label") or name),
         kind=kind,
-        default="" if default is None else unescape(str(default)),
-        example=str(given.get("example") or ""),
-        description=str(given.get("description") or ""),
-        category=str(given.get("category") or ""),
-        required=bool(given.get("required")),
+        default="" if default is None else unescape_placeholders(str(default)),
+        example=str(declaration.get("example") or ""),
+        description=str(declaration.get("description") or ""),
+        category=str(declaration.get("category") or ""),
+        required=bool(declaration.get("required")),
         options=options,
         requires=requires,
         **limits,
     )
 
 
-def fill(template: Template, values: Mapping[str, str]) -> str:
+def render_template(template: Template, values: Mapping[str, str]) -> str:
     """Return the ensemble with these values. Raise Refusal `invalid_value` that names the field."""
     fields = template.fields
     if values.get(IMAGE, "").strip() != template.defaults.get(IMAGE, ""):
-        fields = tuple(replace(item, requires=()) for item in fields)
-    written = {item.name: written_value(item, values.get(item.name, "")) for item in fields}
+        fields = tuple(replace(form_field, requires=()) for form_field in fields)
+    written = {
+        form_field.name: render_field_value(form_field, values.get(form_field.name, ""))
+        for form_field in fields
+    }
     folder = values.get(FOLDER, "") if is_digest(values.get(FOLDER, "")) else ""
     lines = []
-    for line in _lines(template.text):
+    for line in _split_lines(template.text):
         names = MARK.findall(line)
         if names and not any(written[name] for name in names):
             continue
         lines.append(
-            MARK.sub(lambda mark, line=line: _in_place(line, mark, written[mark[1]]), line)  # type: ignore[misc]
+            MARK.sub(lambda mark, line=line: _format_replacement(line, mark, written[mark[1]]), line)  # type: ignore[misc]
         )
         if folder and line.strip() == "execution:":
-            lines += _folder(line, folder)
+            lines += _format_folder_lines(line, folder)
             folder = ""
     return "\n".join(lines) + "\n"
 
 
-def _folder(line: str, digest: str) -> list[str]:
+def _format_folder_lines(line: str, digest: str) -> list[str]:
     """Return the lines that bring an uploaded folder. The page writes the same (static/dms/folder.js)."""
     pad = " " * (len(line) - len(line.lstrip()) + 2)
     item = f"{pad}  - {{path: /work, bundle: {digest}, read_only: false}}"
     return [f"{pad}working_directory: /work", f"{pad}files:", item]
 
 
-def read(template: Template, text: str) -> dict[str, str] | None:
+def extract_template_values(template: Template, text: str) -> dict[str, str] | None:
     """Return the values with which the template yields this text; None if none do.
 
     They include the digest of a folder that the page has uploaded.
     """
-    text = "\n".join(_lines(text)) + "\n"
-    whole, folder = text, BROUGHT.search(text)
+    text = "\n".join(_split_lines(text)) + "\n"
+    whole, folder = text, UPLOADED_FOLDER_LINES.search(text)
     if folder:
         text = text.replace(folder[0], "", 1)
-    values = {one.name: "0" if one.kind is Kind.GPUS else "" for one in template.fields}
-    given = _lines(text)
+    values = {form_field.name: "0" if form_field.kind is Kind.GPUS else "" for form_field in template.fields}
+    text_lines = _split_lines(text)
     at = 0
-    kinds = {one.name: one for one in template.fields}
-    for line in _lines(template.text):
+    fields_by_name = {form_field.name: form_field for form_field in template.fields}
+    for line in _split_lines(template.text):
         names = MARK.findall(line)
-        found = _matched(line, given[at]) if at < len(given) else None
-        if found is None and names:
+        captures = _match_line(line, text_lines[at]) if at < len(text_lines) else None
+        if captures is None and names:
             continue  # a line whose marks are empty is not there
-        if found is None:
+        if captures is None:
             return None
         at += 1
-        for name, written in zip(names, found, strict=True):
-            value = _read(kinds[name], written)
+        for name, written in zip(names, captures, strict=True):
+            value = _parse_field_value(fields_by_name[name], written)
             if value is None:
                 return None
             values[name] = value
     if folder:
         values[FOLDER] = folder[2]
     try:
-        return values if fill(template, values) == whole else None
+        return values if render_template(template, values) == whole else None
     except Refusal:
         return None
 
 
-def _matched(line: str, given: str) -> tuple[str, ...] | None:
+def _match_line(line: str, text_line: str) -> tuple[str, ...] | None:
     """Return what stands in a line in the place of each mark."""
     first, *others = MARK.split(line)[::2]
     if not others:
-        return () if given == first else None
+        return () if text_line == first else None
     *between, last = others
-    if not (given.startswith(first) and given[len(first) :].endswith(last)):
+    if not (text_line.startswith(first) and text_line[len(first) :].endswith(last)):
         return None
     # A pattern with a group for each mark would try every way to cut a line that does not fit.
-    rest, found = given[len(first) : len(given) - len(last)], []
+    rest, captures = text_line[len(first) : len(text_line) - len(last)], []
     for part in between:
         if (end := rest.find(part)) < 0:
             return None
-        found.append(rest[:end])
+        captures.append(rest[:end])
         rest = rest[end + len(part) :]
-    return (*found, rest)
+    return (*captures, rest)
 
 
-def _in_place(line: str, mark: re.Match[str], written: str) -> str:
+def _format_replacement(line: str, mark: re.Match[str], written: str) -> str:
     """Return what replaces a mark. Within quotation marks, a text needs none of its own."""
     inside = line[: mark.start()].count('"') % 2
     return written[1:-1] if inside and written.startswith('"') else written
 
 
-def written_value(one: Field, value: str) -> str:
+def render_field_value(form_field: TemplateField, value: str) -> str:
     """Return the value as a part of the ensemble; empty if there is none."""
-    value = value.strip() if one.kind is not Kind.VARIABLES else value
+    value = value.strip() if form_field.kind is not Kind.VARIABLES else value
     if not value:
-        if one.required:
-            raise Refusal("invalid_value", f"{one.label}: a value is required", field=one.name)
+        if form_field.required:
+            raise Refusal("invalid_value", f"{form_field.label}: a value is required", field=form_field.name)
         return ""
-    if one.kind is Kind.NUMBER:
-        return _shown(_number(one, value))
-    if one.kind is Kind.PORT:
-        port = _number(one, value)
+    if form_field.kind is Kind.NUMBER:
+        return _format_number(_parse_number(form_field, value))
+    if form_field.kind is Kind.PORT:
+        port = _parse_number(form_field, value)
         if not port.is_integer() or not 1 <= port <= 65_535:
-            raise wrong_value(one, value, "a port from 1 to 65535")
+            raise build_value_refusal(form_field, value, "a port from 1 to 65535")
         return json.dumps([int(port)])
-    if one.kind is Kind.GPUS:
-        return _write_gpus(one, value)
-    if one.kind in (Kind.COMMAND, Kind.PATHS):
-        return _json(_words(one, value))
-    if one.kind is Kind.MOUNTS:
-        return f"[{', '.join(_mount(one, word) for word in _words(one, value))}]"
-    if one.kind is Kind.VARIABLES:
-        entries = [line.strip() for line in _lines(value) if line.strip()]
+    if form_field.kind is Kind.GPUS:
+        return _write_gpus(form_field, value)
+    if form_field.kind in (Kind.COMMAND, Kind.PATHS):
+        return _dump_escaped_json(_split_shell_words(form_field, value))
+    if form_field.kind is Kind.MOUNTS:
+        return f"[{', '.join(_render_mount(form_field, word) for word in _split_shell_words(form_field, value))}]"
+    if form_field.kind is Kind.VARIABLES:
+        entries = [line.strip() for line in _split_lines(value) if line.strip()]
         for entry in entries:
             if "=" not in entry.lstrip("="):
-                raise wrong_value(one, entry, "NAME=value, one a line")
-        return _json(entries) if entries else ""
-    if one.kind is Kind.SELECT and value not in one.options:
-        raise wrong_value(one, value, f"one of: {', '.join(one.options)}")
-    return _json(value)
+                raise build_value_refusal(form_field, entry, "NAME=value, one a line")
+        return _dump_escaped_json(entries) if entries else ""
+    if form_field.kind is Kind.SELECT and value not in form_field.options:
+        raise build_value_refusal(form_field, value, f"one of: {', '.join(form_field.options)}")
+    return _dump_escaped_json(value)
 
 
-def _write_gpus(gpu_field: Field, value: str) -> str:
+def _write_gpus(gpu_field: TemplateField, value: str) -> str:
     try:
         gpus = parse_gpus(value)
-    except Unclear as fault:
-        raise wrong_value(gpu_field, value, f"up to {COUNT_MAX} GPUs by {EXAMPLES}") from fault
-    _number(gpu_field, str(len(gpus)))  # the template may limit their number
+    except ShorthandError as error:
+        raise build_value_refusal(gpu_field, value, f"up to {COUNT_MAX} GPUs by {EXAMPLES}") from error
+    _parse_number(gpu_field, str(len(gpus)))  # the template may limit their number
     return json.dumps([dict(gpu_field.requires) | gpu for gpu in gpus]) if gpus else ""
 
 
-def _words(one: Field, value: str) -> list[str]:
+def _split_shell_words(form_field: TemplateField, value: str) -> list[str]:
     try:
-        return shell_words(value)
-    except ValueError as fault:
-        raise wrong_value(one, value, f"words as in a shell ({fault})") from fault
+        return split_shell_command(value)
+    except ValueError as error:
+        raise build_value_refusal(form_field, value, f"words as in a shell ({error})") from error
 
 
-def _mount(one: Field, word: str) -> str:
+def _render_mount(form_field: TemplateField, word: str) -> str:
     name, _, path = word.partition(":")
     if not name or "/" in name or not path.startswith("/") or ":" in path:
-        raise wrong_value(
-            one, word, "the name of a volume and its folder in the container, such as data:/data"
+        raise build_value_refusal(
+            form_field, word, "the name of a volume and its folder in the container, such as data:/data"
         )
-    return f'{{"type": "local", "src": {_json(name)}, "mount_destination": {_json(path)}}}'
+    return f'{{"type": "local", "src": {_dump_escaped_json(name)}, "mount_destination": {_dump_escaped_json(path)}}}'
 
 
-def _read(one: Field, written: str) -> str | None:
+def _parse_field_value(form_field: TemplateField, written: str) -> str | None:
     """Return the value of a field from its place in an ensemble; None if it is no such value."""
-    if one.kind is Kind.NUMBER:
+    if form_field.kind is Kind.NUMBER:
         return written
-    written = unescape(written)
+    written = unescape_placeholders(written)
     try:
-        found = json.loads(written)
+        decoded = json.loads(written)
     except (ValueError, RecursionError):
         # It stood within quotation marks.
         try:
-            found = json.loads(f'"{written}"')
+            decoded = json.loads(f'"{written}"')
         except ValueError:
             return None
-    if one.kind in (Kind.PORT, Kind.GPUS, Kind.COMMAND, Kind.VARIABLES, Kind.PATHS, Kind.MOUNTS):
-        if not isinstance(found, list) or not found:
+    if form_field.kind in (Kind.PORT, Kind.GPUS, Kind.COMMAND, Kind.VARIABLES, Kind.PATHS, Kind.MOUNTS):
+        if not isinstance(decoded, list) or not decoded:
             return None
-        if one.kind is Kind.GPUS:
-            return format_gpus(found) if isinstance(found[0], dict) else None
-        if one.kind is Kind.PORT:
-            return str(found[0])
-        if one.kind is Kind.MOUNTS and all(isinstance(item, dict) for item in found):
-            found = [f"{item.get('src')}:{item.get('mount_destination')}" for item in found]
-        if not all(isinstance(word, str) for word in found):
+        if form_field.kind is Kind.GPUS:
+            return format_gpus(decoded) if isinstance(decoded[0], dict) else None
+        if form_field.kind is Kind.PORT:
+            return str(decoded[0])
+        if form_field.kind is Kind.MOUNTS and all(isinstance(item, dict) for item in decoded):
+            decoded = [f"{item.get('src')}:{item.get('mount_destination')}" for item in decoded]
+        if not all(isinstance(word, str) for word in decoded):
             return None
-        return "\n".join(found) if one.kind is Kind.VARIABLES else shlex.join(found)
-    return found if isinstance(found, str) else str(written)
+        return "\n".join(decoded) if form_field.kind is Kind.VARIABLES else shlex.join(decoded)
+    return decoded if isinstance(decoded, str) else str(written)
 
 
-def _lines(text: str) -> list[str]:
+def _split_lines(text: str) -> list[str]:
     """Return the lines of a text. Browsers end them with two characters."""
     return text.replace("\r\n", "\n").removesuffix("\n").split("\n")
 
 
-def _json(value: str | list[str]) -> str:
+def _dump_escaped_json(value: str | list[str]) -> str:
     """Return JSON in which placeholders are escaped."""
-    literal = escape(held(value)) if isinstance(value, str) else [escape(held(word)) for word in value]
-    return json_of(literal)
+    literal = (
+        escape_placeholders(protect_secret_references(value))
+        if isinstance(value, str)
+        else [escape_placeholders(protect_secret_references(word)) for word in value]
+    )
+    return dump_yaml_safe_json(literal)
 
 
-def _number(one: Field, value: str) -> float:
+def _parse_number(form_field: TemplateField, value: str) -> float:
     try:
         number = float(value) if len(value) < 20 and value.isascii() else float("nan")
     except ValueError:
         number = float("nan")
-    low, high = one.min if one.min is not None else 0.0, one.max if one.max is not None else 1e9
+    low, high = (
+        form_field.min if form_field.min is not None else 0.0,
+        form_field.max if form_field.max is not None else 1e9,
+    )
     if not low <= number <= high:
-        raise wrong_value(one, value, f"a number from {_shown(low)} to {_shown(high)}")
+        raise build_value_refusal(
+            form_field, value, f"a number from {_format_number(low)} to {_format_number(high)}"
+        )
     return number
 
 
-def _shown(number: float) -> str:
+def _format_number(number: float) -> str:
     return str(int(number)) if number.is_integer() else str(number)
 
 
-def wrong_value(one: Field, value: str, right: str) -> Refusal:
-    """Return the refusal of a field's value. `right` says what would fit."""
+def build_value_refusal(form_field: TemplateField, value: str, expected: str) -> Refusal:
+    """Return the refusal of a field's value. `expected` says what would fit."""
     return Refusal(
-        "invalid_value", f"{one.label}: {value[:60]!r} does not fit", hint=f"give {right}", field=one.name
+        "invalid_value",
+        f"{form_field.label}: {value[:60]!r} does not fit",
+        hint=f"give {expected}",
+        field=form_field.name,
     )
 
 
-def some_of(names: Sequence[str]) -> str:
+def summarize_template_names(names: Sequence[str]) -> str:
     """Return the names of templates for a line; of many, only the first."""
     rest = len(names) - NAMES_SHOWN
     return (

@@ -8,7 +8,7 @@ from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect
 from django.views.decorators.http import require_POST
 
-from deployments.spec.template.rules import some_of
+from deployments.spec.template.rules import summarize_template_names
 from node.pages.requests import flash_refusals, invoke_as_user
 
 ADD = "/dms/node/template/add"
@@ -20,7 +20,9 @@ def template_add(request: HttpRequest) -> HttpResponse:
     """Add the templates of a Git repository to the site."""
     with flash_refusals(request):
         added = invoke_as_user(request, ADD, {"Address": request.POST.get("address", "")})
-        messages.success(request, f"The site has the templates {some_of(added['Templates'])}.")
+        messages.success(
+            request, f"The site has the templates {summarize_template_names(added['Templates'])}."
+        )
         for text in added["Wrong"]:
             messages.warning(request, f"Left out: {text}.")
     return redirect("template-gallery")

@@ -6,18 +6,23 @@ done.errors           # why there is no ensemble, each with its line
 done.not_carried      # what the ensemble lacks or says differently, each with its line
 """
 
-from deployments.spec.translate.compose import Outline, outline, services_of, translate
-from deployments.spec.translate.notes import LEFT_OUT, Files, Folders, Translation
-from deployments.spec.translate.project.variables import variables_at
+from deployments.spec.translate.compose import (
+    ProjectOutline,
+    find_compose_service_names,
+    read_project_outline,
+    translate_compose,
+)
+from deployments.spec.translate.notes import PROFILE_HINT, FolderLister, TextFileReader, Translation
+from deployments.spec.translate.project.variables import load_variables_quietly
 
 __all__ = [
-    "LEFT_OUT",
-    "Files",
-    "Folders",
-    "Outline",
+    "PROFILE_HINT",
+    "TextFileReader",
+    "FolderLister",
+    "ProjectOutline",
     "Translation",
-    "outline",
-    "services_of",
-    "translate",
-    "variables_at",
+    "read_project_outline",
+    "find_compose_service_names",
+    "translate_compose",
+    "load_variables_quietly",
 ]

@@ -12,39 +12,55 @@ from typing import Protocol
 from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble.model import EXTERNAL_VOLUMES, NETWORK_VOLUMES
-from deployments.spec.ensemble.parse import parse
-from deployments.spec.ensemble.problems import MAX_PROBLEMS, Mark, Problem, Report, TooMuch, join
-from deployments.spec.ensemble.text.load import load_all
-from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree, kind
-from deployments.spec.translate import members
-from deployments.spec.translate.assemble import Assembly, assemble
+from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.ensemble.problems import (
+    MAX_PROBLEMS,
+    ParserLimitError,
+    Problem,
+    ProblemReport,
+    SourcePosition,
+    join_field_path,
+)
+from deployments.spec.ensemble.text.loader import load_yaml_documents
+from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree, describe_node_type
+from deployments.spec.translate import compose_fields
+from deployments.spec.translate.assembly import Assembly, assemble_ensemble
 from deployments.spec.translate.build import share_builds
-from deployments.spec.translate.emit import header, least_bytes, lines
-from deployments.spec.translate.grouping import places_of, read_whole
+from deployments.spec.translate.grouping import assign_services_to_nodes, read_project_extension
+from deployments.spec.translate.network.attachments import ProjectNetworks, join_networks
 from deployments.spec.translate.network.container_names import add_container_names
-from deployments.spec.translate.network.joined import Networks, join_networks
 from deployments.spec.translate.notes import (
-    LEFT_OUT,
-    OWN,
-    Files,
-    Folders,
-    Notes,
-    Section,
+    EXTENSION_KEY,
+    PROFILE_HINT,
+    ComposeSection,
+    FolderLister,
+    TextFileReader,
     Translation,
+    TranslationNotes,
     no_files,
     no_folders,
 )
-from deployments.spec.translate.project.read import Contents, Model, Project
-from deployments.spec.translate.project.unread import list_unread
-from deployments.spec.translate.project.variables import DOTENV, Named, variables_of
-from deployments.spec.translate.service import Service, read_service
-from deployments.spec.translate.starting.order import implied, needed
-from deployments.spec.translate.storage.files import Beside, Carried
-from deployments.spec.translate.storage.mounts import Sources, own_prefix, survey, with_volumes_from
+from deployments.spec.translate.project.reader import BytesFileReader, ComposeProject, ProjectReader
+from deployments.spec.translate.project.unread_fields import report_unread_tree
+from deployments.spec.translate.project.variables import DOTENV, NamedFile, load_project_variables
+from deployments.spec.translate.service import ComposeService, read_service
+from deployments.spec.translate.startup.order import list_required_services, read_implied_dependencies
+from deployments.spec.translate.storage.files import LocalFiles, ProjectFolder
+from deployments.spec.translate.storage.mounts import (
+    VolumeSources,
+    derive_volume_prefix,
+    expand_volumes_from,
+    scan_writable_folders,
+)
+from deployments.spec.translate.yaml_writer import (
+    estimate_min_yaml_bytes,
+    format_comment_block,
+    format_yaml_lines,
+)
 
 HEAD = "# Translated from a compose file"
 # Every service is alone in a profile that has this before its name. No profile of a file can have a colon.
-OF_SERVICE = "service:"
+SERVICE_PROFILE_PREFIX = "service:"
 
 
 class Dialect(Protocol):
@@ -52,44 +68,46 @@ class Dialect(Protocol):
 
     metadata: dict[str, str]
 
-    def document(self, root: Mapping, notes: Notes) -> Mapping:
+    def document(self, root: Mapping, notes: TranslationNotes) -> Mapping:
         """Return a document as plain compose. Its variables are not replaced yet."""
 
-    def adjust(self, service: Service, notes: Notes) -> None:
+    def adjust(self, service: ComposeService, notes: TranslationNotes) -> None:
         """Change a service that has been read."""
 
 
-def services_of(source: str | bytes) -> list[str] | None:
+def find_compose_service_names(source: str | bytes) -> list[str] | None:
     """Return the names of a compose file's services; None for other text. An ensemble has allocations."""
-    roots = [root for root in load_all(source, Report()) if isinstance(root, Mapping)]
+    roots = [root for root in load_yaml_documents(source, ProblemReport()) if isinstance(root, Mapping)]
     keys = {key for root in roots for key in root.items}
     if {"allocations", "nodes"} & keys:
         return None
-    if sections := [one for root in roots if isinstance(one := root.items.get("services"), Mapping)]:
+    if sections := [
+        services_node for root in roots if isinstance(services_node := root.items.get("services"), Mapping)
+    ]:
         return sorted({name for section in sections for name in section.items})
     # A misspelt `services`, only `include`, or the services at the root, as in the first version of the format.
-    meant = get_close_matches("services", keys, n=1, cutoff=0.75) or "include" in keys
-    return [] if meant or any(map(_first_version, roots)) else None
+    looks_like_compose = get_close_matches("services", keys, n=1, cutoff=0.75) or "include" in keys
+    return [] if looks_like_compose or any(map(_is_version_1_format, roots)) else None
 
 
-def _first_version(root: Mapping) -> bool:
+def _is_version_1_format(root: Mapping) -> bool:
     """Return whether the services are at the root, without `services`."""
     return any(
-        isinstance(one, Mapping) and {"image", "build"} & one.items.keys() for one in root.items.values()
+        isinstance(node, Mapping) and {"image", "build"} & node.items.keys() for node in root.items.values()
     )
 
 
-def translate(
+def translate_compose(
     source: str | bytes,
     *,
-    more: Sequence[Named] = (),
+    more: Sequence[NamedFile] = (),
     project: str = "",
     environ: Variables[str, str] | None = None,
-    dotenv: Sequence[Named] | None = None,
-    files: Files = no_files,
-    contents: Contents | None = None,
-    folders: Folders = no_folders,
-    beside: Beside | None = None,
+    dotenv: Sequence[NamedFile] | None = None,
+    files: TextFileReader = no_files,
+    contents: BytesFileReader | None = None,
+    folders: FolderLister = no_folders,
+    beside: ProjectFolder | None = None,
     profiles: frozenset[str] = frozenset(),
     numbers: Numbers = NUMBERS,
     dialect: Dialect | None = None,
@@ -101,25 +119,25 @@ def translate(
     caller's variables, which override those in `dotenv`, by default the file `.env`. `project` is the name of a project
     that has none.
     """
-    notes = Notes()
-    contents = contents or _contents(files)
+    notes = TranslationNotes()
+    contents = contents or _make_bytes_reader(files)
     if dotenv is None:
-        found = contents(DOTENV)
-        dotenv = [] if found is None else [(DOTENV, found)]
+        dotenv_content = contents(DOTENV)
+        dotenv = [] if dotenv_content is None else [(DOTENV, dotenv_content)]
     try:
-        variables = variables_of(dotenv, environ or {}, notes)
-        reader = Project(notes, contents, numbers, dialect.document if dialect else None)
-        model = reader.model([("", source), *more], variables, project)
+        variables = load_project_variables(dotenv, environ or {}, notes)
+        reader = ProjectReader(notes, contents, numbers, dialect.document if dialect else None)
+        model = reader.read_project([("", source), *more], variables, project)
         if model is None or notes.errors:
-            return _refused(notes, notes.errors)
-        carried = Carried(notes, files, folders, beside)
-        return _translated(model, notes, carried, contents, profiles, numbers, dialect)
-    except TooMuch as fault:
-        return _refused(Notes(), [*notes.errors[:MAX_PROBLEMS], fault.problem])
+            return _build_failed_translation(notes, notes.errors)
+        local_files = LocalFiles(notes, files, folders, beside)
+        return _translate_project(model, notes, local_files, contents, profiles, numbers, dialect)
+    except ParserLimitError as error:
+        return _build_failed_translation(TranslationNotes(), [*notes.errors[:MAX_PROBLEMS], error.problem])
 
 
 @dataclass(frozen=True, slots=True)
-class Outline:
+class ProjectOutline:
     """The name of a project, and its services of all profiles. `unchosen` are those of other profiles.
 
     `tree` has all that the files say, merged and with the values of their variables.
@@ -131,75 +149,89 @@ class Outline:
     tree: Mapping | None = field(default=None, compare=False)
 
 
-def outline(
-    files: Sequence[Named],
+def read_project_outline(
+    files: Sequence[NamedFile],
     *,
     project: str,
     variables: Variables[str, str],
-    contents: Contents,
+    contents: BytesFileReader,
     profiles: frozenset[str] = frozenset(),
-) -> Outline | None:
+) -> ProjectOutline | None:
     """Return the outline of compose files, or None if they cannot be read. Faults within a service do not matter."""
-    notes = Notes()
+    notes = TranslationNotes()
     try:
-        model = Project(notes, contents).model(files, variables, project)
-    except TooMuch:
+        model = ProjectReader(notes, contents).read_project(files, variables, project)
+    except ParserLimitError:
         return None
     if model is None:
         return None
     services = model.tree.items.get("services")
     named = services.items if isinstance(services, Mapping) else {}
-    whole = {name: node for name, node in named.items() if isinstance(node, Mapping)}
-    return Outline(
-        model.name.plain, tuple(named), frozenset(whole.keys() - _wanted(whole, profiles)), model.tree
+    service_nodes = {name: node for name, node in named.items() if isinstance(node, Mapping)}
+    return ProjectOutline(
+        model.name.normalized,
+        tuple(named),
+        frozenset(service_nodes.keys() - _select_active_services(service_nodes, profiles)),
+        model.tree,
     )
 
 
-def _translated(
-    model: Model,
-    notes: Notes,
-    carried: Carried,
-    contents: Contents,
+def _translate_project(
+    model: ComposeProject,
+    notes: TranslationNotes,
+    local_files: LocalFiles,
+    contents: BytesFileReader,
     profiles: frozenset[str],
     numbers: Numbers,
     dialect: Dialect | None,
 ) -> Translation:
-    top, variables, plain = Section(notes, "", model.tree), model.variables, model.name.plain
-    sources = Sources(notes, plain, own_prefix(model.name.written, plain))
-    sources.read(top)
-    carried.read(top, variables)
-    whole = read_whole(top)
-    services = _services(
-        top, sources, carried, contents, variables, profiles, spread=whole.spread, dialect=dialect
+    top, variables, plain = ComposeSection(notes, "", model.tree), model.variables, model.name.normalized
+    sources = VolumeSources(notes, plain, derive_volume_prefix(model.name.written, plain))
+    sources.read_root_volumes(top)
+    local_files.read_configs_and_secrets(top, variables)
+    project_options = read_project_extension(top)
+    services = _read_services(
+        top,
+        sources,
+        local_files,
+        contents,
+        variables,
+        profiles,
+        spread=project_options.spread,
+        dialect=dialect,
     )
-    top.rest(known=members.ROOT)
+    top.report_unread_fields(known_fields=compose_fields.ROOT)
     for section in ("volumes", "networks", "configs", "secrets"):
         if (node := top.take(section)) is not None:
-            list_unread(node, section, notes)
+            report_unread_tree(node, section, notes)
     if notes.errors:
-        return _refused(notes, notes.errors)
+        return _build_failed_translation(notes, notes.errors)
     add_container_names(services, plain, notes)
-    made = assemble(services, sources.project, notes, (numbers.port_own_from, numbers.port_range_to))
+    assembly = assemble_ensemble(
+        services, sources.project, notes, (numbers.port_own_from, numbers.port_range_to)
+    )
     if notes.errors:
-        return _refused(notes, notes.errors)
-    if whole.spread:
-        made.tree["spread_evenly"] = True
-    if whole.contracts:
-        made.tree["contracts"] = whole.contracts
-    if whole.egress:
-        made.tree["egress"] = whole.egress
-    made.tree |= whole.timing
-    made.places |= {key: (f"{OWN}.{key}", top.mark(OWN)) for key in whole.timing}
+        return _build_failed_translation(notes, notes.errors)
+    if project_options.spread:
+        assembly.tree["spread_evenly"] = True
+    if project_options.contracts:
+        assembly.tree["contracts"] = project_options.contracts
+    if project_options.egress:
+        assembly.tree["egress"] = project_options.egress
+    assembly.tree |= project_options.timing
+    assembly.places |= {
+        key: (f"{EXTENSION_KEY}.{key}", top.locate_key(EXTENSION_KEY)) for key in project_options.timing
+    }
     if sources.external:
-        made.tree.setdefault("metadata", {})[EXTERNAL_VOLUMES] = " ".join(sources.external)
+        assembly.tree.setdefault("metadata", {})[EXTERNAL_VOLUMES] = " ".join(sources.external)
     if sources.network_shares:
-        made.tree.setdefault("metadata", {})[NETWORK_VOLUMES] = " ".join(sources.network_shares)
+        assembly.tree.setdefault("metadata", {})[NETWORK_VOLUMES] = " ".join(sources.network_shares)
     if dialect:
-        made.tree.setdefault("metadata", {}).update(dialect.metadata)
-    return _proved(made, notes)
+        assembly.tree.setdefault("metadata", {}).update(dialect.metadata)
+    return _emit_and_verify(assembly, notes)
 
 
-def _contents(files: Files) -> Contents:
+def _make_bytes_reader(files: TextFileReader) -> BytesFileReader:
     def read(name: str) -> bytes | None:
         text = files(name)
         return None if text is None else text.encode("utf-8", "surrogatepass")
@@ -207,138 +239,155 @@ def _contents(files: Files) -> Contents:
     return read
 
 
-def _proved(found: Assembly, notes: Notes) -> Translation:
-    text = "\n".join([*_head(notes), *lines(found.tree)]) + "\n"
+def _emit_and_verify(assembly: Assembly, notes: TranslationNotes) -> Translation:
+    text = "\n".join([*_format_header(notes), *format_yaml_lines(assembly.tree)]) + "\n"
     if len(text.encode(errors="replace")) > NUMBERS.ensemble_max_bytes:
-        raise _too_large("services", Mark(1, 1))
-    parsed = parse(text)
+        raise _build_size_error("services", SourcePosition(1, 1))
+    parsed = parse_ensemble(text)
     if parsed.ensemble is None:
-        return _refused(notes, [_traced(error, found) for error in parsed.errors])
-    return Translation(text, parsed.ensemble, (), _ordered(notes.not_carried), tuple(notes.assumed))
+        return _build_failed_translation(
+            notes, [_trace_to_compose(error, assembly) for error in parsed.errors]
+        )
+    return Translation(text, parsed.ensemble, (), _sort_problems(notes.not_carried), tuple(notes.assumed))
 
 
-def _too_large(path: str, mark: Mark) -> TooMuch:
-    said = f"the ensemble of this project is larger than {NUMBERS.ensemble_max_bytes >> 10} KiB"
+def _build_size_error(path: str, mark: SourcePosition) -> ParserLimitError:
+    message = f"the ensemble of this project is larger than {NUMBERS.ensemble_max_bytes >> 10} KiB"
     hint = "each copy repeats the variables and files of its service: mount long texts as files, or split the project"
-    return TooMuch(Problem(path, mark.line, mark.column, said, hint, mark.file))
+    return ParserLimitError(Problem(path, mark.line, mark.column, message, hint, mark.file))
 
 
-def _ordered(problems: list[Problem]) -> tuple[Problem, ...]:
+def _sort_problems(problems: list[Problem]) -> tuple[Problem, ...]:
     return tuple(sorted(problems, key=lambda problem: (problem.file, problem.line, problem.column)))
 
 
-def _head(notes: Notes) -> list[str]:
+def _format_header(notes: TranslationNotes) -> list[str]:
     return [
         f"{HEAD} by {DMS} translate.",
         "#",
-        *header("Not carried over, or not as it was written:", _ordered(notes.not_carried)),
-        *header("Assumed, because the file does not say it:", notes.assumed),
+        *format_comment_block(
+            "Not carried over, or not as it was written:", _sort_problems(notes.not_carried)
+        ),
+        *format_comment_block("Assumed, because the file does not say it:", notes.assumed),
     ]
 
 
-def _traced(error: Problem, found: Assembly) -> Problem:
+def _trace_to_compose(error: Problem, assembly: Assembly) -> Problem:
     """Return an error in the ensemble as an error at the service in the compose file that caused it."""
-    path, mark = "services", Mark(1, 1)
-    for prefix, place in found.places.items():
+    path, mark = "services", SourcePosition(1, 1)
+    for prefix, place in assembly.places.items():
         if error.path == prefix or error.path.startswith((f"{prefix}.", f"{prefix}[")):
             path, mark = place
     return Problem(path, mark.line, mark.column, f"{error.path}: {error.message}", error.hint, mark.file)
 
 
-def _refused(notes: Notes, errors: list[Problem]) -> Translation:
-    return Translation(None, None, _ordered(errors), tuple(notes.not_carried), tuple(notes.assumed))
+def _build_failed_translation(notes: TranslationNotes, errors: list[Problem]) -> Translation:
+    return Translation(None, None, _sort_problems(errors), tuple(notes.not_carried), tuple(notes.assumed))
 
 
-def _services(
-    top: Section,
-    sources: Sources,
-    carried: Carried,
-    contents: Contents,
+def _read_services(
+    top: ComposeSection,
+    sources: VolumeSources,
+    local_files: LocalFiles,
+    contents: BytesFileReader,
     variables: Variables[str, str],
     profiles: frozenset[str],
     *,
     spread: bool,
     dialect: Dialect | None,
-) -> list[Service]:
+) -> list[ComposeService]:
     notes = top.notes
     section = top.take("services")
     if not isinstance(section, Mapping) or not section.items:
-        mark = top.mark("services")
+        mark = top.locate_key("services")
         hint = "write `services: {web: {image: ..}}`"
-        if _first_version(top.node):
+        if _is_version_1_format(top.node):
             hint = "write `services:` in the first line, and indent everything below it"
-        top.rest(known=members.ROOT)
-        notes.refuse("services", Mark(max(1, mark.line), max(1, mark.column)), "there are no services", hint)
+        top.report_unread_fields(known_fields=compose_fields.ROOT)
+        notes.record_error(
+            "services", SourcePosition(max(1, mark.line), max(1, mark.column)), "there are no services", hint
+        )
         return []
-    whole: dict[str, Mapping] = {}
+    service_nodes: dict[str, Mapping] = {}
     for name, node in section.items.items():
-        path = join("services", name)
+        path = join_field_path("services", name)
         if not isinstance(node, Mapping):
-            notes.refuse(path, section.mark_of(name), f"a service is a map, not {kind(node)}")
+            notes.record_error(
+                path, section.locate_key(name), f"a service is a map, not {describe_node_type(node)}"
+            )
             continue
-        whole[name] = node
-    wanted = _wanted(whole, profiles)
-    before = {name: implied(node, wanted) for name, node in whole.items()}
-    whole = {
-        name: with_volumes_from(node, join("services", name), whole, notes) for name, node in whole.items()
+        service_nodes[name] = node
+    wanted = _select_active_services(service_nodes, profiles)
+    before = {name: read_implied_dependencies(node, wanted) for name, node in service_nodes.items()}
+    service_nodes = {
+        name: expand_volumes_from(node, join_field_path("services", name), service_nodes, notes)
+        for name, node in service_nodes.items()
     }
-    networks = Networks(top, whole)
-    placed = places_of(whole, sources, carried, spread=spread)
-    machines = {name: join("services", name) if one.spread else one.node for name, one in placed.items()}
-    survey(whole, wanted, machines, sources, carried)
-    found, size = [], 0
-    for name, node in whole.items():
-        path, mark = join("services", name), section.mark_of(name)
+    networks = ProjectNetworks(top, service_nodes)
+    placed = assign_services_to_nodes(service_nodes, sources, local_files, spread=spread)
+    machines = {
+        name: join_field_path("services", name) if placement.spread else placement.node
+        for name, placement in placed.items()
+    }
+    scan_writable_folders(service_nodes, wanted, machines, sources, local_files)
+    services, size = [], 0
+    for name, node in service_nodes.items():
+        path, mark = join_field_path("services", name), section.locate_key(name)
         if name not in wanted:
-            notes.lost(path, mark, "its profile is not chosen: the service is left out", LEFT_OUT)
+            notes.record_difference(
+                path, mark, "its profile is not chosen: the service is left out", PROFILE_HINT
+            )
             continue
-        part = Section(notes, path, node)
-        places = networks.read(part)
-        service = read_service(name, part, sources, carried, contents, variables)
+        part = ComposeSection(notes, path, node)
+        places = networks.read_attachments(part)
+        service = read_service(name, part, sources, local_files, contents, variables)
         service.mark, service.depends_on = mark, before[name] | service.depends_on
         service.place = placed[name]
         join_networks(part, service, places)
-        list_unread(node, path, notes)
+        report_unread_tree(node, path, notes)
         if dialect:
             dialect.adjust(service, notes)
         repeated = [service.execution, service.volumes, service.health, service.aliases, service.sizing.gpus]
-        size += max(1, service.replicas) * least_bytes(repeated)
+        size += max(1, service.replicas) * estimate_min_yaml_bytes(repeated)
         if size > NUMBERS.ensemble_max_bytes:
-            raise _too_large(path, mark)
+            raise _build_size_error(path, mark)
         if service.replicas == 0:
-            notes.lost(path, mark, "0 copies are asked for: the service is left out")
-        found.append(service)
-    share_builds(service.execution for service in found)
+            notes.record_difference(path, mark, "0 copies are asked for: the service is left out")
+        services.append(service)
+    share_builds(service.execution for service in services)
     # Services that name a built image now repeat its build.
-    sizes = accumulate(service.replicas * least_bytes(service.execution) for service in found)
+    sizes = accumulate(service.replicas * estimate_min_yaml_bytes(service.execution) for service in services)
     if any(size > NUMBERS.ensemble_max_bytes for size in sizes):
-        raise _too_large("services", top.mark("services"))
-    if not any(service.replicas for service in found) and not notes.errors:
-        notes.refuse(
-            "services", top.mark("services"), "every service is left out", "choose a profile with --profile"
+        raise _build_size_error("services", top.locate_key("services"))
+    if not any(service.replicas for service in services) and not notes.errors:
+        notes.record_error(
+            "services",
+            top.locate_key("services"),
+            "every service is left out",
+            "choose a profile with --profile",
         )
-    return found
+    return services
 
 
-def _wanted(services: dict[str, Mapping], profiles: frozenset[str]) -> set[str]:
+def _select_active_services(services: dict[str, Mapping], profiles: frozenset[str]) -> set[str]:
     """Return the services without a profile or with a chosen one, and all services that they need."""
     waiting = [
         name
         for name, node in services.items()
-        if not (own := _texts(node.items.get("profiles")))
-        or not profiles.isdisjoint((*own, "*", f"{OF_SERVICE}{name}"))
+        if not (own := _collect_texts(node.items.get("profiles")))
+        or not profiles.isdisjoint((*own, "*", f"{SERVICE_PROFILE_PREFIX}{name}"))
     ]
-    found: set[str] = set()
+    active: set[str] = set()
     while waiting:
         name = waiting.pop()
-        if name in found or name not in services:
+        if name in active or name not in services:
             continue
-        found.add(name)
-        waiting += needed(services[name], services)
-    return found
+        active.add(name)
+        waiting += list_required_services(services[name], services)
+    return active
 
 
-def _texts(node: Tree | None) -> set[str]:
+def _collect_texts(node: Tree | None) -> set[str]:
     if isinstance(node, Mapping):
         return set(node.items)
     if isinstance(node, Scalar):

@@ -11,22 +11,22 @@ from typing import Any
 
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.problems import Mark, Problem, TooMuch, join
-from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree, kind, values_in
+from deployments.spec.ensemble.problems import ParserLimitError, Problem, SourcePosition, join_field_path
+from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree, count_tree_values, describe_node_type
 from deployments.spec.ensemble.text.tree import Sequence as Rows
-from deployments.spec.translate.project.shape import SILENT, below, general_of
+from deployments.spec.translate.project.path_patterns import SILENT, extend_path_pattern, generalize_path
 
 # The hint for a service that compose leaves out as well.
 # The member in which a file or a service says what only this program reads.
-OWN = "x-dms"
-LEFT_OUT = "--profile NAME takes it in"
+EXTENSION_KEY = "x-dms"
+PROFILE_HINT = "--profile NAME takes it in"
 
 # Returns the text of a file beside the compose file, or None if it cannot be read.
-Files = Callable[[str], str | None]
+TextFileReader = Callable[[str], str | None]
 
 
 # Returns the paths of all files below a folder beside the compose file; nothing if it is no folder.
-Folders = Callable[[str], Sequence[str]]
+FolderLister = Callable[[str], Sequence[str]]
 
 
 def no_folders(name: str) -> Sequence[str]:
@@ -61,44 +61,44 @@ class Translation:
 
 
 @dataclass(slots=True)
-class Notes:
+class TranslationNotes:
     """Collects notes in the order of their discovery, and counts what the project expands to.
 
-    Every method raises TooMuch when a limit of the whole project is exceeded, which ends the translation at once.
+    Every method raises ParserLimitError when a limit of the whole project is exceeded, which ends the translation at once.
     """
 
     errors: list[Problem] = field(default_factory=list)
     not_carried: list[Problem] = field(default_factory=list)
     assumed: list[Problem] = field(default_factory=list)
-    counted: Counter[limits.Limit] = field(default_factory=Counter)
+    counted: Counter[limits.ParserLimit] = field(default_factory=Counter)
     # The paths in `not_carried`, and the parts that have read each map, by the map's id.
     listed: set[str] = field(default_factory=set)
-    readers: dict[int, list[Section]] = field(default_factory=dict)
+    readers: dict[int, list[ComposeSection]] = field(default_factory=dict)
 
-    def count(self, limit: limits.Limit, amount: int, path: str, mark: Mark) -> None:
+    def charge_limit(self, limit: limits.ParserLimit, amount: int, path: str, mark: SourcePosition) -> None:
         """Count what is about to be made or read."""
         self.counted[limit] += amount
         if self.counted[limit] > limit.most:
-            raise TooMuch(
-                Problem(path, mark.line, mark.column, limit.exceeded, "split the project", mark.file)
+            raise ParserLimitError(
+                Problem(path, mark.line, mark.column, limit.exceeded_message, "split the project", mark.file)
             )
 
-    def repeat(self, node: Tree, path: str, mark: Mark) -> None:
+    def charge_repeated_tree(self, node: Tree, path: str, mark: SourcePosition) -> None:
         """Count the values of a part of the project that is about to be used once more."""
-        self.count(limits.PROJECT_VALUES, values_in(node), path, mark)
+        self.charge_limit(limits.PROJECT_VALUES, count_tree_values(node), path, mark)
 
-    def refuse(self, path: str, mark: Mark, message: str, hint: str = "") -> None:
+    def record_error(self, path: str, mark: SourcePosition, message: str, hint: str = "") -> None:
         """Note an error: there will be no ensemble."""
-        self.count(limits.PROJECT_NOTES, 1, path, mark)
+        self.charge_limit(limits.PROJECT_NOTES, 1, path, mark)
         _add(self.errors, Problem(path, mark.line, mark.column, message, hint, mark.file))
 
-    def lost(self, path: str, mark: Mark, message: str, hint: str = "") -> None:
+    def record_difference(self, path: str, mark: SourcePosition, message: str, hint: str = "") -> None:
         """Note that this is not carried over, or not as it was written."""
-        self.count(limits.PROJECT_NOTES, 1, path, mark)
+        self.charge_limit(limits.PROJECT_NOTES, 1, path, mark)
         self.listed.add(path)
         _add(self.not_carried, Problem(path, mark.line, mark.column, message, hint, mark.file))
 
-    def assume(self, path: str, mark: Mark, message: str) -> None:
+    def record_assumption(self, path: str, mark: SourcePosition, message: str) -> None:
         """Note a value that is assumed because the file has none."""
         _add(self.assumed, Problem(path, mark.line, mark.column, message, "", mark.file))
 
@@ -109,10 +109,10 @@ def _add(problems: list[Problem], problem: Problem) -> None:
 
 
 @dataclass(slots=True)
-class Section:
-    """A map of the compose file at a path. `rest` notes the members that nobody has taken."""
+class ComposeSection:
+    """A map of the compose file at a path. `report_unread_fields` notes the members that nobody has taken."""
 
-    notes: Notes
+    notes: TranslationNotes
     path: str
     node: Mapping
     taken: set[str] = field(default_factory=set)
@@ -121,130 +121,139 @@ class Section:
     def __post_init__(self) -> None:
         self.notes.readers.setdefault(id(self.node), []).append(self)
 
-    def at(self, key: str | int) -> str:
+    def format_path(self, key: str | int) -> str:
         """Return the path of a member."""
-        return join(self.path, key)
+        return join_field_path(self.path, key)
 
-    def mark(self, key: str) -> Mark:
+    def locate_key(self, key: str) -> SourcePosition:
         """Return the place of a member."""
-        return self.node.mark_of(key)
+        return self.node.locate_key(key)
 
     def take(self, key: str) -> Tree | None:
         """Return a member, or None if it is missing or null."""
         self.taken.add(key)
-        found = self.node.items.get(key)
-        return None if isinstance(found, Scalar) and found.value is None else found
+        node = self.node.items.get(key)
+        return None if isinstance(node, Scalar) and node.value is None else node
 
-    def text(self, key: str) -> str:
+    def read_text(self, key: str) -> str:
         """Return a member's text, which is empty if the member is missing or no single value."""
         node = self.take(key)
         if node is None:
             return ""
         if isinstance(node, Scalar):
             return node.text
-        self.lost(key, f"must be a single value, not {kind(node)}")
+        self.record_difference(key, f"must be a single value, not {describe_node_type(node)}")
         return ""
 
-    def true(self, key: str) -> bool:
+    def read_flag(self, key: str) -> bool:
         """Return whether a member is switched on."""
-        return self.text(key).lower() in ("true", "yes", "on", "1")
+        return self.read_text(key).lower() in ("true", "yes", "on", "1")
 
-    def part(self, key: str) -> Section | None:
+    def read_section(self, key: str) -> ComposeSection | None:
         """Return a member that is a map, or None if it is missing or no map."""
         node = self.take(key)
         if node is None:
             return None
         if isinstance(node, Mapping):
-            return Section(self.notes, self.at(key), node)
-        self.lost(key, f"must be a map, not {kind(node)}")
+            return ComposeSection(self.notes, self.format_path(key), node)
+        self.record_difference(key, f"must be a map, not {describe_node_type(node)}")
         return None
 
-    def rows(self, key: str) -> list[tuple[str, Tree]]:
+    def read_list(self, key: str) -> list[tuple[str, Tree]]:
         """Return the items of a list with their paths. A single value counts as a list of one."""
         node = self.take(key)
         if node is None:
             return []
         if isinstance(node, Rows):
-            return [(join(self.at(key), index), item) for index, item in enumerate(node.items)]
+            return [
+                (join_field_path(self.format_path(key), index), item) for index, item in enumerate(node.items)
+            ]
         if isinstance(node, Scalar):
-            return [(self.at(key), node)]
-        self.lost(key, "must be a list, not a map")
+            return [(self.format_path(key), node)]
+        self.record_difference(key, "must be a list, not a map")
         return []
 
-    def scalars(self, key: str) -> list[Scalar]:
+    def read_scalars(self, key: str) -> list[Scalar]:
         """Return the single values of a list, and note its other items."""
-        found = []
-        for path, item in self.rows(key):
+        values = []
+        for path, item in self.read_list(key):
             if isinstance(item, Scalar):
-                found.append(item)
+                values.append(item)
             else:
-                self.notes.lost(
-                    path, item.mark, f"must be a single value, not {kind(item)}", "put it in quotes"
+                self.notes.record_difference(
+                    path,
+                    item.mark,
+                    f"must be a single value, not {describe_node_type(item)}",
+                    "put it in quotes",
                 )
-        return found
+        return values
 
-    def texts(self, key: str) -> list[str]:
+    def read_texts(self, key: str) -> list[str]:
         """Return the texts of a list, and note its other items."""
-        return [item.text for item in self.scalars(key)]
+        return [item.text for item in self.read_scalars(key)]
 
-    def pairs(self, key: str) -> dict[str, Scalar]:
+    def read_scalar_map(self, key: str) -> dict[str, Scalar]:
         """Return the single values of a map, and note its other members."""
-        part = self.part(key)
-        found = {}
+        part = self.read_section(key)
+        values = {}
         if part is not None:
             part.taken |= part.node.items.keys()
         for name, item in part.node.items.items() if part else ():
             if isinstance(item, Scalar):
-                found[name] = item
+                values[name] = item
             else:
-                self.notes.lost(
-                    join(self.at(key), name), item.mark, f"must be a single value, not {kind(item)}"
+                self.notes.record_difference(
+                    join_field_path(self.format_path(key), name),
+                    item.mark,
+                    f"must be a single value, not {describe_node_type(item)}",
                 )
-        return found
+        return values
 
-    def lost(self, key: str, message: str, hint: str = "") -> None:
+    def record_difference(self, key: str, message: str, hint: str = "") -> None:
         """Note that a member is not carried over."""
-        self.notes.lost(self.at(key), self.mark(key), message, hint)
+        self.notes.record_difference(self.format_path(key), self.locate_key(key), message, hint)
 
-    def rest(
+    def report_unread_fields(
         self,
         *,
-        why: dict[str, str] | None = None,
-        known: frozenset[str] = frozenset(),
+        reasons: dict[str, str] | None = None,
+        known_fields: frozenset[str] = frozenset(),
     ) -> None:
-        """Note all members that were not taken as not carried over. One that is not `known` is a mistake."""
+        """Note all members that were not taken as not carried over. One that is not `known_fields` is a mistake."""
         self.finished = True
         for key, node in self.node.items.items():
-            if known and key not in known and not key.startswith("x-"):
+            if known_fields and key not in known_fields and not key.startswith("x-"):
                 self.taken.add(key)
-                self._unknown(key, known)
+                self._report_unknown_field(key, known_fields)
                 continue
             if key in self.taken or key.startswith("x-"):
                 continue
             empty = node.value is None if isinstance(node, Scalar) else not node.items
-            if empty or below(general_of(self.path), key) in SILENT:
+            if empty or extend_path_pattern(generalize_path(self.path), key) in SILENT:
                 continue
             self.taken.add(key)
-            self.lost(key, (why or {}).get(key, "ensembles have no counterpart"))
+            self.record_difference(key, (reasons or {}).get(key, "ensembles have no counterpart"))
 
-    def _unknown(self, key: str, known: frozenset[str]) -> None:
+    def _report_unknown_field(self, key: str, known_fields: frozenset[str]) -> None:
         """Refuse a misspelt member, as compose does. One that resembles none may be from a later specification."""
-        if close := _meant(key[:60].lower(), known):
-            said = f"{key[:60]!r} is no member of compose files"
-            self.notes.refuse(self.at(key), self.mark(key), said, f"did you mean {close[0]}?")
+        if close := _list_close_matches(key[:60].lower(), known_fields):
+            message = f"{key[:60]!r} is no member of compose files"
+            self.notes.record_error(
+                self.format_path(key), self.locate_key(key), message, f"did you mean {close[0]}?"
+            )
         else:
-            self.lost(key, "this program does not know the member")
+            self.record_difference(key, "this program does not know the member")
 
 
 @lru_cache(maxsize=1024)
-def _meant(key: str, known: frozenset[str]) -> list[str]:
+def _list_close_matches(key: str, known_fields: frozenset[str]) -> list[str]:
     """Return the known member that resembles `key`. Aliases can repeat one mistake many times."""
-    return get_close_matches(key, known, n=1, cutoff=0.75)
+    return get_close_matches(key, known_fields, n=1, cutoff=0.75)
 
 
-def words(node: Tree) -> list[str] | None:
+def extract_text_list(node: Tree) -> list[str] | None:
     """Return the texts of a list of single values, or None for anything else."""
     if not isinstance(node, Rows):
         return None
-    found = [item.text for item in node.items if isinstance(item, Scalar)]
-    return found if len(found) == len(node.items) else None
+    values = [item.text for item in node.items if isinstance(item, Scalar)]
+    return values if len(values) == len(node.items) else None

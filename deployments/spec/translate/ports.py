@@ -8,10 +8,10 @@ from dataclasses import dataclass
 
 from capabilities.rules.product import DMS
 from deployments.spec.ensemble import limits
-from deployments.spec.ensemble.members.nodes import MAX_PORT
-from deployments.spec.ensemble.problems import Mark
+from deployments.spec.ensemble.fields.nodes import MAX_PORT
+from deployments.spec.ensemble.problems import SourcePosition
 from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree
-from deployments.spec.translate.notes import Notes, Section
+from deployments.spec.translate.notes import ComposeSection, TranslationNotes
 from node.machine.rules.binding import PortListeners, format_port_binding, normalize_bind_address
 
 _SHORT = re.compile(
@@ -21,73 +21,84 @@ _RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 
 @dataclass(frozen=True, slots=True)
-class Port:
+class ComposePort:
     """One port. `published` 0 means any free port, an empty `address` all addresses of the machine."""
 
     published: int
     target: int
     protocol: str
     path: str
-    mark: Mark
+    mark: SourcePosition
     address: str = ""
 
 
-def read_ports(service: Section, copies: int = 1) -> list[Port]:
+def read_ports(service: ComposeSection, replicas: int = 1) -> list[ComposePort]:
     """Return the ports of a service, and note those that cannot be carried over."""
-    entries = [_ports(service.notes, path, item, max(1, copies)) for path, item in service.rows("ports")]
+    entries = [
+        _expand_port_entry(service.notes, path, item, max(1, replicas))
+        for path, item in service.read_list("ports")
+    ]
     # Merged files may name one port twice, in different forms or as a part of a range.
-    found = {
-        (one.address, one.published, one.target, one.protocol): one for ports in entries for one in ports
+    unique_ports = {
+        (port.address, port.published, port.target, port.protocol): port
+        for ports in entries
+        for port in ports
     }
-    return list(found.values())
+    return list(unique_ports.values())
 
 
-def _ports(notes: Notes, path: str, item: Tree, copies: int) -> Iterable[Port]:
+def _expand_port_entry(
+    notes: TranslationNotes, path: str, item: Tree, replicas: int
+) -> Iterable[ComposePort]:
     """Count the ports of one entry, and return them without making them yet."""
     if isinstance(item, Mapping):
-        part = Section(notes, path, item)
-        host, published = part.text("host_ip"), part.text("published")
-        target, protocol = part.text("target"), part.text("protocol") or "tcp"
-        part.rest()
+        part = ComposeSection(notes, path, item)
+        host, published = part.read_text("host_ip"), part.read_text("published")
+        target, protocol = part.read_text("target"), part.read_text("protocol") or "tcp"
+        part.report_unread_fields()
     elif isinstance(item, Scalar) and (match := _SHORT.fullmatch(item.text)):
         host, published = match["host"] or "", match["published"] or ""
         target, protocol = match["target"], match["protocol"] or "tcp"
     else:
-        notes.lost(path, item.mark, "no port that can be read", "such as 8080:80 or 53:53/udp")
+        notes.record_difference(path, item.mark, "no port that can be read", "such as 8080:80 or 53:53/udp")
         return []
     protocol = protocol.lower()
     if protocol not in ("tcp", "udp"):
-        notes.lost(path, item.mark, f"the protocol {protocol[:20]}: ports are tcp or udp")
+        notes.record_difference(path, item.mark, f"the protocol {protocol[:20]}: ports are tcp or udp")
         return []
-    inside, outside = _range(target), _range(published) if published else None
+    inside, outside = _parse_range(target), _parse_range(published) if published else None
     if not inside or (published and not outside) or inside[0] < 1:
-        notes.lost(path, item.mark, "the numbers are no ports", f"1 to {MAX_PORT}")
+        notes.record_difference(path, item.mark, "the numbers are no ports", f"1 to {MAX_PORT}")
         return []
     if max(len(inside), len(outside or ())) > limits.PORT_RANGE.most:
-        notes.lost(path, item.mark, f"{limits.PORT_RANGE.exceeded}: none is opened", "write several ranges")
+        notes.record_difference(
+            path, item.mark, f"{limits.PORT_RANGE.exceeded_message}: none is opened", "write several ranges"
+        )
         return []
     try:
         address = normalize_bind_address(host.strip("[]")) if host else ""
     except ValueError:
         # Without an address the port would be open on all of them, which the file does not ask for.
-        notes.lost(
+        notes.record_difference(
             path, item.mark, f"{host[:60]!r} is no address: the port is not opened", "such as 127.0.0.1"
         )
         return []
     if outside and len(outside) != len(inside):
         if len(inside) != 1:
-            notes.lost(path, item.mark, "the two ranges differ in length", "give both the same length")
+            notes.record_difference(
+                path, item.mark, "the two ranges differ in length", "give both the same length"
+            )
             return []
-        notes.lost(path, item.mark, f"any free port of {published}: it is {outside[0]} here")
+        notes.record_difference(path, item.mark, f"any free port of {published}: it is {outside[0]} here")
         outside = outside[:1]
-    notes.count(limits.PROJECT_PORTS, len(inside) * copies, path, item.mark)
+    notes.charge_limit(limits.PROJECT_PORTS, len(inside) * replicas, path, item.mark)
     return (
-        Port(outside[index] if outside else 0, private, protocol, path, item.mark, address)
+        ComposePort(outside[index] if outside else 0, private, protocol, path, item.mark, address)
         for index, private in enumerate(inside)
     )
 
 
-def _range(text: str) -> range | None:
+def _parse_range(text: str) -> range | None:
     match = _RANGE.fullmatch(text)
     if match is None:
         return None
@@ -96,17 +107,17 @@ def _range(text: str) -> range | None:
     return range(first, last + 1) if first <= last <= MAX_PORT else None
 
 
-def public_ports(
-    ports: list[tuple[str, Port]], notes: Notes, reach: tuple[int, int]
+def build_node_ports(
+    ports: list[tuple[str, ComposePort]], notes: TranslationNotes, port_range: tuple[int, int]
 ) -> list[dict[str, int | str]]:
     """Return a node's ports in the form of the ensemble. A port that nodes do not offer becomes any free one (0)."""
-    low, high = reach
+    low, high = port_range
     listeners = PortListeners()
-    found: list[dict[str, int | str]] = []
+    entries: list[dict[str, int | str]] = []
     for index, (allocation, port) in enumerate(ports):
         public = port.published
         if public and not low <= public <= high:
-            notes.lost(
+            notes.record_difference(
                 port.path,
                 port.mark,
                 f"public port {public} is not offered ({low}-{high} are): any free port instead",
@@ -114,11 +125,11 @@ def public_ports(
             )
             public = 0
         elif listeners.add(public, port.protocol, port.address, index) != index:
-            notes.lost(
+            notes.record_difference(
                 port.path, port.mark, f"public port {public}/{port.protocol} is taken already: any free port"
             )
             public = 0
-        found.append(
+        entries.append(
             {
                 "public": format_port_binding(port.address, public),
                 "private": port.target,
@@ -126,4 +137,4 @@ def public_ports(
                 "protocol": port.protocol,
             }
         )
-    return found
+    return entries

@@ -6,81 +6,85 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from deployments.spec.ensemble.members.lifetime import MAX_RESTARTS, MAX_RETRY
+from deployments.spec.ensemble.fields.lifetime import MAX_RESTARTS, MAX_RETRY
 from deployments.spec.ensemble.model import MAY_COMPLETE
-from deployments.spec.translate.health import duration_ns
-from deployments.spec.translate.notes import Section
+from deployments.spec.translate.health import parse_compose_duration_ns
+from deployments.spec.translate.notes import ComposeSection
 
 _POLICY = re.compile(r"(no|always|unless-stopped|on-failure)(?::([0-9]{1,9}))?")
 _CONDITIONS = {"none": "no", "on-failure": "on-failure", "any": "always", "": "always"}
 
 
 @dataclass(slots=True)
-class Restarts:
+class ComposeRestartPolicy:
     """A restart policy: `policy` is no, always or on-failure; `max` None means no limit."""
 
     policy: str = "no"
     max: int | None = None
     timings: dict[str, str] = field(default_factory=dict)
 
-    def of_execution(self) -> dict[str, str]:
+    def to_execution_fields(self) -> dict[str, str]:
         """Return the members of a service's execution. Under some policies exit code 0 completes the service."""
         return {"restart_policy": self.policy} if self.policy in MAY_COMPLETE else {}
 
-    def of_service(self) -> dict[str, Any]:
+    def to_service_fields(self) -> dict[str, Any]:
         """Return the members of a service's allocation."""
         if self.policy == "no":
             return {"failure_recovery": "stay_down"}
-        most = MAX_RESTARTS if self.max is None else min(self.max, MAX_RESTARTS)
-        return {"failure_recovery": "one_for_one", "restart": {"max": most} | self.timings}
+        max_restarts = MAX_RESTARTS if self.max is None else min(self.max, MAX_RESTARTS)
+        return {"failure_recovery": "one_for_one", "restart": {"max": max_restarts} | self.timings}
 
-    def of_task(self) -> dict[str, Any]:
+    def to_task_fields(self) -> dict[str, Any]:
         """Return the members of a task's allocation."""
         if self.policy == "no":
             return {}
         return {"retry": MAX_RETRY if self.max is None else min(self.max, MAX_RETRY)}
 
 
-def read_restarts(service: Section, deploy: Section | None) -> Restarts:
+def read_restarts(service: ComposeSection, deploy: ComposeSection | None) -> ComposeRestartPolicy:
     """Return the policy. The one in `deploy` overrides `restart`, as in swarm."""
-    found = Restarts()
-    text = service.text("restart")
+    restarts = ComposeRestartPolicy()
+    text = service.read_text("restart")
     if text in ("false", "False"):
         text = "no"
     if match := _POLICY.fullmatch(text):
-        found.policy = match[1]
+        restarts.policy = match[1]
         if match[2]:
-            found.max = int(match[2])
+            restarts.max = int(match[2])
     elif text:
-        service.lost("restart", f"{text[:40]!r} is no policy", "no, always, on-failure[:n] or unless-stopped")
-    policy = deploy.part("restart_policy") if deploy else None
+        service.record_difference(
+            "restart", f"{text[:40]!r} is no policy", "no, always, on-failure[:n] or unless-stopped"
+        )
+    policy = deploy.read_section("restart_policy") if deploy else None
     if policy is not None:
-        _of_deploy(policy, found)
-    if found.policy == "unless-stopped":
-        found.policy = "always"
-    return found
+        _apply_deploy_policy(policy, restarts)
+    if restarts.policy == "unless-stopped":
+        restarts.policy = "always"
+    return restarts
 
 
-def _of_deploy(policy: Section, found: Restarts) -> None:
-    condition = policy.text("condition")
+def _apply_deploy_policy(policy: ComposeSection, restarts: ComposeRestartPolicy) -> None:
+    condition = policy.read_text("condition")
     if condition in _CONDITIONS:
-        found.policy = _CONDITIONS[condition]
+        restarts.policy = _CONDITIONS[condition]
     else:
-        policy.lost("condition", f"{condition[:40]!r} is no condition", "none, on-failure or any")
-    attempts = policy.text("max_attempts")
+        policy.record_difference(
+            "condition", f"{condition[:40]!r} is no condition", "none, on-failure or any"
+        )
+    attempts = policy.read_text("max_attempts")
     if attempts.isascii() and attempts.isdigit():
-        found.max = int(attempts[:9])
+        restarts.max = int(attempts[:9])
     elif attempts:
-        policy.lost("max_attempts", f"{attempts[:20]!r} is no number")
+        policy.record_difference("max_attempts", f"{attempts[:20]!r} is no number")
     for key, ours in (("delay", "backoff"), ("window", "within")):
-        text = policy.text(key)
+        text = policy.read_text(key)
         if not text or text in ("0", "0s"):
             continue
-        length = duration_ns(text)
+        length = parse_compose_duration_ns(text)
         if not length:
-            policy.lost(key, f"{text[:40]!r} is no duration", "such as 5s")
+            policy.record_difference(key, f"{text[:40]!r} is no duration", "such as 5s")
             continue
-        found.timings[ours] = text
+        restarts.timings[ours] = text
         if ours == "backoff" and length > 60 * 10**9:
-            found.timings["backoff_max"] = text
-    policy.rest()
+            restarts.timings["backoff_max"] = text
+    policy.report_unread_fields()

@@ -8,27 +8,27 @@ from typing import Any
 
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.names import MAX_IMAGE, is_image
-from deployments.spec.ensemble.problems import Mark
+from deployments.spec.ensemble.problems import SourcePosition
 from deployments.spec.ensemble.workload.model import KEEP
 from deployments.spec.ensemble.workload.options import NO_NETWORK
-from deployments.spec.translate import members
-from deployments.spec.translate.allowed import to_allow
+from deployments.spec.translate import compose_fields
+from deployments.spec.translate.allowance_notes import record_needed_allowance
 from deployments.spec.translate.build import read_build
 from deployments.spec.translate.container import read_container
 from deployments.spec.translate.environment import read_environment, read_label_files
-from deployments.spec.translate.grouping import PlacementWish, read_place
+from deployments.spec.translate.grouping import ServiceExtension, read_service_extension
 from deployments.spec.translate.health import read_health
-from deployments.spec.translate.notes import OWN, Section
-from deployments.spec.translate.ports import Port, read_ports
-from deployments.spec.translate.project.read import Contents
-from deployments.spec.translate.restarts import Restarts, read_restarts
+from deployments.spec.translate.notes import EXTENSION_KEY, ComposeSection
+from deployments.spec.translate.ports import ComposePort, read_ports
+from deployments.spec.translate.project.reader import BytesFileReader
+from deployments.spec.translate.restarts import ComposeRestartPolicy, read_restarts
 from deployments.spec.translate.sizing import Sizing, read_sizing
-from deployments.spec.translate.starting.hooks import read_hooks
-from deployments.spec.translate.starting.order import Wait, read_depends_on
-from deployments.spec.translate.starting.process import read_process
-from deployments.spec.translate.storage.engine_socket import with_api_socket
-from deployments.spec.translate.storage.files import Carried
-from deployments.spec.translate.storage.mounts import Sources, read_mounts
+from deployments.spec.translate.startup.hooks import read_hooks
+from deployments.spec.translate.startup.order import ServiceDependency, read_depends_on
+from deployments.spec.translate.startup.process import read_process
+from deployments.spec.translate.storage.engine_socket import add_api_socket_mount
+from deployments.spec.translate.storage.files import LocalFiles
+from deployments.spec.translate.storage.mounts import VolumeSources, read_mounts
 from deployments.spec.translate.updates import read_updates
 
 # With these values of `network_mode`, Docker puts a container on its default bridge.
@@ -36,28 +36,28 @@ BRIDGE_MODES = ("bridge", "default")
 # Other policies (daily, weekly, every_12h) ask the registry from time to time. They become `always`, which asks at
 # each start and so never too rarely.
 PULL_POLICIES = {"missing": "missing", "if_not_present": "missing", "build": "missing", "never": "never"}
-WHY = {
+UNSUPPORTED_REASONS = {
     "logging": "logging drivers: the node keeps the logs",
     "network_mode": "a network outside the file: the deployment's default network takes its place",
-    "placement": f"the placement of Swarm: `{OWN}: {{spread: true}}` puts copies on different machines",
+    "placement": f"the placement of Swarm: `{EXTENSION_KEY}: {{spread: true}}` puts copies on different machines",
 }
 
 
 @dataclass(slots=True)
-class Service:
+class ComposeService:
     """A service as it was read. Its names are still those of the compose file."""
 
     name: str
     path: str
-    mark: Mark
+    mark: SourcePosition
     execution: dict[str, Any]
     sizing: Sizing
-    restarts: Restarts
-    ports: list[Port]
+    restarts: ComposeRestartPolicy
+    ports: list[ComposePort]
     volumes: list[dict[str, Any]]
     health: dict[str, Any] | None
-    depends_on: dict[str, Wait]
-    place: PlacementWish
+    depends_on: dict[str, ServiceDependency]
+    place: ServiceExtension
     replicas: int
     updates: dict[str, dict[str, str]]
     # Further names by which others find it.
@@ -77,150 +77,158 @@ class Service:
 
 def read_service(
     name: str,
-    service: Section,
-    sources: Sources,
-    carried: Carried,
-    contents: Contents,
+    service: ComposeSection,
+    sources: VolumeSources,
+    local_files: LocalFiles,
+    contents: BytesFileReader,
     environ: Variables[str, str],
-) -> Service:
+) -> ComposeService:
     """Return the service, and note the members that ensembles do not have."""
-    deploy = service.part("deploy")
-    replicas = _replicas(service, deploy)
-    service.notes.count(limits.PROJECT_COPIES, replicas, service.path, service.node.mark)
-    volumes, inside = read_mounts(service, sources, carried)
-    execution = _execution(name, service, sources.project, carried, contents, environ)
+    deploy = service.read_section("deploy")
+    replicas = _read_replicas(service, deploy)
+    service.notes.charge_limit(limits.PROJECT_REPLICAS, replicas, service.path, service.node.mark)
+    volumes, mount_fields = read_mounts(service, sources, local_files)
+    execution = _read_execution(name, service, sources.project, local_files, contents, environ)
     restarts = read_restarts(service, deploy)
-    execution |= read_hooks(service, environ, copies=replicas, restarts=restarts.policy != "no")
-    found = Service(
+    execution |= read_hooks(service, environ, replicas=replicas, restarts=restarts.policy != "no")
+    parsed = ComposeService(
         name=name,
         path=service.path,
         mark=service.node.mark,
-        execution=execution | inside | {KEEP: True},
+        execution=execution | mount_fields | {KEEP: True},
         sizing=read_sizing(service, deploy),
         restarts=restarts,
         ports=read_ports(service, replicas),
-        volumes=with_api_socket(service, volumes),
+        volumes=add_api_socket_mount(service, volumes),
         health=read_health(service),
         depends_on=read_depends_on(service),
-        place=read_place(service),
+        place=read_service_extension(service),
         replicas=replicas,
         updates=read_updates(deploy),
-        aliases=_aliases(service),
-        links=_links(service),
+        aliases=_read_aliases(service),
+        links=_read_links(service),
     )
-    if found.place.gpus is not None:
-        found.sizing.gpus = found.place.gpus
-    if found.sizing.pids:
-        found.execution["pids_limit"] = found.sizing.pids
-    _note_sharing(service)
+    if parsed.place.gpus is not None:
+        parsed.sizing.gpus = parsed.place.gpus
+    if parsed.sizing.pids:
+        parsed.execution["pids_limit"] = parsed.sizing.pids
+    _report_shared_namespaces(service)
     if deploy is not None:
-        deploy.rest(why=WHY, known=members.DEPLOY)
-    if service.text("isolation") not in ("", "default"):
-        service.lost("isolation", "it is for Windows")
-    service.rest(why=WHY, known=members.SERVICE)
-    return found
+        deploy.report_unread_fields(reasons=UNSUPPORTED_REASONS, known_fields=compose_fields.DEPLOY)
+    if service.read_text("isolation") not in ("", "default"):
+        service.record_difference("isolation", "it is for Windows")
+    service.report_unread_fields(reasons=UNSUPPORTED_REASONS, known_fields=compose_fields.SERVICE)
+    return parsed
 
 
-def _execution(
+def _read_execution(
     name: str,
-    service: Section,
+    service: ComposeSection,
     project: str,
-    carried: Carried,
-    contents: Contents,
+    local_files: LocalFiles,
+    contents: BytesFileReader,
     environ: Variables[str, str],
 ) -> dict[str, Any]:
-    image = _image(name, service, project)
-    found: dict[str, Any] = {"type": "docker", "image": image}
-    found |= read_build(service, image, carried, environ)
-    found |= read_process(service)
+    image = _read_image(name, service, project)
+    execution: dict[str, Any] = {"type": "docker", "image": image}
+    execution |= read_build(service, image, local_files, environ)
+    execution |= read_process(service)
     if environment := read_environment(service, contents, environ):
-        found["environment"] = environment
+        execution["environment"] = environment
     for key, ours in (("working_dir", "working_directory"), ("user", "user")):
-        if (text := service.text(key)).strip():
-            found[ours] = text
-    if policy := service.text("pull_policy"):
-        found["pull_policy"] = PULL_POLICIES.get(policy, "always")
+        if (text := service.read_text(key)).strip():
+            execution[ours] = text
+    if policy := service.read_text("pull_policy"):
+        execution["pull_policy"] = PULL_POLICIES.get(policy, "always")
         if policy not in (*PULL_POLICIES, "always"):
-            service.lost("pull_policy", f"{policy[:40]}: the registry is asked at each start")
-    elif "build" not in found and not service.text("image"):
+            service.record_difference("pull_policy", f"{policy[:40]}: the registry is asked at each start")
+    elif "build" not in execution and not service.read_text("image"):
         # The name is made up here. A registry may have somebody else's image of that name.
-        found["pull_policy"] = "never"
-    found |= read_container(service, read_label_files(service, contents, environ))
-    if service.true("privileged"):
-        found["privileged"] = True
-        to_allow(service, "privileged", "privileged")
-    if added := service.texts("cap_add"):
-        found["cap_add"] = added
-        to_allow(service, "cap_add", "kernel_capabilities")
+        execution["pull_policy"] = "never"
+    execution |= read_container(service, read_label_files(service, contents, environ))
+    if service.read_flag("privileged"):
+        execution["privileged"] = True
+        record_needed_allowance(service, "privileged", "privileged")
+    if added := service.read_texts("cap_add"):
+        execution["cap_add"] = added
+        record_needed_allowance(service, "cap_add", "kernel_capabilities")
     for key in ("network_mode", "ipc", "pid", "userns_mode", "uts", "cgroup"):
-        if service.text(key) == "host":
-            found[key] = "host"
-            to_allow(service, key, "host_namespaces")
-    mode = service.text("network_mode")
+        if service.read_text(key) == "host":
+            execution[key] = "host"
+            record_needed_allowance(service, key, "host_namespaces")
+    mode = service.read_text("network_mode")
     if mode == NO_NETWORK or mode.startswith(("service:", "container:")):
-        found["network_mode"] = mode
-    return found
+        execution["network_mode"] = mode
+    return execution
 
 
-def _image(name: str, service: Section, project: str) -> str:
-    image = service.text("image")
+def _read_image(name: str, service: ComposeSection, project: str) -> str:
+    image = service.read_text("image")
     if not image and service.node.items.get("build") is not None:
         # Compose gives this name to the image that it builds.
         image = f"{project}-{name}".lower() if project else name.lower()
     if not image and service.take("provider") is not None:
-        said = "a provider, which is a program beside compose, makes this service"
-        service.notes.refuse(service.at("provider"), service.mark("provider"), said, "write `image: NAME`")
+        message = "a provider, which is a program beside compose, makes this service"
+        service.notes.record_error(
+            service.format_path("provider"), service.locate_key("provider"), message, "write `image: NAME`"
+        )
     elif not image:
-        service.notes.refuse(
+        service.notes.record_error(
             service.path, service.node.mark, "the service has no image", "write `image: NAME`"
         )
     elif not is_image(image):
-        service.notes.refuse(
-            service.at("image"),
-            service.mark("image"),
+        service.notes.record_error(
+            service.format_path("image"),
+            service.locate_key("image"),
             f"{image[:80]!r} is no image name",
             f"registry/name:tag, at most {MAX_IMAGE} characters",
         )
     return image
 
 
-def _links(service: Section) -> list[tuple[str, str]]:
-    pairs = (text.partition(":") for text in service.texts("links"))
+def _read_links(service: ComposeSection) -> list[tuple[str, str]]:
+    pairs = (text.partition(":") for text in service.read_texts("links"))
     return [(other, name or other) for other, _, name in pairs]
 
 
-def _note_sharing(service: Section) -> None:
+def _report_shared_namespaces(service: ComposeSection) -> None:
     """Note the namespaces that the service cannot share with others, and the restarts."""
     for key in ("network_mode", "pid", "ipc"):
-        text = service.text(key)
+        text = service.read_text(key)
         if text in ("", "bridge", "default", "private", "shareable", "host"):
             continue
         if key == "network_mode" and (text == NO_NETWORK or text.startswith(("service:", "container:"))):
             continue  # `assemble` knows the names of the others
         shared = f"sharing {key}, and restarting together with the other container"
-        service.lost(key, WHY["network_mode"] if key == "network_mode" else shared)
-    if service.rows("links"):
-        service.lost("links", "the names work, but it does not restart together with the linked services")
+        service.record_difference(
+            key, UNSUPPORTED_REASONS["network_mode"] if key == "network_mode" else shared
+        )
+    if service.read_list("links"):
+        service.record_difference(
+            "links", "the names work, but it does not restart together with the linked services"
+        )
     for key in ("uts", "userns_mode", "cgroup"):
-        if (text := service.text(key)) not in ("", "host"):
-            service.lost(key, f"{text[:40]}: the default of the node's engine counts")
+        if (text := service.read_text(key)) not in ("", "host"):
+            service.record_difference(key, f"{text[:40]}: the default of the node's engine counts")
 
 
-def _replicas(service: Section, deploy: Section | None) -> int:
-    found = 1
+def _read_replicas(service: ComposeSection, deploy: ComposeSection | None) -> int:
+    count = 1
     for part, key in ((service, "scale"), (deploy, "replicas")):
-        text = part.text(key) if part else ""
+        text = part.read_text(key) if part else ""
         if part is None or not text:
             continue
-        if text.isascii() and text.isdigit() and len(text) < 7 and int(text) <= limits.SERVICE_COPIES.most:
-            found = int(text)
+        if text.isascii() and text.isdigit() and len(text) < 7 and int(text) <= limits.SERVICE_REPLICAS.most:
+            count = int(text)
         else:
-            said = f"{text[:20]!r} is no number, or {limits.SERVICE_COPIES.exceeded}"
-            part.notes.refuse(part.at(key), part.mark(key), said, f"0 to {limits.SERVICE_COPIES.most}")
-    if deploy is not None and deploy.text("mode") == "global":
-        deploy.lost("mode", "one copy on every machine: there is only one copy here")
-    return found
+            message = f"{text[:20]!r} is no number, or {limits.SERVICE_REPLICAS.exceeded_message}"
+            part.notes.record_error(
+                part.format_path(key), part.locate_key(key), message, f"0 to {limits.SERVICE_REPLICAS.most}"
+            )
+    if deploy is not None and deploy.read_text("mode") == "global":
+        deploy.record_difference("mode", "one copy on every machine: there is only one copy here")
+    return count
 
 
-def _aliases(service: Section) -> list[str]:
-    return [text for key in ("hostname", "container_name") if (text := service.text(key))]
+def _read_aliases(service: ComposeSection) -> list[str]:
+    return [text for key in ("hostname", "container_name") if (text := service.read_text(key))]

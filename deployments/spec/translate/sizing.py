@@ -10,8 +10,8 @@ from typing import Any, Final
 from deployments.spec.ensemble.limits import PROJECT_VALUES, SERVICE_GPUS
 from deployments.spec.ensemble.model import OFFER
 from deployments.spec.ensemble.text.tree import Mapping, Scalar
-from deployments.spec.translate.health import duration_ns
-from deployments.spec.translate.notes import Section, words
+from deployments.spec.translate.health import parse_compose_duration_ns
+from deployments.spec.translate.notes import ComposeSection, extract_text_list
 
 # The reservation where the compose file says nothing. As in compose, such a service may use all that there is.
 CPU_CORES: Final = "0.05"
@@ -40,81 +40,85 @@ class Sizing:
     pids: str = ""
 
 
-def read_sizing(service: Section, deploy: Section | None) -> Sizing:
+def read_sizing(service: ComposeSection, deploy: ComposeSection | None) -> Sizing:
     """Return what the service reserves, and what it may use at most."""
-    resources = deploy.part("resources") if deploy else None
-    limits = resources.part("limits") if resources else None
-    reserved = resources.part("reservations") if resources else None
-    found = Sizing()
-    most_cores = _first(
-        (limits, "cpus", _cores), (service, "cpus", _cores), (service, "cpu_count", _cores)
-    ) or _quota_cores(service)
-    least_cores = _first((reserved, "cpus", _cores))
-    most_ram = _first((limits, "memory", _size), (service, "mem_limit", _size))
-    least_ram = _first((reserved, "memory", _size), (service, "mem_reservation", _size))
-    found.cores = least_cores or most_cores or found.cores
-    found.ram = least_ram or most_ram or found.ram
-    found.assumed = [
-        *([] if most_cores or least_cores else ["cpu"]),
-        *([] if most_ram or least_ram else ["ram"]),
+    resources = deploy.read_section("resources") if deploy else None
+    limits = resources.read_section("limits") if resources else None
+    reserved = resources.read_section("reservations") if resources else None
+    sizing = Sizing()
+    max_cores = _read_first_amount(
+        (limits, "cpus", _parse_cores), (service, "cpus", _parse_cores), (service, "cpu_count", _parse_cores)
+    ) or _read_quota_cores(service)
+    min_cores = _read_first_amount((reserved, "cpus", _parse_cores))
+    max_ram = _read_first_amount((limits, "memory", _normalize_size), (service, "mem_limit", _normalize_size))
+    min_ram = _read_first_amount(
+        (reserved, "memory", _normalize_size), (service, "mem_reservation", _normalize_size)
+    )
+    sizing.cores = min_cores or max_cores or sizing.cores
+    sizing.ram = min_ram or max_ram or sizing.ram
+    sizing.assumed = [
+        *([] if max_cores or min_cores else ["cpu"]),
+        *([] if max_ram or min_ram else ["ram"]),
         "disk",
     ]
-    found.limits = {"disk": OFFER}
+    sizing.limits = {"disk": OFFER}
     # A limit alone is reserved as a whole, so that the service can rely on it.
-    if least_cores or not most_cores:
-        found.limits["cpu"] = most_cores or OFFER
-    if least_ram or not most_ram:
-        found.limits["ram"] = most_ram or OFFER
-    found.pids = limits.text("pids") if limits else ""
+    if min_cores or not max_cores:
+        sizing.limits["cpu"] = max_cores or OFFER
+    if min_ram or not max_ram:
+        sizing.limits["ram"] = max_ram or OFFER
+    sizing.pids = limits.read_text("pids") if limits else ""
     if reserved is not None:
-        _devices(reserved, found)
-    _gpus_key(service, found)
-    runtime = service.text("runtime")
+        _add_reserved_devices(reserved, sizing)
+    _add_gpus_field(service, sizing)
+    runtime = service.read_text("runtime")
     if runtime not in ("", "runc", "nvidia"):
-        service.lost("runtime", f"the runtime {runtime[:40]}: the engine's usual one runs the service")
-    if runtime == "nvidia" and not found.gpus:
+        service.record_difference(
+            "runtime", f"the runtime {runtime[:40]}: the engine's usual one runs the service"
+        )
+    if runtime == "nvidia" and not sizing.gpus:
         # So files asked for GPUs before `devices`.
-        service.lost("runtime", "all GPUs: one is asked for", "write `gpus:` with their number")
-        found.gpus.append({"vendor": _VENDORS["nvidia"]})
+        service.record_difference("runtime", "all GPUs: one is asked for", "write `gpus:` with their number")
+        sizing.gpus.append({"vendor": _VENDORS["nvidia"]})
     for part in (limits, reserved, resources):
         if part is not None:
-            part.rest()
-    return found
+            part.report_unread_fields()
+    return sizing
 
 
-def _first(*places: tuple[Section | None, str, Any]) -> str:
+def _read_first_amount(*places: tuple[ComposeSection | None, str, Any]) -> str:
     """Return the first amount that is set, and note later ones that differ from it as not carried over."""
     chosen = ""
     for part, key, read in places:
         if part is None:
             continue
-        text = part.text(key)
+        text = part.read_text(key)
         if not text:
             continue
         value = read(text)
         if value is None:
-            part.lost(key, f"{text[:40]!r} is no valid amount", "such as 0.5 or 512M")
+            part.record_difference(key, f"{text[:40]!r} is no valid amount", "such as 0.5 or 512M")
         elif not chosen:
             chosen = value
         elif value != chosen:
-            part.lost(key, f"{text[:40]}: the ensemble reserves {chosen}")
+            part.record_difference(key, f"{text[:40]}: the ensemble reserves {chosen}")
     return chosen
 
 
-def _quota_cores(service: Section) -> str:
+def _read_quota_cores(service: ComposeSection) -> str:
     """Return the cores that a quota within a period means. A period is 100 ms unless the file says otherwise."""
-    quota, period = (duration_us(service.text(key)) for key in ("cpu_quota", "cpu_period"))
-    return _cores(str(quota / (period or 100_000))) or "" if quota else ""
+    quota, period = (parse_duration_us(service.read_text(key)) for key in ("cpu_quota", "cpu_period"))
+    return _parse_cores(str(quota / (period or 100_000))) or "" if quota else ""
 
 
-def duration_us(text: str) -> float:
+def parse_duration_us(text: str) -> float:
     """Return a number of microseconds, or a duration such as 50ms; 0 for anything else."""
     if text.isascii() and text.isdigit():
         return float(text[:15])
-    return (duration_ns(text) or 0) / 1000 if text else 0.0
+    return (parse_compose_duration_ns(text) or 0) / 1000 if text else 0.0
 
 
-def _cores(text: str) -> str | None:
+def _parse_cores(text: str) -> str | None:
     try:
         value = Decimal(text[:30])
     except InvalidOperation:
@@ -126,25 +130,25 @@ def _cores(text: str) -> str | None:
     return f"{rounded.normalize():f}"
 
 
-def shared_memory(part: Section) -> dict[str, int]:
+def read_shm_size(part: ComposeSection) -> dict[str, int]:
     """Return the member `shm_size` of a service or a build, in bytes."""
-    text = part.text("shm_size")
-    if amount := _bytes(text):
+    text = part.read_text("shm_size")
+    if amount := _parse_bytes(text):
         return {"shm_size": amount}
     if text not in ("", "0"):
-        part.lost("shm_size", f"{text[:40]!r} is no size", "such as 512m")
+        part.record_difference("shm_size", f"{text[:40]!r} is no size", "such as 512m")
     return {}
 
 
-def _bytes(text: str) -> int:
+def _parse_bytes(text: str) -> int:
     """Return a size as compose reads it, or 0. Its `gb` is 1024 times its `mb`, unlike that of an ensemble."""
     match = _BYTES.fullmatch(text.strip())
     amount = int(Decimal(match[1]) * 1024 ** _POWERS[match[2].lower()]) if match else 0
     return amount if amount < 1 << 60 else 0
 
 
-def _size(text: str) -> str | None:
-    if not (amount := _bytes(text)):
+def _normalize_size(text: str) -> str | None:
+    if not (amount := _parse_bytes(text)):
         return None
     for unit, factor in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
         if amount % factor == 0:
@@ -152,56 +156,62 @@ def _size(text: str) -> str | None:
     return f"{amount}B"
 
 
-def _devices(reserved: Section, found: Sizing) -> None:
-    for path, item in reserved.rows("devices"):
-        device = Section(reserved.notes, path, item) if isinstance(item, Mapping) else None
+def _add_reserved_devices(reserved: ComposeSection, sizing: Sizing) -> None:
+    for path, item in reserved.read_list("devices"):
+        device = ComposeSection(reserved.notes, path, item) if isinstance(item, Mapping) else None
         if device is None:
-            reserved.notes.lost(path, item.mark, "no device that can be read")
+            reserved.notes.record_difference(path, item.mark, "no device that can be read")
         else:
-            _device(device, found)
+            _add_gpu_device(device, sizing)
 
 
-def _gpus_key(service: Section, found: Sizing) -> None:
-    for path, item in service.rows("gpus"):
+def _add_gpus_field(service: ComposeSection, sizing: Sizing) -> None:
+    for path, item in service.read_list("gpus"):
         if isinstance(item, Mapping):
-            _device(Section(service.notes, path, item), found, always=True)
+            _add_gpu_device(ComposeSection(service.notes, path, item), sizing, always=True)
         elif isinstance(item, Scalar):
-            service.notes.lost(path, item.mark, "`all` GPUs: one is asked for", "list as many as it needs")
-            found.gpus.append({})
+            service.notes.record_difference(
+                path, item.mark, "`all` GPUs: one is asked for", "list as many as it needs"
+            )
+            sizing.gpus.append({})
 
 
-def _device(device: Section, found: Sizing, *, always: bool = False) -> None:
+def _add_gpu_device(device: ComposeSection, sizing: Sizing, *, always: bool = False) -> None:
     node = device.take("capabilities")
-    kinds = words(node) if node is not None else None
+    kinds = extract_text_list(node) if node is not None else None
     if not always and not set(kinds or ()) & {"gpu", "nvidia", "compute"}:
-        device.notes.lost(device.path, device.node.mark, "a device that is no GPU")
+        device.notes.record_difference(device.path, device.node.mark, "a device that is no GPU")
         return
-    driver = device.text("driver").lower()
-    one: dict[str, Any] = {"vendor": _VENDORS[driver]} if driver in _VENDORS else {}
-    if driver and not one:
-        device.lost("driver", f"the driver {driver[:40]}")
+    driver = device.read_text("driver").lower()
+    gpu: dict[str, Any] = {"vendor": _VENDORS[driver]} if driver in _VENDORS else {}
+    if driver and not gpu:
+        device.record_difference("driver", f"the driver {driver[:40]}")
     if further := sorted(set(kinds or ()) - _GRANTED):
-        device.lost("capabilities", f"the driver's {', '.join(further)[:60]}: only computing is asked for")
-    ids = [item for _, item in device.rows("device_ids")]
-    count = device.text("count")
-    device.rest(why={"options": "options of the GPU's driver"})
+        device.record_difference(
+            "capabilities", f"the driver's {', '.join(further)[:60]}: only computing is asked for"
+        )
+    ids = [item for _, item in device.read_list("device_ids")]
+    count = device.read_text("count")
+    device.report_unread_fields(reasons={"options": "options of the GPU's driver"})
     number = len(ids) or (int(count) if count.isascii() and count.isdigit() and len(count) < 10 else 0)
     if number > SERVICE_GPUS.most:
-        device.notes.refuse(device.path, device.node.mark, SERVICE_GPUS.exceeded, "write several entries")
+        device.notes.record_error(
+            device.path, device.node.mark, SERVICE_GPUS.exceeded_message, "write several entries"
+        )
         return
-    device.notes.count(PROJECT_VALUES, number, device.path, device.node.mark)
+    device.notes.charge_limit(PROJECT_VALUES, number, device.path, device.node.mark)
     if ids:
         for item in ids:
             text = item.text if isinstance(item, Scalar) else ""
             plain = text.isascii() and text.isdigit() and len(text) < 5
-            found.gpus.append(one | ({"index": int(text)} if plain else {"uuid": text} if text else {}))
+            sizing.gpus.append(gpu | ({"index": int(text)} if plain else {"uuid": text} if text else {}))
         return
     if not number:
-        device.notes.lost(
-            device.at("count"),
-            device.mark("count"),
+        device.notes.record_difference(
+            device.format_path("count"),
+            device.locate_key("count"),
             f"{count or 'all'} GPUs: one is asked for",
             "write their number",
         )
         number = 1
-    found.gpus += [dict(one) for _ in range(number)]
+    sizing.gpus += [dict(gpu) for _ in range(number)]

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
-from deployments.spec.ensemble.members.updates import UpdateSpec
-from deployments.spec.translate.emit import Noted
-from deployments.spec.translate.notes import Section
+from deployments.spec.ensemble.fields.updates import UpdateSpec
+from deployments.spec.translate.notes import ComposeSection
+from deployments.spec.translate.yaml_writer import CommentedText
 
-_MEMBERS = frozenset(UpdateSpec.members())
+_FIELDS = frozenset(UpdateSpec.get_declared_fields())
 
 
-def read_updates(deploy: Section | None) -> dict[str, dict[str, str]]:
+def read_updates(deploy: ComposeSection | None) -> dict[str, dict[str, str]]:
     """Return the members `update` and `rollback` of an allocation, as far as the service has them."""
-    found: dict[str, dict[str, str]] = {}
+    configs: dict[str, dict[str, str]] = {}
     for key in ("update", "rollback"):
-        given = deploy.part(f"{key}_config") if deploy else None
-        if given is None:
+        section = deploy.read_section(f"{key}_config") if deploy else None
+        if section is None:
             continue
         # Variables make texts of numbers. The parser of ensembles judges the values.
-        found[key] = {name: Noted(text) for name in UpdateSpec.members() if (text := given.text(name))}
-        given.rest(known=_MEMBERS)
-    return found
+        configs[key] = {
+            name: CommentedText(text)
+            for name in UpdateSpec.get_declared_fields()
+            if (text := section.read_text(name))
+        }
+        section.report_unread_fields(known_fields=_FIELDS)
+    return configs

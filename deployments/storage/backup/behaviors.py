@@ -9,13 +9,13 @@ from typing import Final
 
 from capabilities.rules.refusal import Refusal
 from capabilities.services import can_see_all_deployments
+from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.models import VolumeBackup
-from deployments.outside import OUTSIDE
 from deployments.selectors import deployment_get
 from deployments.storage.backup import messages, selectors, services
-from deployments.storage.transfer.behaviors import copy_item
+from deployments.storage.transfer.behaviors import build_copy_item
 from deployments.storage.transfer.messages import CopyItem
-from deployments.storage.volume.behaviors import volume_meant
+from deployments.storage.volume.behaviors import resolve_requested_volume
 from deployments.storage.volume.messages import VolumeInfoRequest
 from node.actors.registry import Call, behavior
 from node.backup.models import Snapshot
@@ -40,9 +40,9 @@ FILES: Final = f"{RESTORE}/files"
 )
 def volume_backup(call: Call, request: VolumeInfoRequest) -> messages.VolumeBackupState:
     """Begin a backup of a volume into the site's repository."""
-    volume = _own(call, request)
-    services.backups_ask([volume], reason=Snapshot.Reason.REQUEST, now=call.now)
-    return state_of(volume)
+    volume = _require_own_volume(call, request)
+    services.request_volume_backups([volume], reason=Snapshot.Reason.REQUEST, now=call.now)
+    return build_backup_state(volume)
 
 
 @behavior(
@@ -55,10 +55,10 @@ def volume_backup(call: Call, request: VolumeInfoRequest) -> messages.VolumeBack
 def deployment_backup(call: Call, request: messages.DeploymentBackupRequest) -> messages.VolumeBackupStates:
     """Begin a backup of the volumes to which a deployment writes, except those that are left out."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    written = selectors.volumes_written_by(list(deployment.allocations.all()))
-    volumes = [row for row in written if not selectors.left_out_by(row)]
-    services.backups_ask(volumes, reason=Snapshot.Reason.CHANGE, now=call.now)
-    return messages.VolumeBackupStates(volumes=[state_of(row) for row in volumes])
+    written = selectors.list_written_volumes(list(deployment.allocations.all()))
+    volumes = [row for row in written if not selectors.find_backup_excluder(row)]
+    services.request_volume_backups(volumes, reason=Snapshot.Reason.CHANGE, now=call.now)
+    return messages.VolumeBackupStates(volumes=[build_backup_state(row) for row in volumes])
 
 
 @behavior(
@@ -70,26 +70,30 @@ def deployment_backup(call: Call, request: messages.DeploymentBackupRequest) -> 
 )
 def volume_backup_choose(call: Call, request: messages.VolumeLeaveOutRequest) -> messages.VolumeBackupState:
     """Leave a volume out of the site's backups, or take it in again."""
-    volume = _own(call, request)
-    services.volume_leave_out(volume, left_out=request.left_out)
-    return state_of(volume)
+    volume = _require_own_volume(call, request)
+    services.set_backup_exclusion(volume, left_out=request.left_out)
+    return build_backup_state(volume)
 
 
 @behavior(STATE, request=VolumeInfoRequest, response=messages.VolumeBackupState)
 def volume_backup_state(call: Call, request: VolumeInfoRequest) -> messages.VolumeBackupState:
     """Say whether a volume is being backed up, how its last backup went, and whether it is left out."""
     # An operator who applies a version with a backup waits for its end.
-    return state_of(
-        volume_meant(call, request) if can_see_all_deployments(call.invoker) else _own(call, request)
+    return build_backup_state(
+        resolve_requested_volume(call, request)
+        if can_see_all_deployments(call.invoker)
+        else _require_own_volume(call, request)
     )
 
 
 @behavior(LIST, request=messages.VolumeBackupsRequest, response=messages.VolumeBackupsResponse)
 def volume_backups(call: Call, request: messages.VolumeBackupsRequest) -> messages.VolumeBackupsResponse:
     """List the backups of the caller's volumes, also of deleted ones. Administrators see those of all people."""
-    who = call.invoker
+    caller = call.invoker
     rows = (
-        selectors.snapshots_called(who, request.name) if request.name else selectors.snapshots_visible_to(who)
+        selectors.list_snapshots_by_name(caller, request.name)
+        if request.name
+        else selectors.snapshots_visible_to(caller)
     )
     items = [
         messages.VolumeBackupItem(
@@ -110,16 +114,18 @@ def volume_backups(call: Call, request: messages.VolumeBackupsRequest) -> messag
 @behavior(FILES, request=messages.BackupFilesRequest, response=messages.BackupFilesResponse)
 def backup_files(call: Call, request: messages.BackupFilesRequest) -> messages.BackupFilesResponse:
     """List a folder in a backup of a volume."""
-    snapshot = selectors.snapshot_get(call.invoker, request.id)
-    if OUTSIDE.backed_up is None:
+    snapshot = selectors.require_snapshot(call.invoker, request.id)
+    if WORKER_INTERFACES.backed_up is None:
         raise Refusal("exec_unavailable", "this process cannot read backups", status=503)
-    entries = OUTSIDE.backed_up(snapshot, services.path_in_snapshot(request.path), call.invoker.pk)
-    entries.sort(key=lambda one: (one.type != "dir", one.path.casefold()))
+    entries = WORKER_INTERFACES.backed_up(
+        snapshot, services.normalize_snapshot_path(request.path), call.invoker.pk
+    )
+    entries.sort(key=lambda entry: (entry.type != "dir", entry.path.casefold()))
     files = [
         messages.BackupFile(
-            path=one.path, type=one.type, size_bytes=one.size, modified_at=one.modified_at.isoformat()
+            path=entry.path, type=entry.type, size_bytes=entry.size, modified_at=entry.modified_at.isoformat()
         )
-        for one in entries[request.offset : request.offset + request.limit]
+        for entry in entries[request.offset : request.offset + request.limit]
     ]
     return messages.BackupFilesResponse(files=files, total=len(entries))
 
@@ -137,36 +143,36 @@ def volume_restore(call: Call, request: messages.VolumeRestoreRequest) -> CopyIt
         raise Refusal(
             "invalid_request", "FileAs: no file is named", hint="name one with File, or leave FileAs out"
         )
-    transfer = services.restore_open(
-        selectors.snapshot_get(call.invoker, request.id),
+    transfer = services.start_volume_restore(
+        selectors.require_snapshot(call.invoker, request.id),
         target=resolve_any_site_node(request.to) if request.to else None,
         name=request.new_name or "",
         replace=request.replace,
         path=request.path,
         new_path=request.new_path,
     )
-    return copy_item(transfer)
+    return build_copy_item(transfer)
 
 
-def _own(call: Call, request: VolumeInfoRequest) -> Volume:
-    volume = volume_meant(call, request)
+def _require_own_volume(call: Call, request: VolumeInfoRequest) -> Volume:
+    volume = resolve_requested_volume(call, request)
     if not can_manage_volume_backups(call.invoker, volume):
         text = f"only {volume.owner} and administrators deal with the backups of the volume {volume.name}"
         raise Refusal("not_authorized", text, status=403, capability=call.path)
     return volume
 
 
-def state_of(volume: Volume) -> messages.VolumeBackupState:
+def build_backup_state(volume: Volume) -> messages.VolumeBackupState:
     """Return how the backups of a volume stand."""
     row = VolumeBackup.objects.filter(volume=volume).first() or VolumeBackup()
-    newest = Snapshot.objects.filter(selectors.snapshots_of(volume)).first()
+    newest = Snapshot.objects.filter(selectors.build_snapshot_filter(volume)).first()
     return messages.VolumeBackupState(
         id=volume.pk,
         name=volume.name,
         saving=row.asked_at is not None,
         fault=row.fault,
-        left_out_by=selectors.left_out_by(volume),
-        impossible=selectors.why_not_saved(volume),
+        left_out_by=selectors.find_backup_excluder(volume),
+        impossible=selectors.explain_backup_blocker(volume),
         newest=newest.pk if newest else None,
         incomplete=newest.incomplete if newest and newest.incomplete else None,
     )

@@ -14,11 +14,16 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Transfer, VolumeBackup
-from deployments.rules.browsing import path_checked
+from deployments.rules.browsing import validate_file_path
 from deployments.storage.backup.dumps import find_service_writers
-from deployments.storage.backup.selectors import find_unsavable_volumes, why_not_saved
-from deployments.storage.transfer.progress import writers_of
-from deployments.storage.transfer.services import COPY, demand_able, demand_target, volume_at
+from deployments.storage.backup.selectors import explain_backup_blocker, find_unsavable_volumes
+from deployments.storage.transfer.progress import list_writing_deployments
+from deployments.storage.transfer.services import (
+    COPY,
+    find_volume_on_node,
+    require_transfer_support,
+    require_transfer_target,
+)
 from node.backup.models import Snapshot
 from node.backup.selectors import require_backup_repository
 from node.models import Node, Volume
@@ -31,44 +36,48 @@ from node.wake import NETWORK_QUEUE, enqueue_on_commit
 SAVE: Final = "workers.tasks.transfers.save"
 
 
-def backups_ask(volumes: Sequence[Volume], *, reason: str, now: datetime) -> None:
+def request_volume_backups(volumes: Sequence[Volume], *, reason: str, now: datetime) -> None:
     """Have volumes saved, also those that are left out. One that is being saved is saved once more afterwards."""
     require_backup_repository()
     with transaction.atomic():
         for volume in volumes:
-            if why := why_not_saved(volume):
-                raise Refusal("not_saved", f"the volume {volume.name} cannot be backed up: {why}", status=409)
+            if blocker := explain_backup_blocker(volume):
+                raise Refusal(
+                    "not_saved", f"the volume {volume.name} cannot be backed up: {blocker}", status=409
+                )
             VolumeBackup.objects.update_or_create(volume=volume, defaults={"asked_at": now, "reason": reason})
             _announce(volume)
         for owner_id in {volume.owner_id for volume in volumes}:
             enqueue_on_commit(SAVE, owner_id, queue=NETWORK_QUEUE)
 
 
-def backup_ended(volume: Volume, *, answers: datetime | None, fault: str) -> None:
-    """Store how a backup of a volume has ended. It `answers` the request of that time, and no later one."""
+def record_backup_outcome(volume: Volume, *, requested_at: datetime | None, error: str) -> None:
+    """Store how a backup of a volume has ended. It `requested_at` the request of that time, and no later one."""
     with transaction.atomic():
         if Volume.objects.select_for_update().filter(pk=volume.pk).exists():
-            ending = {"ended_at": timezone.now(), "fault": fault}
+            ending = {"ended_at": timezone.now(), "fault": error}
             VolumeBackup.objects.update_or_create(volume=volume, defaults=ending)
-            VolumeBackup.objects.filter(volume=volume, asked_at=answers).update(asked_at=None)
+            VolumeBackup.objects.filter(volume=volume, asked_at=requested_at).update(asked_at=None)
             _announce(volume)
-            _owner_tell(volume, fault)
+            _notify_owner(volume, error)
 
 
-def _owner_tell(volume: Volume, fault: str) -> None:
+def _notify_owner(volume: Volume, error: str) -> None:
     """Tell the owner of each cause once, however many of their volumes it concerns. The fault stays on the page."""
     prefix = f"backup:{volume.owner_id}:"
-    if fault:
+    if error:
         notify_person(
             volume.owner,
             Kind.FAILED,
-            key=prefix + fingerprint_errors(fault),
+            key=prefix + fingerprint_errors(error),
             title=f"The volume {volume.name} has got no backup",
             text="The page of its backups says why. Your other volumes with the same trouble send nothing.",
             path=f"/volumes/{volume.pk}/backups/",
         )
     failing = VolumeBackup.objects.filter(volume__owner=volume.owner_id).exclude(fault="")
-    lasting = {prefix + fingerprint_errors(one) for one in failing.values_list("fault", flat=True)}
+    lasting = {
+        prefix + fingerprint_errors(stored_error) for stored_error in failing.values_list("fault", flat=True)
+    }
     mark_causes_resolved_except(Kind.FAILED, keys=lasting, prefix=prefix)
 
 
@@ -91,12 +100,12 @@ def report_completeness(volume: Volume, snapshot: Snapshot) -> None:
 
 def report_unsavable_volumes() -> None:
     """Tell the owners of running or paused services whose volumes a backup of the site has to skip."""
-    for volume, why in find_unsavable_volumes():
+    for volume, reason in find_unsavable_volumes():
         if any(writer.allocation.deployment.expected_to_run for writer in find_service_writers(volume)):
-            backup_ended(volume, answers=None, fault=why)
+            record_backup_outcome(volume, requested_at=None, error=reason)
 
 
-def volume_leave_out(volume: Volume, *, left_out: bool) -> None:
+def set_backup_exclusion(volume: Volume, *, left_out: bool) -> None:
     """Say whether the backups of the site leave a volume out."""
     with transaction.atomic():
         VolumeBackup.objects.update_or_create(volume=volume, defaults={"left_out": left_out})
@@ -107,12 +116,12 @@ def _announce(volume: Volume) -> None:
     publish_live_update(f"node.{volume.node_id}", f"identity.{volume.owner_id}")
 
 
-def path_in_snapshot(text: str) -> str:
+def normalize_snapshot_path(text: str) -> str:
     """Return a path in a volume that begins with one slash, and has no step up."""
-    return "/" + posixpath.normpath(path_checked(text)).lstrip("/")
+    return "/" + posixpath.normpath(validate_file_path(text)).lstrip("/")
 
 
-def restore_open(
+def start_volume_restore(
     snapshot: Snapshot,
     *,
     target: Node | None = None,
@@ -127,7 +136,7 @@ def restore_open(
     """
     require_backup_repository()
     if target is None and not name:
-        _refuse_namesake(snapshot)
+        _require_no_namesake(snapshot)
     name, target = name or snapshot.name, target or snapshot.node
     if target is None or target.left_at:
         text = f"the machine that had the volume {snapshot.name} has left"
@@ -138,13 +147,13 @@ def restore_open(
         if owner is None:
             text = f"this site no longer knows the owner of the volume {snapshot.name}"
             raise Refusal("no_owner", text, status=409, hint="its operator can read the backup with restic")
-        demand_able(target)
+        require_transfer_support(target)
         if path:
-            path, new_path = path_in_snapshot(path), path_in_snapshot(new_path or path)
-            file_target(target, owner, name, replace=replace)
+            path, new_path = normalize_snapshot_path(path), normalize_snapshot_path(new_path or path)
+            require_restore_target(target, owner, name, replace=replace)
         else:
-            _demand_name(volume_at(target, owner, name), replace=replace)
-            demand_target(target, owner, name, snapshot.disk_bytes, replace=replace)
+            _require_free_name(find_volume_on_node(target, owner, name), replace=replace)
+            require_transfer_target(target, owner, name, snapshot.disk_bytes, replace=replace)
         transfer = Transfer.objects.create(
             owner=owner,
             target=target,
@@ -160,7 +169,7 @@ def restore_open(
     return transfer
 
 
-def _refuse_namesake(snapshot: Snapshot) -> None:
+def _require_no_namesake(snapshot: Snapshot) -> None:
     """Refuse to bring a deleted volume back unasked while another one of its name, such as its copy, is in use."""
     same = Volume.objects.filter(owner=snapshot.owner_id or 0, name=snapshot.name, delete_wanted=False)
     other = same.filter(node__left_at=None, incoming_at=None).select_related("node").first()
@@ -174,28 +183,28 @@ def _refuse_namesake(snapshot: Snapshot) -> None:
         )
 
 
-def _demand_name(there: Volume | None, *, replace: bool) -> None:
-    if there and not (replace or there.missing_at or there.incoming_at):
+def _require_free_name(existing: Volume | None, *, replace: bool) -> None:
+    if existing and not (replace or existing.missing_at or existing.incoming_at):
         hint = "ask to replace it, or restore the backup under another name"
-        text = f"{there.node.name} has a volume called {there.name} already"
+        text = f"{existing.node.name} has a volume called {existing.name} already"
         raise Refusal("volume_exists", text, status=409, hint=hint)
-    if there and not there.missing_at:
-        _demand_unwritten(there)
+    if existing and not existing.missing_at:
+        _require_no_writers(existing)
 
 
-def file_target(node: Node, owner: Identity, name: str, *, replace: bool) -> Volume:
+def require_restore_target(node: Node, owner: Identity, name: str, *, replace: bool) -> Volume:
     """Return the volume that gets a restored file. Raise Refusal if there is none, or it must not be changed now."""
-    volume = volume_at(node, owner, name)
+    volume = find_volume_on_node(node, owner, name)
     if volume is None or volume.missing_at or volume.incoming_at or volume.disputed:
         text = f"{node.name} has no volume called {name} that could take the file"
         raise Refusal("gone", text, status=409, hint="restore the whole volume, or name another one")
     if replace:
-        _demand_unwritten(volume)
+        _require_no_writers(volume)
     return volume
 
 
-def _demand_unwritten(volume: Volume) -> None:
-    if writers := writers_of(volume):
+def _require_no_writers(volume: Volume) -> None:
+    if writers := list_writing_deployments(volume):
         text = f"{', '.join(writers)} may write to the volume {volume.name}, so nothing in it is replaced"
         hint = f"{DMS} stop {writers[0]} stops it; or restore under another name"
         raise Refusal("volume_mounted", text, status=409, hint=hint)

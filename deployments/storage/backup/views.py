@@ -19,12 +19,12 @@ from django.views.decorators.http import require_POST, require_safe
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TRANSFER_OPEN
-from deployments.storage.backup.behaviors import CHOOSE, FILES, LIST, RESTORE, SAVE, state_of
-from deployments.storage.backup.selectors import snapshots_of, snapshots_visible_to
-from deployments.storage.backup.services import path_in_snapshot
-from deployments.storage.transfer.progress import writers_of
+from deployments.storage.backup.behaviors import CHOOSE, FILES, LIST, RESTORE, SAVE, build_backup_state
+from deployments.storage.backup.selectors import build_snapshot_filter, snapshots_visible_to
+from deployments.storage.backup.services import normalize_snapshot_path
+from deployments.storage.transfer.progress import list_writing_deployments
 from deployments.storage.transfer.selectors import transfers_visible_to
-from deployments.storage.transfer.services import volume_at
+from deployments.storage.transfer.services import find_volume_on_node
 from deployments.storage.volume.selectors import volumes_visible_to
 from node.backup.models import Snapshot
 from node.backup.selectors import can_manage_volume_backups, find_backup_repository
@@ -51,7 +51,7 @@ FILES_SHOWN: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
-class Name:
+class BackupFileEntry:
     """A file or folder of a backup, as its page shows it."""
 
     path: PurePosixPath
@@ -65,17 +65,20 @@ class Name:
 def backup_list(request: HttpRequest, pk: int | None = None) -> HttpResponse:
     """Show the backups of one volume, or all that the person may see, with the last restores."""
     require_page_capabilities(request, LIST)
-    identity, volume = get_caller_identity(request), _volume(request, pk) if pk is not None else None
+    identity, volume = (
+        get_caller_identity(request),
+        _get_volume_or_404(request, pk) if pk is not None else None,
+    )
     rows = snapshots_visible_to(identity)
     recent = Q(state__in=TRANSFER_OPEN) | Q(changed_at__gt=timezone.now() - timedelta(days=1))
     restores = transfers_visible_to(identity).exclude(snapshot="").filter(recent).order_by("-pk")
     if volume:
-        rows = rows.filter(snapshots_of(volume))
+        rows = rows.filter(build_snapshot_filter(volume))
         restores = restores.filter(snapshot__in=rows.values("restic_id"))
     fields = ("name", "owner__name", "node__name")
     context = {
         "volume": volume,
-        "state": state_of(volume) if volume else None,
+        "state": build_backup_state(volume) if volume else None,
         "set_up": find_backup_repository() is not None,
         "listing": paginate_stored_rows(
             rows, request.GET.dict(), fields=fields, sorts=SORTS, default_sort="-made"
@@ -90,7 +93,7 @@ def backup_list(request: HttpRequest, pk: int | None = None) -> HttpResponse:
 @login_required
 def backup_ask(request: HttpRequest, pk: int) -> HttpResponse:
     """Back a volume up now, or say whether the site's backups leave it out."""
-    volume = _volume(request, pk)
+    volume = _get_volume_or_404(request, pk)
     named = {"Name": volume.name, "ID": volume.pk}
     with flash_refusals(request):
         if "left_out" in request.POST:
@@ -105,40 +108,42 @@ def backup_ask(request: HttpRequest, pk: int) -> HttpResponse:
 def backup_detail(request: HttpRequest, number: int) -> HttpResponse:
     """Show a backup with one of its folders, and the forms that restore it."""
     require_page_capabilities(request, FILES)
-    snapshot = _snapshot(request, number)
-    there = _volume_now(snapshot)
-    asked = request.GET.get("from", "")
-    first = int(asked) if asked.isdecimal() and len(asked) < 10 else 0  # noqa: PLR2004
-    path, names, total, fault = PurePosixPath("/"), [], 0, ""
+    snapshot = _get_snapshot_or_404(request, number)
+    current_volume = _find_current_volume(snapshot)
+    offset_param = request.GET.get("from", "")
+    offset = int(offset_param) if offset_param.isdecimal() and len(offset_param) < 10 else 0  # noqa: PLR2004
+    path, names, total, error = PurePosixPath("/"), [], 0, ""
     try:
-        path = PurePosixPath(path_in_snapshot(request.GET.get("path", "/")))
-        answer = invoke_as_user(
-            request, FILES, {"Backup": number, "Path": str(path), "Offset": first, "Limit": FILES_SHOWN}
+        path = PurePosixPath(normalize_snapshot_path(request.GET.get("path", "/")))
+        response = invoke_as_user(
+            request, FILES, {"Backup": number, "Path": str(path), "Offset": offset, "Limit": FILES_SHOWN}
         )
-        total = answer["Total"]
+        total = response["Total"]
         names = [
-            Name(
-                PurePosixPath(one["Path"]),
-                one["Type"],
-                one["SizeBytes"],
-                datetime.fromisoformat(one["ModifiedAt"]),
+            BackupFileEntry(
+                PurePosixPath(entry["Path"]),
+                entry["Type"],
+                entry["SizeBytes"],
+                datetime.fromisoformat(entry["ModifiedAt"]),
             )
-            for one in answer["Files"]
+            for entry in response["Files"]
         ]
     except Refusal as refusal:
-        fault = refusal.detail_with_hint
+        error = refusal.detail_with_hint
     context = {
         "snapshot": snapshot,
-        "volume": there,
-        "writers": writers_of(there) if there and not there.missing_at else [],
-        "machines": _machines() if snapshot.node is None or snapshot.node.left_at else (),
+        "volume": current_volume,
+        "writers": list_writing_deployments(current_volume)
+        if current_volume and not current_volume.missing_at
+        else [],
+        "machines": _list_machines() if snapshot.node is None or snapshot.node.left_at else (),
         "path": path,
         "above": list(reversed(path.parents)),
         "names": names,
-        "following": first + FILES_SHOWN if first + FILES_SHOWN < total else 0,
-        "fault": fault,
-        "chosen": next((one for one in names if one.path.name == request.GET.get("file")), None),
-        "first": first,
+        "following": offset + FILES_SHOWN if offset + FILES_SHOWN < total else 0,
+        "fault": error,
+        "chosen": next((entry for entry in names if entry.path.name == request.GET.get("file")), None),
+        "first": offset,
     }
     return render(request, "deployments/backup/detail.html", context)
 
@@ -147,20 +152,24 @@ def backup_detail(request: HttpRequest, number: int) -> HttpResponse:
 @login_required
 def backup_restore(request: HttpRequest, number: int) -> HttpResponse:
     """Begin to restore a backup, or one of its files."""
-    there, given = _volume_now(_snapshot(request, number)), request.POST
-    replace = given.get("how") == "replace"
-    asked = {"To": given.get("to"), "File": given.get("file")}
+    current_volume, form = _find_current_volume(_get_snapshot_or_404(request, number)), request.POST
+    replace = form.get("how") == "replace"
+    fields = {"To": form.get("to"), "File": form.get("file")}
     if not replace:
-        asked |= {"As": given.get("name"), "FileAs": given.get("file_as")}
+        fields |= {"As": form.get("name"), "FileAs": form.get("file_as")}
     with flash_refusals(request):
-        payload = {key: value for key, value in asked.items() if value}
+        payload = {key: value for key, value in fields.items() if value}
         invoke_as_user(request, RESTORE, {"Backup": number, "Replace": replace, **payload})
         messages.info(request, "The restore has begun. You need not wait here.")
-        return redirect(reverse("volume-backups", args=[there.pk]) if there else reverse("volumes-backups"))
+        return redirect(
+            reverse("volume-backups", args=[current_volume.pk])
+            if current_volume
+            else reverse("volumes-backups")
+        )
     return redirect("volume-backup", number=number)
 
 
-def _volume(request: HttpRequest, pk: int) -> Volume:
+def _get_volume_or_404(request: HttpRequest, pk: int) -> Volume:
     identity = get_caller_identity(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
     if not can_manage_volume_backups(identity, volume):
@@ -168,16 +177,18 @@ def _volume(request: HttpRequest, pk: int) -> Volume:
     return volume
 
 
-def _snapshot(request: HttpRequest, number: int) -> Snapshot:
+def _get_snapshot_or_404(request: HttpRequest, number: int) -> Snapshot:
     return get_object_or_404(snapshots_visible_to(get_caller_identity(request)), pk=number)
 
 
-def _volume_now(snapshot: Snapshot) -> Volume | None:
+def _find_current_volume(snapshot: Snapshot) -> Volume | None:
     """Return the volume that has the place of a snapshot now."""
     return (
-        volume_at(snapshot.node, snapshot.owner, snapshot.name) if snapshot.node and snapshot.owner else None
+        find_volume_on_node(snapshot.node, snapshot.owner, snapshot.name)
+        if snapshot.node and snapshot.owner
+        else None
     )
 
 
-def _machines() -> QuerySet[Node]:
+def _list_machines() -> QuerySet[Node]:
     return Node.objects.filter(left_at=None).order_by("created_at")

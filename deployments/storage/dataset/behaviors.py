@@ -14,8 +14,12 @@ from deployments.models import Dataset, DatasetCopy, DatasetVersion
 from deployments.remote.allocation_messages import Done
 from deployments.spec.formats.entries import DIGEST
 from deployments.storage.dataset import services
-from deployments.storage.dataset.selectors import dataset_get, datasets_visible_to, versions_visible_to
-from deployments.storage.volume.behaviors import volume_meant
+from deployments.storage.dataset.selectors import (
+    datasets_visible_to,
+    resolve_dataset_name,
+    versions_visible_to,
+)
+from deployments.storage.volume.behaviors import resolve_requested_volume
 from deployments.storage.volume.messages import VolumeInfoRequest
 from deployments.storage.volume.remote.messages import NAME_PATTERN
 from node.actors.registry import Call, behavior
@@ -108,14 +112,14 @@ class ForgetRequest(Message):
 @transaction.atomic
 def dataset_publish(call: Call, request: PublishRequest) -> DatasetItem:
     """Begin to publish the files that a volume has now as a read-only version. The volume stays as it is."""
-    volume = volume_meant(call, request)
+    volume = resolve_requested_volume(call, request)
     if volume.owner_id != call.invoker.pk:
         raise Refusal(
             "not_authorized", f"only {volume.owner} may publish the volume {volume.name}", status=403
         )
-    version = services.version_begin(volume, call.invoker, request.new_name or volume.name)
-    _audience_set(call, version.dataset, request)
-    return items_of([version])[0]
+    version = services.start_dataset_version(volume, call.invoker, request.new_name or volume.name)
+    _set_audience(call, version.dataset, request)
+    return build_dataset_items([version])[0]
 
 
 @behavior("/dms/node/volume/list/datasets", request=DatasetListRequest, response=DatasetListResponse)
@@ -125,7 +129,7 @@ def dataset_list(call: Call, request: DatasetListRequest) -> DatasetListResponse
     if request.id and not (rows := rows.filter(pk=request.id)):
         raise not_found("dataset", request.id)
     page = list(rows[request.offset : request.offset + request.limit])
-    return DatasetListResponse(datasets=items_of(page), total=rows.count())
+    return DatasetListResponse(datasets=build_dataset_items(page), total=rows.count())
 
 
 @behavior(
@@ -138,9 +142,9 @@ def dataset_list(call: Call, request: DatasetListRequest) -> DatasetListResponse
 @transaction.atomic
 def dataset_audience(call: Call, request: AudienceRequest) -> DatasetItem:
     """Say who may mount a dataset, and whether it may go to lent machines. What mounts it now goes on."""
-    dataset = _own(call, request.name, or_operator=False)
-    _audience_set(call, dataset, request)
-    return items_of(list(versions_visible_to(call.invoker).filter(dataset=dataset)[:1]))[0]
+    dataset = _require_own_dataset(call, request.name, or_operator=False)
+    _set_audience(call, dataset, request)
+    return build_dataset_items(list(versions_visible_to(call.invoker).filter(dataset=dataset)[:1]))[0]
 
 
 @behavior(
@@ -152,11 +156,11 @@ def dataset_audience(call: Call, request: AudienceRequest) -> DatasetItem:
 )
 def dataset_withdraw(call: Call, request: WithdrawRequest) -> Done:
     """Let nothing new mount a dataset, or one version. Its files are deleted everywhere once nothing mounts them."""
-    dataset = _own(call, request.name, or_operator=True)
+    dataset = _require_own_dataset(call, request.name, or_operator=True)
     versions = dataset.versions.exclude(state=DatasetVersion.State.WITHDRAWN)
     if request.number and not (versions := versions.filter(number=request.number)):
         raise not_found("version", f"{dataset.name}@{request.number}")
-    services.versions_withdraw(dataset, versions, call.now)
+    services.withdraw_dataset_versions(dataset, versions, call.now)
     return Done(ok=True)
 
 
@@ -167,14 +171,14 @@ def dataset_forget(call: Call, request: ForgetRequest) -> Done:
     return Done(ok=True)
 
 
-def _own(call: Call, name: str, *, or_operator: bool) -> Dataset:
-    dataset = dataset_get(datasets_visible_to(call.invoker), call.invoker, name)
+def _require_own_dataset(call: Call, name: str, *, or_operator: bool) -> Dataset:
+    dataset = resolve_dataset_name(datasets_visible_to(call.invoker), call.invoker, name)
     if dataset.owner_id != call.invoker.pk and not (or_operator and can_see_all_deployments(call.invoker)):
         raise Refusal("not_authorized", f"the dataset {dataset.name} belongs to {dataset.owner}", status=403)
     return dataset
 
 
-def _audience_set(call: Call, dataset: Dataset, wanted: Audience) -> None:
+def _set_audience(call: Call, dataset: Dataset, wanted: Audience) -> None:
     if wanted.team is not None:
         dataset.team = get_visible_team(call.invoker, wanted.team) if wanted.team else None
     if wanted.for_site is not None:
@@ -182,11 +186,11 @@ def _audience_set(call: Call, dataset: Dataset, wanted: Audience) -> None:
     if wanted.lent_machines is not None:
         dataset.lent_machines = wanted.lent_machines
     dataset.save(update_fields=["team", "for_site", "lent_machines"])
-    services.copies_recall(list(dataset.versions.values_list("digest", flat=True)), call.now)
-    services.announce(dataset)
+    services.recall_dataset_copies(list(dataset.versions.values_list("digest", flat=True)), call.now)
+    services.announce_dataset_change(dataset)
 
 
-def items_of(versions: list[DatasetVersion]) -> list[DatasetItem]:
+def build_dataset_items(versions: list[DatasetVersion]) -> list[DatasetItem]:
     """Return versions as a response has them."""
     copies = DatasetCopy.objects.filter(site="", digest__in=[row.digest for row in versions])
     machines = list(copies.order_by("node__name").values_list("digest", "node__name"))

@@ -12,12 +12,12 @@ from django.db.models import F, QuerySet
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from deployments.access.worker_interfaces import WORKER_INTERFACES, FileStore
 from deployments.models import Dataset, DatasetCopy, DatasetVersion
-from deployments.outside import OUTSIDE, FileStore
-from deployments.storage.dataset.selectors import may_travel
-from deployments.storage.transfer.progress import writers_of
-from deployments.storage.transfer.services import why_not_copied
-from deployments.storage.volume.room import rooms_on
+from deployments.storage.dataset.selectors import can_dataset_leave_site
+from deployments.storage.transfer.progress import list_writing_deployments
+from deployments.storage.transfer.services import explain_copy_blocker
+from deployments.storage.volume.disk_limits import list_free_disk_by_limit
 from node.hosts.selectors import get_leader_node
 from node.machine.rules.quantities import format_byte_size
 from node.models import Node, Outgoing, Peer, Volume
@@ -30,36 +30,36 @@ TEND: Final = "workers.tasks.transfers.datasets"
 FORGET: Final = "/dms/deployment/volume/forget"
 
 
-def demand_publishable(volume: Volume) -> None:
+def require_publishable_volume(volume: Volume) -> None:
     """Raise Refusal unless a volume can be read as it is."""
-    if why := why_not_copied(volume):
-        raise Refusal("not_published", f"the volume {volume.name} cannot be published: {why}", status=409)
-    if writers := writers_of(volume):
+    if reason := explain_copy_blocker(volume):
+        raise Refusal("not_published", f"the volume {volume.name} cannot be published: {reason}", status=409)
+    if writers := list_writing_deployments(volume):
         text = f"{', '.join(writers)} may write to the volume {volume.name}"
         raise Refusal(
             "volume_mounted", text, status=409, hint="stop it, or let it mount the volume read-only"
         )
 
 
-def room_for(owner: Identity) -> tuple[int, str]:
+def compute_dataset_size_limit(owner: Identity) -> tuple[int, str]:
     """Return the most bytes that a new original may have, and what limits them."""
-    most = NUMBERS.files_max_bytes
+    max_bytes = NUMBERS.files_max_bytes
     return min(
         [
-            *rooms_on(get_leader_node(), owner),
-            (most, f"one may have {format_byte_size(most)} (DMS_FILES_MAX_BYTES)"),
+            *list_free_disk_by_limit(get_leader_node(), owner),
+            (max_bytes, f"one may have {format_byte_size(max_bytes)} (DMS_FILES_MAX_BYTES)"),
         ]
     )
 
 
 @transaction.atomic
-def version_begin(volume: Volume, owner: Identity, name: str) -> DatasetVersion:
+def start_dataset_version(volume: Volume, owner: Identity, name: str) -> DatasetVersion:
     """Begin to publish a volume as the next version of the owner's dataset of this name, which may be new."""
-    demand_publishable(volume)
-    most_bytes, why = room_for(owner)
-    if volume.used_bytes > most_bytes:
+    require_publishable_volume(volume)
+    max_bytes, reason = compute_dataset_size_limit(owner)
+    if volume.used_bytes > max_bytes:
         raise Refusal(
-            "no_room", f"the dataset needs {format_byte_size(volume.used_bytes)}, and {why}", status=409
+            "no_room", f"the dataset needs {format_byte_size(volume.used_bytes)}, and {reason}", status=409
         )
     dataset = Dataset.objects.select_for_update().get_or_create(owner=owner, name=name)[0]
     if dataset.versions.filter(state=State.PUBLISHING).exists():
@@ -70,20 +70,20 @@ def version_begin(volume: Volume, owner: Identity, name: str) -> DatasetVersion:
         raise Refusal("too_many_versions", text, status=409, hint="withdraw one")
     Dataset.objects.filter(pk=dataset.pk).update(last_number=F("last_number") + 1)
     dataset.last_number += 1
-    announce(dataset)
+    announce_dataset_change(dataset)
     enqueue_on_commit(TEND, owner.pk, queue=NETWORK_QUEUE)
     return dataset.versions.create(number=dataset.last_number, source=volume)
 
 
-def version_set(version: DatasetVersion, **values: object) -> bool:
+def update_publishing_version(version: DatasetVersion, **values: object) -> bool:
     """Store how far the publishing is. Return False if the version has been withdrawn meanwhile."""
     stored = DatasetVersion.objects.filter(pk=version.pk, state=State.PUBLISHING).update(**values)
-    announce(version.dataset)
+    announce_dataset_change(version.dataset)
     return bool(stored)
 
 
 @transaction.atomic
-def versions_withdraw(dataset: Dataset, versions: QuerySet[DatasetVersion], now: datetime) -> None:
+def withdraw_dataset_versions(dataset: Dataset, versions: QuerySet[DatasetVersion], now: datetime) -> None:
     """Let nothing new mount these versions. Their copies and originals go once nothing mounts them."""
     digests = set(versions.values_list("digest", flat=True))
     versions.update(state=State.WITHDRAWN)
@@ -91,12 +91,12 @@ def versions_withdraw(dataset: Dataset, versions: QuerySet[DatasetVersion], now:
         # A later version under this name may hold something else.
         dataset.team, dataset.for_site, dataset.lent_machines = None, False, False
         dataset.save()
-    copies_recall(digests, now)
-    announce(dataset)
+    recall_dataset_copies(digests, now)
+    announce_dataset_change(dataset)
     enqueue_on_commit(TEND, dataset.owner_id, queue=NETWORK_QUEUE)
 
 
-def copies_recall(digests: Collection[str], now: datetime) -> None:
+def recall_dataset_copies(digests: Collection[str], now: datetime) -> None:
     """Have the machines delete those copies of these versions that they may no longer have."""
     ready = DatasetVersion.objects.filter(state=State.READY)
     copies = DatasetCopy.objects.filter(site="", digest__in=digests)
@@ -123,21 +123,21 @@ def copies_recall(digests: Collection[str], now: datetime) -> None:
         enqueue_on_commit(DELIVER, queue=NETWORK_QUEUE)
 
 
-def original_for(owner: Identity, digest: str) -> FileStore:
+def require_shareable_original(owner: Identity, digest: str) -> FileStore:
     """Return the store from which another site gets a version for the owner's work. Raise Refusal if it must not."""
-    if OUTSIDE.original is None or not may_travel(owner, digest):
+    if WORKER_INTERFACES.original is None or not can_dataset_leave_site(owner, digest):
         raise Refusal(
             "not_authorized", "the dataset is withdrawn, or must not go to lent machines", status=403
         )
-    return OUTSIDE.original(digest)
+    return WORKER_INTERFACES.original(digest)
 
 
-def copies_note(nodes: Iterable[Node], digest: str, now: datetime, site: str = "") -> None:
+def record_dataset_copies(nodes: Iterable[Node], digest: str, now: datetime, site: str = "") -> None:
     """Note that these machines have a version, or are fetching it."""
     for node in nodes:
         DatasetCopy.objects.update_or_create(node=node, site=site, digest=digest, defaults={"used_at": now})
 
 
-def announce(dataset: Dataset) -> None:
+def announce_dataset_change(dataset: Dataset) -> None:
     """Update the open pages that show the dataset."""
     publish_live_update(f"identity.{dataset.owner_id}")

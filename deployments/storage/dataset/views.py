@@ -11,7 +11,7 @@ from django.views.decorators.http import require_POST, require_safe
 from capabilities.caller import get_caller_identity
 from capabilities.people.naming import format_qualified_name
 from capabilities.services import can_see_all_deployments
-from deployments.storage.dataset.behaviors import PATH, items_of
+from deployments.storage.dataset.behaviors import PATH, build_dataset_items
 from deployments.storage.dataset.selectors import versions_visible_to
 from deployments.storage.volume.selectors import volumes_visible_to
 from node.actors import invocation
@@ -45,7 +45,7 @@ def dataset_list(request: HttpRequest) -> HttpResponse:
     withdraws = [may and (of_all or row.dataset.owner_id == identity.pk) for row in rows]
     context = {
         "listing": listing,
-        "rows": list(zip(items_of(rows), withdraws, strict=True)),
+        "rows": list(zip(build_dataset_items(rows), withdraws, strict=True)),
         "columns": COLUMNS,
     }
     return render(request, "deployments/datasets.html", context)
@@ -56,11 +56,15 @@ def dataset_list(request: HttpRequest) -> HttpResponse:
 def volume_publish(request: HttpRequest, pk: int) -> HttpResponse:
     """Publish a volume as the next version of a dataset."""
     volume, form = get_object_or_404(volumes_visible_to(get_caller_identity(request)), pk=pk), request.POST
-    whom = form.get("audience", "")
-    audience = {"Site": whom == "site", "Team": whom if "/" in whom else "", "LentMachines": "lent" in form}
+    audience_choice = form.get("audience", "")
+    audience = {
+        "Site": audience_choice == "site",
+        "Team": audience_choice if "/" in audience_choice else "",
+        "LentMachines": "lent" in form,
+    }
     with flash_refusals(request):
-        asked = {"Name": volume.name, "ID": volume.pk, "As": form.get("name") or volume.name}
-        invoke_as_user(request, f"{PATH}/publish", asked | audience)
+        payload = {"Name": volume.name, "ID": volume.pk, "As": form.get("name") or volume.name}
+        invoke_as_user(request, f"{PATH}/publish", payload | audience)
         return redirect("datasets")
     return redirect("volume", pk=pk)
 

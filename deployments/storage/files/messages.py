@@ -9,7 +9,7 @@ from pydantic import Field, StringConstraints
 
 from capabilities.rules.refusal import Refusal
 from deployments.remote.allocation_messages import OfAllocation
-from deployments.spec.formats.bundle import ASKED_MAX
+from deployments.spec.formats.bundle import CHUNKS_PER_REQUEST_MAX
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, DIGEST, PATH_MAX, SIZE_MAX
 from deployments.spec.formats.repository import ADDRESS_MAX
 from node.actors.rules.message import Message
@@ -20,7 +20,7 @@ Digest = Annotated[str, StringConstraints(pattern=f"^{DIGEST.pattern}$")]
 class PartNames(Message):
     """Chunks of files, by their BLAKE3 hashes."""
 
-    chunks: list[Digest] = Field(alias="Parts", max_length=ASKED_MAX)
+    chunks: list[Digest] = Field(alias="Parts", max_length=CHUNKS_PER_REQUEST_MAX)
 
 
 class MissingParts(Message):
@@ -32,7 +32,7 @@ class MissingParts(Message):
 class Parts(Message):
     """The content of chunks, each in base64."""
 
-    chunks: list[str] = Field(alias="Parts", max_length=ASKED_MAX)
+    chunks: list[str] = Field(alias="Parts", max_length=CHUNKS_PER_REQUEST_MAX)
 
 
 class AddParts(Message):
@@ -41,7 +41,7 @@ class AddParts(Message):
     A body of type `application/octet-stream` has the chunks as they are, each after its length in four bytes.
     """
 
-    chunks: list[str | bytes] = Field(alias="Parts", max_length=ASKED_MAX)
+    chunks: list[str | bytes] = Field(alias="Parts", max_length=CHUNKS_PER_REQUEST_MAX)
 
     def content(self) -> list[bytes]:
         """Return the chunks; raise Refusal if one is not base64."""

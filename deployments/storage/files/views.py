@@ -13,24 +13,26 @@ from django.http import HttpResponseBase
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.access.exec.services import EXEC
-from deployments.access.sharing.checks import CheckedStream, allocation_refused
-from deployments.lifecycle.allocation.logs import DOWNLOADS, Followed, safe_name
+from deployments.access.sharing.checks import CheckedStream, find_allocation_refusal
+from deployments.access.worker_interfaces import ResultSource
+from deployments.lifecycle.allocation.logs import DOWNLOADS, ThreadedChunkStream, format_safe_file_stem
 from deployments.models import Allocation
-from deployments.outside import ResultSource
 from deployments.rules import states
-from deployments.spec.formats.archives import sifted
-from deployments.storage.files.services import results_left, results_source
+from deployments.spec.formats.archives import sanitize_archive
+from deployments.storage.files.services import get_results_source, load_recorded_results
 
 CHUNK_BYTES = 1 << 20
 
 
-def results_answer(allocation: Allocation, identity: Identity, place: str, offset: int) -> HttpResponseBase:
+def build_results_response(
+    allocation: Allocation, identity: Identity, place: str, offset: int
+) -> HttpResponseBase:
     """Return the tar archive with the results. Raise Refusal if it is not here, with the reason.
 
     With a `place`, it has only this file or folder: an absolute path, or a path as the ensemble writes it. Otherwise it
     may begin at `offset`.
     """
-    source = results_source()
+    source = get_results_source()
     if source.awaited(allocation):
         raise Refusal(
             "results_awaited",
@@ -40,34 +42,40 @@ def results_answer(allocation: Allocation, identity: Identity, place: str, offse
         )
     path = source.path(allocation)
     if path is None:
-        raise _missing(allocation)
+        raise _build_no_results_refusal(allocation)
     status = path.stat()
-    as_stored = not place and results_left(allocation).sifted
+    as_stored = not place and load_recorded_results(allocation).sifted
     if place:
-        read = _part(source, path, _absolute(allocation, place))
+        read = _stream_archive_part(source, path, _resolve_absolute_path(allocation, place))
     else:
-        read = _read(path, offset) if as_stored else _from(offset, sifted(_read(path, 0)))
+        read = (
+            _stream_file(path, offset)
+            if as_stored
+            else _skip_bytes(offset, sanitize_archive(_stream_file(path, 0)))
+        )
     response = CheckedStream(
-        Followed(read, threading.Event(), DOWNLOADS.acquire((identity.pk,))),
-        check=partial(allocation_refused, allocation_id=allocation.pk, path=EXEC),
+        ThreadedChunkStream(read, threading.Event(), DOWNLOADS.acquire((identity.pk,))),
+        check=partial(find_allocation_refusal, allocation_id=allocation.pk, path=EXEC),
         content_type="application/x-tar",
     )
     if as_stored:
         response.headers["Content-Length"] = str(max(0, status.st_size - offset))
-    response.headers["Content-Disposition"] = f'attachment; filename="{safe_name(allocation, "results")}.tar"'
+    response.headers["Content-Disposition"] = (
+        f'attachment; filename="{format_safe_file_stem(allocation, "results")}.tar"'
+    )
     response.headers["ETag"] = f'"{status.st_mtime_ns}"'
     response.headers["X-Content-Type-Options"] = "nosniff"
     return response
 
 
-def _absolute(allocation: Allocation, place: str) -> str:
+def _resolve_absolute_path(allocation: Allocation, place: str) -> str:
     """Return the absolute path: only the node that ran the allocation knew the folder where a relative one begins."""
-    named = list(allocation.declared.results)
-    places = results_left(allocation).places
+    named = list(allocation.parsed_spec.results)
+    places = load_recorded_results(allocation).places
     return places[named.index(place)] if place in named and len(places) == len(named) else place
 
 
-def _part(source: ResultSource, path: Path, place: str) -> Iterator[bytes]:
+def _stream_archive_part(source: ResultSource, path: Path, place: str) -> Iterator[bytes]:
     """Return the part of the archive, whose first piece is there already: it shows whether there is any."""
     chunks = source.part(path, place) if place else iter(())
     try:
@@ -78,21 +86,21 @@ def _part(source: ResultSource, path: Path, place: str) -> Iterator[bytes]:
     return chain([first], chunks)
 
 
-def _read(path: Path, offset: int) -> Iterator[bytes]:
+def _stream_file(path: Path, offset: int) -> Iterator[bytes]:
     with path.open("rb", buffering=0) as file:
         file.seek(offset)
         yield from iter(partial(file.read, CHUNK_BYTES), b"")
 
 
-def _from(offset: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
+def _skip_bytes(offset: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
     for chunk in chunks:
         if offset < len(chunk):
             yield chunk[offset:]
         offset = max(0, offset - len(chunk))
 
 
-def _missing(allocation: Allocation) -> Refusal:
-    if not allocation.declared.results:
+def _build_no_results_refusal(allocation: Allocation) -> Refusal:
+    if not allocation.parsed_spec.results:
         return Refusal(
             "no_results",
             f"the ensemble names no results of {allocation}",

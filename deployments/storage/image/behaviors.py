@@ -9,7 +9,7 @@ from django.db.models import QuerySet, Sum
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from deployments.rules.sharing import Level
-from deployments.rules.users import Users
+from deployments.rules.storage_consumers import StorageConsumers
 from deployments.storage.image.messages import (
     ImageDeleteRequest,
     ImageDeleteResponse,
@@ -19,7 +19,11 @@ from deployments.storage.image.messages import (
     ImagePullRequest,
     ImagePullResponse,
 )
-from deployments.storage.image.selectors import demand_on_image, images_visible_to, users_of
+from deployments.storage.image.selectors import (
+    collect_image_references,
+    images_visible_to,
+    require_image_permission,
+)
 from node.actors.registry import Call, behavior
 from node.image.rules import resolve_image_ids
 from node.image.services import request_image_deletion, request_image_pull
@@ -45,9 +49,9 @@ def image_list(call: Call, request: ImageListRequest) -> ImageListResponse:
     if request.search:
         rows = rows.filter(label__icontains=request.search)
     page = list(rows.order_by("-size_bytes", "label", "pk")[request.offset : request.offset + request.limit])
-    users = users_of(page, call.invoker)
+    users = collect_image_references(page, call.invoker)
     return ImageListResponse(
-        images=[image_item(row, users[row.pk]) for row in page],
+        images=[build_image_item(row, users[row.pk]) for row in page],
         total=rows.count(),
         counted_bytes=rows.order_by().aggregate(sum=Sum("counted_bytes"))["sum"] or 0,
     )
@@ -89,38 +93,38 @@ def image_delete(call: Call, request: ImageDeleteRequest) -> ImageDeleteResponse
     rows = images_visible_to(call.invoker)
     if request.node:
         rows = rows.filter(node=node_named(request.node))
-    row = _find(rows, request.name.strip())
-    demand_on_image(call.invoker, row, call.path)
-    if users := users_of([row], call.invoker)[row.pk]:
-        raise _in_use(row, users)
+    row = _require_image(rows, request.name.strip())
+    require_image_permission(call.invoker, row, call.path)
+    if users := collect_image_references([row], call.invoker)[row.pk]:
+        raise _build_in_use_refusal(row, users)
     request_image_deletion(row)
     enqueue_on_commit(IMAGES, queue=format_node_queue(row.node_id))
     return ImageDeleteResponse(ok=True, name=str(row), node=row.node.name, size_bytes=row.size_bytes)
 
 
-def _find(rows: QuerySet[Image], name: str) -> Image:
-    there = list(rows.exclude(image_id=""))
-    keys = resolve_image_ids([name], {row.image_id: row.names for row in there})
-    found = [row for row in there if row.image_id in keys] or list(rows.filter(image_id="", wanted=name))
-    if not found:
+def _require_image(rows: QuerySet[Image], name: str) -> Image:
+    present = list(rows.exclude(image_id=""))
+    keys = resolve_image_ids([name], {row.image_id: row.names for row in present})
+    matches = [row for row in present if row.image_id in keys] or list(rows.filter(image_id="", wanted=name))
+    if not matches:
         refusal = not_found("image", name)
         refusal.hint = f"{DMS} image list shows the images that you may see"
         raise refusal
-    if len(found) > 1:
-        places = ", ".join(row.node.name for row in found[:SHOWN])
+    if len(matches) > 1:
+        places = ", ".join(row.node.name for row in matches[:SHOWN])
         raise Refusal(
             "ambiguous",
-            f"{len(found)} nodes have {name}: {places}",
+            f"{len(matches)} nodes have {name}: {places}",
             status=409,
             hint="choose one with --node NAME",
         )
-    return found[0]
+    return matches[0]
 
 
-def _in_use(row: Image, users: Users) -> Refusal:
+def _build_in_use_refusal(row: Image, users: StorageConsumers) -> Refusal:
     return Refusal(
         "image_used",
-        f"image {row} is used by {users.named(SHOWN)}",
+        f"image {row} is used by {users.format_names(SHOWN)}",
         status=409,
         hint="shut down the deployment that uses it, and delete it if it keeps its containers; "
         "or remove the container",
@@ -131,7 +135,7 @@ def _in_use(row: Image, users: Users) -> Refusal:
     )
 
 
-def image_item(row: Image, users: Users) -> ImageItem:
+def build_image_item(row: Image, users: StorageConsumers) -> ImageItem:
     """Return an image as the behavior shows it."""
     return ImageItem(
         id=row.image_id,

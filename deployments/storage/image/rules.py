@@ -26,15 +26,15 @@ ALWAYS, NEVER = "always", "never"
 ID: Final = re.compile(r"sha256:[0-9a-f]+|[0-9a-f]{12,64}")
 
 
-def image_of(workload: Workload, *, node: str, owner: str, deployment: str) -> str:
+def derive_image_name(workload: Workload, *, node: str, owner: str, deployment: str) -> str:
     """Return the name of the image that an execution uses on a node.
 
     `node` and `owner` are DIDs. The name of an image that is built there is the same as long as nothing that it depends
     on changes. As with BuildKit, the values of the build's secrets do not count.
     """
-    build, said = workload.build, workload.image
+    build, declared_image = workload.build, workload.image
     if not build:
-        return said
+        return declared_image
     document = build.document()
     if build.secrets:
         document[SECRETS] = [[secret.id, secret.secret or None] for secret in build.secrets]
@@ -42,13 +42,13 @@ def image_of(workload: Workload, *, node: str, owner: str, deployment: str) -> s
     if build.pull or build.no_cache or workload.pull_policy == ALWAYS:
         parts.append(deployment)
     key = hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:32]
-    plain = said.partition("@")[0].rpartition("/")[2].partition(":")[0].lower()
+    plain = declared_image.partition("@")[0].rpartition("/")[2].partition(":")[0].lower()
     readable = re.sub(r"[^a-z0-9]+", "-", plain).strip("-")[:60].strip("-")
     return f"{BUILT}{readable or CONTEXT}:{key}"
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class PinnedImage:
     """The image that an instance ran: its id on the node, and where it or the bases of its build came from.
 
     Each of the `sources` is NAME@DIGEST, with the name as the ensemble or the Dockerfile has it.
@@ -58,7 +58,7 @@ class Ran:
     sources: tuple[str, ...] = ()
 
     @classmethod
-    def parse(cls, text: str) -> Ran:
+    def parse(cls, text: str) -> PinnedImage:
         """Return the image of an instance's column."""
         image_id, *sources = text.split() or [""]
         return cls(image_id, tuple(sources))
@@ -69,16 +69,18 @@ class Ran:
     @property
     def digests(self) -> dict[str, set[str]]:
         """The digests under which registries have had each name."""
-        found: dict[str, set[str]] = {}
+        digests_by_name: dict[str, set[str]] = {}
         for source in self.sources:
             name, _, digest = source.partition("@")
-            found.setdefault(name, set()).add(digest)
-        return found
+            digests_by_name.setdefault(name, set()).add(digest)
+        return digests_by_name
 
 
-def sources_of(reference: str, known_as: Collection[str]) -> tuple[str, ...]:
+def list_digest_references(reference: str, repo_digests: Collection[str]) -> tuple[str, ...]:
     """Return NAME@DIGEST for each of an image's `RepoDigests` that is of the repository of `reference`."""
     name = reference.partition("@")[0]
-    digests = sorted({one.partition("@")[2] for one in known_as})
-    listed = set(map(normalize_image_name, known_as))
-    return tuple(source for digest in digests if normalize_image_name(source := f"{name}@{digest}") in listed)
+    digests = sorted({repo_digest.partition("@")[2] for repo_digest in repo_digests})
+    full_names = set(map(normalize_image_name, repo_digests))
+    return tuple(
+        source for digest in digests if normalize_image_name(source := f"{name}@{digest}") in full_names
+    )

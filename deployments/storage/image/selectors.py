@@ -11,15 +11,19 @@ from capabilities.models import Identity
 from capabilities.people.services import list_team_ids
 from capabilities.rules.refusal import Refusal
 from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
+from deployments.lifecycle.version.pending_work import (
+    PlannedWork,
+    iter_planned_work,
+    iter_unplaced_allocations,
+)
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.rules.users import Users
-from deployments.selectors import team_share_lacks, visible_to
+from deployments.rules.storage_consumers import StorageConsumers
+from deployments.selectors import describe_team_share_denial, visible_to
 from deployments.spec.ensemble.model import AllocationSpec
 from deployments.spec.ensemble.workload.build import BUILD
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.storage.image.rules import Ran, image_of
-from deployments.waiting import Planned, planned, unplaced
+from deployments.storage.image.rules import PinnedImage, derive_image_name
 from node.image.rules import resolve_image_ids
 from node.machine.rules.instances import to_public_allocation_id
 from node.models import Image, KeptContainer, Node
@@ -45,56 +49,73 @@ def images_visible_to(identity: Identity) -> QuerySet[Image]:
     return rows.filter(Q(owner=identity) | Q(pulled_for__in=of_teams))
 
 
-def demand_on_image(identity: Identity, image: Image, path: str) -> None:
+def require_image_permission(identity: Identity, image: Image, path: str) -> None:
     """Raise Refusal unless the share and the identity's role in the team include the behavior `path`."""
     if image.owner_id == identity.pk or can_see_all_deployments(identity):
         return
     deployment = Deployment.objects.filter(pk=image.pulled_for).first()
-    if why := team_share_lacks(identity, deployment, path) if deployment else f"it belongs to {image.owner}":
+    if (
+        reason := describe_team_share_denial(identity, deployment, path)
+        if deployment
+        else f"it belongs to {image.owner}"
+    ):
         raise Refusal(
             "not_authorized",
-            f"{identity} may not invoke {path} on the image {image}: {why}",
+            f"{identity} may not invoke {path} on the image {image}: {reason}",
             status=403,
             hint=f"ask {image.owner} to share more, or an admin of the organisation for another role in the team",
             capability=path,
         )
 
 
-def images_used_on(node: Node) -> set[str]:
+def list_images_in_use(node: Node) -> set[str]:
     """Return the names of the images that allocations on the node use until they end."""
     rows = Allocation.objects.filter(node=node, executor="docker").exclude(
         status__in=states.ALLOCATION_TERMINAL
     )
-    return images_of(rows)
+    return list_instance_images(rows)
 
 
-def images_of(rows: QuerySet[Allocation]) -> set[str]:
+def list_instance_images(rows: QuerySet[Allocation]) -> set[str]:
     """Return the ids of the images that these instances have, and the names of those that they will get."""
     names = rows.order_by().values_list("image", "spec__execution__params__image").distinct()
-    return {Ran.parse(had).image_id or str(name) for had, name in names} | set(_built(rows).values())
+    return {PinnedImage.parse(recorded).image_id or str(name) for recorded, name in names} | set(
+        _derive_built_names(rows).values()
+    )
 
 
-def images_awaited_on(node: Node) -> set[str]:
+def list_pending_images(node: Node) -> set[str]:
     """Return the names of the images that waiting and later work will use if it comes to the node."""
-    waiting = {_image_of(one.spec) for one in unplaced() if one.may_come_to(node)}
-    return waiting.union(*(_images_on(node, one) for one in planned())) - {""}
+    waiting = {
+        _get_docker_image(pending.spec) for pending in iter_unplaced_allocations() if pending.can_run_on(node)
+    }
+    return waiting.union(*(_list_planned_images(node, pending) for pending in iter_planned_work())) - {""}
 
 
-def _images_on(node: Node, work: Planned) -> set[str]:
-    possible = (one for one in work.ensemble.nodes.values() if one.peer in ("", node.peer_id))
-    return {_image_of(work.ensemble.allocations[name]) for one in possible for name in one.allocations}
+def _list_planned_images(node: Node, work: PlannedWork) -> set[str]:
+    possible = (
+        node_spec for node_spec in work.ensemble.nodes.values() if node_spec.peer in ("", node.peer_id)
+    )
+    return {
+        _get_docker_image(work.ensemble.allocations[name])
+        for node_spec in possible
+        for name in node_spec.allocations
+    }
 
 
-def _image_of(spec: AllocationSpec) -> str:
+def _get_docker_image(spec: AllocationSpec) -> str:
     return spec.workload.image if spec.executor == "docker" else ""
 
 
-def _built(rows: QuerySet[Allocation]) -> dict[str, str]:
+def _derive_built_names(rows: QuerySet[Allocation]) -> dict[str, str]:
     """Return the names of the images that nodes build for allocations."""
     fields = ("pk", "deployment_id", "node__identity__did", "owner__did", "deployment__person")
     return {
-        pk: image_of(
-            Workload.of(params), node=node, owner=build_keeper_id(owner, person), deployment=deployment
+        pk: derive_image_name(
+            Workload.from_params(params),
+            node=node,
+            owner=build_keeper_id(owner, person),
+            deployment=deployment,
         )
         for pk, deployment, node, owner, person, params in rows.filter(
             spec__execution__params__has_key=BUILD
@@ -102,11 +123,13 @@ def _built(rows: QuerySet[Allocation]) -> dict[str, str]:
     }
 
 
-def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
+def collect_image_references(images: Sequence[Image], identity: Identity) -> dict[int, StorageConsumers]:
     """Return what uses each image now, in a kept container, or later, as far as `identity` may see it."""
     whole = can_see_all_deployments(identity)
-    found = {
-        row.pk: Users(containers=list(row.containers)) if whole else Users(others=len(row.containers))
+    references = {
+        row.pk: StorageConsumers(containers=list(row.containers))
+        if whole
+        else StorageConsumers(others=len(row.containers))
         for row in images
     }
     nodes: dict[object, dict[str, Image]] = {}
@@ -115,37 +138,39 @@ def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
     rows = Allocation.objects.filter(node__in=list(nodes), executor="docker")
     kept = Q(pk__in=KeptContainer.objects.values("allocation_id"))
     rows = rows.filter(~Q(status__in=states.ALLOCATION_TERMINAL) | kept).order_by("pk")
-    built = _built(rows)
+    built = _derive_built_names(rows)
     names = rows.values_list("pk", "deployment_id", "node_id", "image", "spec__execution__params__image")
     lines = [
-        (pk, deployment, node_id, Ran.parse(had).image_id or built.get(pk, name))
-        for pk, deployment, node_id, had, name in names
+        (pk, deployment, node_id, PinnedImage.parse(recorded).image_id or built.get(pk, name))
+        for pk, deployment, node_id, recorded, name in names
     ]
     machines = {row.node for row in images}
     lines += [
-        (one.key, one.deployment_id, node.pk, _image_of(one.spec))
-        for one in unplaced()
+        (pending.key, pending.deployment_id, node.pk, _get_docker_image(pending.spec))
+        for pending in iter_unplaced_allocations()
         for node in machines
-        if one.may_come_to(node)
+        if pending.can_run_on(node)
     ]
     seen = dict(visible_to(identity).filter(pk__in={line[1] for line in lines}).values_list("pk", "name"))
     for pk, deployment, node_id, reference in lines:
-        there = nodes[node_id]
-        for key in resolve_image_ids([str(reference)], {name: row.names for name, row in there.items()}):
+        node_images = nodes[node_id]
+        for key in resolve_image_ids(
+            [str(reference)], {name: row.names for name, row in node_images.items()}
+        ):
             if deployment in seen:
-                found[there[key].pk].allocations.append(to_public_allocation_id(pk))
-                found[there[key].pk].deployments[to_public_allocation_id(pk)] = seen[deployment]
+                references[node_images[key].pk].allocations.append(to_public_allocation_id(pk))
+                references[node_images[key].pk].deployments[to_public_allocation_id(pk)] = seen[deployment]
             else:
-                found[there[key].pk].others += 1
+                references[node_images[key].pk].others += 1
     # An update has instances, or waits for their places.
-    for work in (one for one in planned() if not isinstance(one.by, Deployment)):
+    for work in (pending for pending in iter_planned_work() if not isinstance(pending.by, Deployment)):
         for node in machines:
-            there = nodes[node.pk]
+            node_images = nodes[node.pk]
             for key in resolve_image_ids(
-                _images_on(node, work), {name: row.names for name, row in there.items()}
+                _list_planned_images(node, work), {name: row.names for name, row in node_images.items()}
             ):
                 if whole or work.by.owner_id == identity.pk:
-                    found[there[key].pk].later.append(str(work))
+                    references[node_images[key].pk].later.append(str(work))
                 else:
-                    found[there[key].pk].others += 1
-    return found
+                    references[node_images[key].pk].others += 1
+    return references

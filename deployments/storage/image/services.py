@@ -17,32 +17,34 @@ from capabilities.services import can_see_all_deployments
 from deployments.models import VmImage
 from deployments.rules.references import NameOwners
 from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.workload.files import File
-from deployments.spec.ensemble.workload.machine import PLACE, disk_place
+from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.virtual_machine import FILES_FOLDER, format_disk_path
 from deployments.spec.formats.entries import FILE
-from deployments.storage.files.services import shared_store, store_of
+from deployments.storage.files.services import get_shared_upload_store, get_upload_store
 from node.machine.rules.quantities import format_byte_size
 
 VM: Final = "vm"
 _HINT: Final = f"{DMS} vm image delete NAME deletes one"
-NAMES = Supply("disk images", "vm_images_max_count", "too_many", _HINT, status=409)
-ROOM = Supply(
+DISK_IMAGE_SLOTS = Supply("disk images", "vm_images_max_count", "too_many", _HINT, status=409)
+DISK_IMAGE_SPACE = Supply(
     "room for disk images", "vm_images_max_bytes", "images_full", _HINT, status=409, shown=format_byte_size
 )
 
 
-def image_add(*, owner: Identity, name: str, url: str, checksum: str, bundle: str) -> VmImage:
+def add_disk_image(*, owner: Identity, name: str, url: str, checksum: str, bundle: str) -> VmImage:
     """Store a name for an uploaded file, or for a file from the web. Raise Refusal if the owner has it already."""
-    NAMES.require_capacity(own=VmImage.objects.filter(owner=owner).count(), used=VmImage.objects.count())
+    DISK_IMAGE_SLOTS.require_capacity(
+        own=VmImage.objects.filter(owner=owner).count(), used=VmImage.objects.count()
+    )
     row = VmImage(owner=owner, name=name, url=url, checksum=checksum, bundle=bundle)
     if bundle:
-        found = store_of(owner).complete(bundle)
-        if found.type != FILE:
+        upload = get_upload_store(owner).commit_bundle(bundle)
+        if upload.type != FILE:
             raise Refusal("invalid_request", "Bundle: this is a folder, not a disk image", status=422)
-        row.size_bytes = found.size
-        demand_disk_room(row, found.size)
-        shared_store().take(store_of(owner).root, bundle)
+        row.size_bytes = upload.size
+        require_disk_image_space(row, upload.size)
+        get_shared_upload_store().import_bundle(get_upload_store(owner).root, bundle)
     else:
         row.state = VmImage.State.FETCHING
     try:
@@ -58,14 +60,16 @@ def image_add(*, owner: Identity, name: str, url: str, checksum: str, bundle: st
     return row
 
 
-def demand_disk_room(row: VmImage, size_bytes: int) -> None:
+def require_disk_image_space(row: VmImage, size_bytes: int) -> None:
     """Raise Refusal if an image of this size is more than its owner's part of the room for disk images."""
     others = VmImage.objects.exclude(pk=row.pk).order_by()
     held = dict(others.values_list("owner_id").annotate(sum=Sum("size_bytes")))
-    ROOM.require_capacity(own=held.get(row.owner_id, 0), used=sum(held.values()), wanted=size_bytes)
+    DISK_IMAGE_SPACE.require_capacity(
+        own=held.get(row.owner_id, 0), used=sum(held.values()), wanted=size_bytes
+    )
 
 
-def image_delete(identity: Identity, name: str) -> VmImage:
+def delete_disk_image(identity: Identity, name: str) -> VmImage:
     """Delete an image's name. Raise Refusal if somebody else has added it. Virtual machines that use it stay."""
     row = find_disk_image(identity, name)
     if row is None:
@@ -97,34 +101,34 @@ def list_disk_image_names(ensemble: Ensemble) -> set[str]:
     return {image for image in images if image and not image.startswith("/")}
 
 
-def with_images(owner: Identity, ensemble: Ensemble, name_owners: NameOwners) -> Ensemble:
+def resolve_disk_images(owner: Identity, ensemble: Ensemble, name_owners: NameOwners) -> Ensemble:
     """Return the ensemble with the files of the images that it names. Raise Refusal if one is unknown."""
     allocations = dict(ensemble.allocations)
     for key, spec in ensemble.allocations.items():
         if spec.executor == VM:
-            workload = _with_files(owner, spec.workload, f"allocations.{key}.execution", name_owners)
+            workload = _attach_image_files(owner, spec.workload, f"allocations.{key}.execution", name_owners)
             allocations[key] = replace(spec, workload=workload)
     return replace(ensemble, allocations=allocations)
 
 
-def _with_files(owner: Identity, workload: Workload, path: str, name_owners: NameOwners) -> Workload:
+def _attach_image_files(owner: Identity, workload: Workload, path: str, name_owners: NameOwners) -> Workload:
     files = list(workload.files)
 
-    def placed(image: str, place: str, path: str) -> str:
+    def attach(image: str, place: str, path: str) -> str:
         if not image or image.startswith("/"):
             return image
-        files.append(_file(owner, image, place, path, name_owners.disk_images.get(image, "")))
+        files.append(_resolve_image_file(owner, image, place, path, name_owners.disk_images.get(image, "")))
         return place
 
-    image = placed(workload.image, f"{PLACE}/image", path)
+    image = attach(workload.image, f"{FILES_FOLDER}/image", path)
     disks = tuple(
-        replace(disk, image=placed(disk.image, disk_place(index + 1), f"{path}.disks[{index}]"))
+        replace(disk, image=attach(disk.image, format_disk_path(index + 1), f"{path}.disks[{index}]"))
         for index, disk in enumerate(workload.disks)
     )
     return replace(workload, image=image, disks=disks, files=tuple(files))
 
 
-def _file(owner: Identity, name: str, place: str, path: str, stored_owner: str) -> File:
+def _resolve_image_file(owner: Identity, name: str, place: str, path: str, stored_owner: str) -> FileSpec:
     """Return the file of a named image, as a member of `files`. Raise Refusal if there is none."""
     row = find_disk_image(owner, name, stored_owner)
     if row is None:
@@ -139,7 +143,7 @@ def _file(owner: Identity, name: str, place: str, path: str, stored_owner: str) 
     if row.bundle and row.state == VmImage.State.FAILED:
         raise Refusal("image_missing", f"{path}.image: {name}: {row.progress}", status=409)
     return (
-        File(path=place, bundle=row.bundle)
+        FileSpec(path=place, bundle=row.bundle)
         if row.bundle
-        else File(path=place, url=row.url, checksum=row.checksum)
+        else FileSpec(path=place, url=row.url, checksum=row.checksum)
     )

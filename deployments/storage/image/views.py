@@ -11,7 +11,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import get_caller_identity
 from deployments.models import VmImage
-from deployments.storage.image.selectors import images_visible_to, users_of
+from deployments.storage.image.selectors import collect_image_references, images_visible_to
 from node.actors import invocation
 from node.models import Node
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
@@ -42,19 +42,19 @@ def image_list(request: HttpRequest) -> HttpResponse:
     """Show the images that the person may see, and what uses them."""
     require_page_capabilities(request, LIST)
     identity = get_caller_identity(request)
-    rows, whose = images_visible_to(identity), request.GET.get("whose") == "site"
+    rows, site_only = images_visible_to(identity), request.GET.get("whose") == "site"
     listing = paginate_stored_rows(
-        rows.filter(Q(brought=True) | Q(image_id="")) if whose else rows,
+        rows.filter(Q(brought=True) | Q(image_id="")) if site_only else rows,
         request.GET.dict(),
         fields=("label", "owner__name", "node__name"),
         sorts=SORTS,
         default_sort="-size",
     )
     shown = list(listing.page.object_list)
-    users = users_of(shown, identity)
+    users = collect_image_references(shown, identity)
     context = {
         "listing": listing,
-        "whose": whose,
+        "whose": site_only,
         "rows": [(row, users[row.pk]) for row in shown],
         "columns": COLUMNS,
         "nodes": Node.objects.filter(left_at=None).order_by("created_at"),
@@ -71,9 +71,9 @@ def image_list(request: HttpRequest) -> HttpResponse:
 def image_pull(request: HttpRequest) -> HttpResponse:
     """Pull an image in advance."""
     with flash_refusals(request):
-        asked = {"Name": request.POST.get("name", ""), "Node": request.POST.get("node", "")}
-        answer = invoke_as_user(request, PULL, asked)
-        messages.info(request, f"{answer['Node']} pulls {answer['Name']}. The list shows the progress.")
+        payload = {"Name": request.POST.get("name", ""), "Node": request.POST.get("node", "")}
+        response = invoke_as_user(request, PULL, payload)
+        messages.info(request, f"{response['Node']} pulls {response['Name']}. The list shows the progress.")
     return redirect("images")
 
 

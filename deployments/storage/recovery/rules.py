@@ -22,7 +22,7 @@ STEM_MAX: Final = 100
 DOUBLINGS_MAX: Final = 20
 
 
-class Stage(StrEnum):
+class RecoveryStage(StrEnum):
     """How far a recovery is."""
 
     WANTED = "wanted"  # a restore has yet to be opened
@@ -33,7 +33,7 @@ class Stage(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class RecoveryTarget:
     """The machine on which the new instances of an ensemble node wait. `familiar`: it has run there last."""
 
     id: UUID
@@ -47,39 +47,37 @@ class Recovery:
 
     node: str
     origin: str
-    target: Target
+    target: RecoveryTarget
     volumes: tuple[int, ...]
-    stage: Stage
+    stage: RecoveryStage
     fault: str = ""
 
 
-def lease_over(lost_at: datetime | None, now: datetime) -> bool:
+def is_node_lease_expired(lost_at: datetime | None, now: datetime) -> bool:
     """Say whether a node of this site has been lost for longer than its lease."""
     return lost_at is not None and now - lost_at > timedelta(seconds=NUMBERS.part_lost_s)
 
 
-def next_try(failed_at: datetime, failures: int) -> datetime:
+def compute_recovery_retry_at(failed_at: datetime, failures: int) -> datetime:
     """Return when a recovery may begin again. A damaged backup fails each time, so the pause grows."""
     pause_s = NUMBERS.recovery_again_s * (1 << min(failures - 1, DOUBLINGS_MAX))
     return failed_at + timedelta(seconds=min(pause_s, NUMBERS.recovery_again_max_s))
 
 
-def kept_name(name: str, now: datetime, taken: Container[str]) -> str:
+def build_lost_volume_name(name: str, now: datetime, taken: Container[str]) -> str:
     """Return the name under which the volume of a lost machine is kept."""
     first = f"{name[:STEM_MAX]}-lost-{now.astimezone(UTC):%Y%m%d-%H%M}"
     names = (first if number == 1 else f"{first}-{number}" for number in count(1))
     return next(candidate for candidate in names if candidate not in taken)
 
 
-def moment(at: datetime) -> str:
+def format_recovery_time(at: datetime) -> str:
     """Return a time as a sentence about a recovery has it."""
     return f"{at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
 
 
-def backup_words(saved_at: datetime | None, now: datetime) -> str:
+def describe_backup_age(saved_at: datetime | None, now: datetime) -> str:
     """Return how a sentence names a backup, with its age."""
     if saved_at is None:
         return "a backup that has been deleted since"
-    return (
-        f"its backup of {moment(saved_at)}, which is {format_time_span((now - saved_at).total_seconds())} old"
-    )
+    return f"its backup of {format_recovery_time(saved_at)}, which is {format_time_span((now - saved_at).total_seconds())} old"

@@ -9,64 +9,75 @@ from django.db.models import Q, QuerySet
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.lifecycle.version.selectors import wanted_in
+from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import Allocation, Transfer
 from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, TransferState
 from deployments.storage.backup.dumps import is_outdated_fallback
-from deployments.storage.backup.selectors import left_out_by_service
-from deployments.storage.recovery.rules import lease_over, moment, next_try
-from deployments.storage.transfer.incoming import demand_room
+from deployments.storage.backup.selectors import find_excluding_service
+from deployments.storage.recovery.rules import (
+    compute_recovery_retry_at,
+    format_recovery_time,
+    is_node_lease_expired,
+)
+from deployments.storage.transfer.incoming import require_space_for_copy
 from node.backup.models import Snapshot
 from node.backup.selectors import find_backup_repository
 from node.models import Node, Volume
 from node.selectors import find_onboarded_resources
 
 
-def is_gone(node: Node, now: datetime) -> bool:
+def is_node_gone(node: Node, now: datetime) -> bool:
     """Say whether a node of this site is lost for longer than its lease, or has been given up."""
     if node.site:
         return False
-    return lease_over(node.lost_at, now) or (
+    return is_node_lease_expired(node.lost_at, now) or (
         node.left_at is not None and find_onboarded_resources(node) is None
     )
 
 
-def newest_backup(volume: Volume) -> Snapshot | None:
+def find_newest_backup(volume: Volume) -> Snapshot | None:
     """Return the newest backup of this very volume. A deleted one of its name held other data."""
     newest = Snapshot.objects.filter(volume=volume).order_by("-created_at", "-pk").first()
     # A database that finds old files would start from them, and ignore its newer dump.
     return None if newest and is_outdated_fallback(volume, newest) else newest
 
 
-def restores_for(deployment_key: str, node: str) -> QuerySet[Transfer]:
+def list_recovery_restores(deployment_key: str, node: str) -> QuerySet[Transfer]:
     """Return the restores of an ensemble node's recovery that has not ended."""
     return Transfer.objects.filter(deployment_key=deployment_key, ensemble_node=node).exclude(
         deployment_key=""
     )
 
 
-def instances_mounting(rows: QuerySet[Allocation], volumes: Sequence[Volume]) -> list[Allocation]:
+def list_mounting_instances(rows: QuerySet[Allocation], volumes: Sequence[Volume]) -> list[Allocation]:
     """Return those of the instances that mount one of these volumes, which are one owner's on one node."""
     if not volumes:
         return []
     names = {volume.name for volume in volumes}
-    there = rows.filter(node=volumes[0].node_id, owner=volumes[0].owner_id or 0).order_by("pk")
-    return [row for row in there if any(mount.folder in names for mount in row.declared.volumes)]
+    on_node = rows.filter(node=volumes[0].node_id, owner=volumes[0].owner_id or 0).order_by("pk")
+    return [row for row in on_node if any(mount.folder in names for mount in row.parsed_spec.volumes)]
 
 
-def why_stranded(
+def explain_blocked_recovery(
     deployment_key: str, node: str, origin: Node, volumes: Sequence[Volume], now: datetime
 ) -> str:
     """Return why an ensemble node cannot leave the lost machine with its volumes now; empty if it can."""
-    return _in_use(deployment_key, node, volumes) or _unsaved(volumes) or _failed(origin, volumes, now)
+    return (
+        _explain_in_use(deployment_key, node, volumes)
+        or _explain_missing_backup(volumes)
+        or _explain_recent_failure(origin, volumes, now)
+    )
 
 
-def _in_use(deployment_key: str, node: str, volumes: Sequence[Volume]) -> str:
+def _explain_in_use(deployment_key: str, node: str, volumes: Sequence[Volume]) -> str:
     """Return what else needs the volumes. Their data would go on in two places."""
     unended = Allocation.objects.filter(~Q(status__in=ALLOCATION_TERMINAL) | Q(reason=Cause.UNCONFIRMED))
-    for row in instances_mounting(unended, volumes):
-        if row.status not in ALLOCATION_TERMINAL or not wanted_in(row.version_id)[row.name].fenced:
+    for row in list_mounting_instances(unended, volumes):
+        if (
+            row.status not in ALLOCATION_TERMINAL
+            or not load_version_allocations(row.version_id)[row.name].fenced
+        ):
             # Those with whom this deployment is shared read the text, and may not see the owner's others.
             who = (
                 str(row) if row.deployment_id == deployment_key else f"the deployment {row.deployment_id[:8]}"
@@ -78,9 +89,9 @@ def _in_use(deployment_key: str, node: str, volumes: Sequence[Volume]) -> str:
     return ""
 
 
-def _unsaved(volumes: Sequence[Volume]) -> str:
+def _explain_missing_backup(volumes: Sequence[Volume]) -> str:
     for volume in volumes:
-        if newest_backup(volume) is None and not left_out_by_service(volume):
+        if find_newest_backup(volume) is None and not find_excluding_service(volume):
             return (
                 f"the volume {volume.name} has no backup"
                 if find_backup_repository()
@@ -89,35 +100,35 @@ def _unsaved(volumes: Sequence[Volume]) -> str:
     return ""
 
 
-def _failed(origin: Node, volumes: Sequence[Volume], now: datetime) -> str:
+def _explain_recent_failure(origin: Node, volumes: Sequence[Volume], now: datetime) -> str:
     since = origin.lost_at or origin.left_at or now
     rows = Transfer.objects.filter(source__in=volumes, state=TransferState.FAILED, changed_at__gt=since)
     failures = list(rows.exclude(ensemble_node="").order_by("-changed_at"))
-    if failures and now < (again := next_try(failures[0].changed_at, len(failures))):
-        return f"{restore_fault(failures[0])}; the next try is at {moment(again)}"
+    if failures and now < (again := compute_recovery_retry_at(failures[0].changed_at, len(failures))):
+        return f"{describe_restore_failure(failures[0])}; the next try is at {format_recovery_time(again)}"
     return ""
 
 
-def restore_fault(transfer: Transfer) -> str:
+def describe_restore_failure(transfer: Transfer) -> str:
     """Return why a restore has not brought its volume back."""
-    why = (
+    reason = (
         "its copy was deleted"
         if transfer.state == TransferState.DONE
         else transfer.reason or "it was cancelled"
     )
-    return f"the restore of the volume {transfer.name} has failed: {why}"
+    return f"the restore of the volume {transfer.name} has failed: {reason}"
 
 
-def unfit_nodes(deployment_key: str, node: str, volumes: Sequence[Volume]) -> dict[str, Reason]:
+def list_unfit_restore_nodes(deployment_key: str, node: str, volumes: Sequence[Volume]) -> dict[str, Reason]:
     """Return why nodes of this site cannot take the backups of these volumes, by their peer ids."""
     if not volumes or (owner := volumes[0].owner) is None:
         return {}
-    path, restores = f"nodes.{node}.failure_recovery", restores_for(deployment_key, node)
-    size_bytes = sum(backup.disk_bytes for backup in map(newest_backup, volumes) if backup)
+    path, restores = f"nodes.{node}.failure_recovery", list_recovery_restores(deployment_key, node)
+    size_bytes = sum(backup.disk_bytes for backup in map(find_newest_backup, volumes) if backup)
     reasons = {}
     for machine in Node.objects.exclude(pk=volumes[0].node_id).exclude(pk__in=restores.values("target")):
         try:
-            demand_room(machine, owner, size_bytes)
+            require_space_for_copy(machine, owner, size_bytes)
         except Refusal as refusal:
             reasons[machine.peer_id] = Reason("volume", f"its backups do not fit: {refusal.detail}", path)
     namesakes = Volume.objects.filter(

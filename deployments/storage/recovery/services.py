@@ -1,6 +1,6 @@
 """Opens the restores of a recovery, gives them up, or lets them take the place of the lost machine's volumes.
 
-The caller holds the lock of the deployment's row; only `recoveries_tidy` takes it by itself.
+The caller holds the lock of the deployment's row; only `discard_orphaned_recoveries` takes it by itself.
 """
 
 from __future__ import annotations
@@ -15,12 +15,21 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Deployment, Transfer
 from deployments.rules.events import TEXT_MAX, EventKind
 from deployments.rules.states import TERMINAL, Desired, TransferState
-from deployments.services.timeline import page_of, record
-from deployments.storage.backup.services import restore_open, volume_leave_out
-from deployments.storage.recovery.rules import Recovery, Stage, backup_words, kept_name
-from deployments.storage.recovery.selectors import instances_mounting, newest_backup, restores_for
-from deployments.storage.transfer.services import backups_follow, transfer_announce, transfer_end
-from deployments.storage.volume.removal import TAKE_AWAY
+from deployments.services.timeline import build_deployment_path, record_timeline_event
+from deployments.storage.backup.services import set_backup_exclusion, start_volume_restore
+from deployments.storage.recovery.rules import (
+    Recovery,
+    RecoveryStage,
+    build_lost_volume_name,
+    describe_backup_age,
+)
+from deployments.storage.recovery.selectors import (
+    find_newest_backup,
+    list_mounting_instances,
+    list_recovery_restores,
+)
+from deployments.storage.transfer.services import abort_transfer, announce_transfer, reassign_backups
+from deployments.storage.volume.removal import DISK_CLEANUP_TASK
 from node.backup.models import Snapshot
 from node.models import Node, Volume
 from node.notice.rules.kinds import Kind
@@ -29,16 +38,16 @@ from node.volume.services import rename_volume_row, request_volume_deletion
 from node.wake import enqueue_on_commit, format_node_queue
 
 
-def restores_open(deployment: Deployment, recovery: Recovery, now: datetime) -> None:
+def start_recovery_restores(deployment: Deployment, recovery: Recovery, now: datetime) -> None:
     """Begin to restore the newest backup of each volume. A refusal is stored as a restore that has failed."""
-    target, volumes = Node.objects.get(pk=recovery.target.id), _volumes(recovery)
-    begun = _own_restores(deployment, recovery)
+    target, volumes = Node.objects.get(pk=recovery.target.id), _load_volumes(recovery)
+    begun = _retain_own_restores(deployment, recovery)
     claim = {"deployment_key": deployment.pk, "ensemble_node": recovery.node}
     for volume in volumes:
-        if volume.pk in begun or (backup := newest_backup(volume)) is None:
+        if volume.pk in begun or (backup := find_newest_backup(volume)) is None:
             continue
         try:
-            restore = restore_open(backup, target=target, name=volume.name)
+            restore = start_volume_restore(backup, target=target, name=volume.name)
         except Refusal as refusal:
             refused = Transfer.objects.create(
                 owner=deployment.owner,
@@ -50,42 +59,42 @@ def restores_open(deployment: Deployment, recovery: Recovery, now: datetime) -> 
                 reason=refusal.detail,
                 **claim,
             )
-            transfer_announce(refused)
+            announce_transfer(refused)
             return
         Transfer.objects.filter(pk=restore.pk).update(source=volume, **claim)
-        text = (
-            f"restoring the volume {volume.name} on {target.name} from {backup_words(backup.created_at, now)}"
-        )
-        record(deployment, EventKind.RECOVERY, text)
+        text = f"restoring the volume {volume.name} on {target.name} from {describe_backup_age(backup.created_at, now)}"
+        record_timeline_event(deployment, EventKind.RECOVERY, text)
 
 
-def volumes_adopt(deployment: Deployment, recovery: Recovery, now: datetime) -> None:
+def adopt_restored_volumes(deployment: Deployment, recovery: Recovery, now: datetime) -> None:
     """Let the restored volumes take the place of the lost ones, which get other names, and tell the owner."""
-    volumes, restores = _volumes(recovery), _own_restores(deployment, recovery)
+    volumes, restores = _load_volumes(recovery), _retain_own_restores(deployment, recovery)
     taken = set(Volume.objects.filter(owner=deployment.owner).values_list("name", flat=True))
     _retire_stopped(volumes)
     sentences = []
     for volume in volumes:
-        name, saved_at = kept_name(volume.name, now, taken), None
+        name, saved_at = build_lost_volume_name(volume.name, now, taken), None
         taken.add(name)
         if (restore := restores.get(volume.pk)) and restore.copy:
             used = {"mounted_at": now, "last_allocation": volume.last_allocation}
             Volume.objects.filter(pk=restore.copy.pk).update(**used)
-            backups_follow(volume, restore.copy)
+            reassign_backups(volume, restore.copy)
             backups = Snapshot.objects.filter(restic_id__startswith=restore.snapshot)
             saved_at = backups.values_list("created_at", flat=True).first()
-            begins = f"is back on {recovery.target.name} from {backup_words(saved_at, now)}"
+            begins = f"is back on {recovery.target.name} from {describe_backup_age(saved_at, now)}"
             if backups.exclude(incomplete="").exists():
                 begins += " and has no dump of the latest writes"
         else:
-            volume_leave_out(volume, left_out=True)
+            set_backup_exclusion(volume, left_out=True)
             begins = f"begins empty on {recovery.target.name}, because its service leaves it out of backups"
         rename_volume_row(volume, name)
         text = f"volume {volume.name} {begins}; the one on {recovery.origin} is kept as {name}"
         backup_at = saved_at and saved_at.isoformat()
-        record(deployment, EventKind.RECOVERY, f"the {text}", kept_as=name, backup_at=backup_at)
+        record_timeline_event(
+            deployment, EventKind.RECOVERY, f"the {text}", kept_as=name, backup_at=backup_at
+        )
         sentences.append(f"The {text}.")
-    restores_for(deployment.pk, recovery.node).update(deployment_key="")
+    list_recovery_restores(deployment.pk, recovery.node).update(deployment_key="")
     # Data is missing from now on, so the owner is told even if they are watching.
     notify_person(
         deployment.owner,
@@ -95,7 +104,7 @@ def volumes_adopt(deployment: Deployment, recovery: Recovery, now: datetime) -> 
         text=f"{recovery.origin} is lost, with what was written after the backup. {' '.join(sentences)}"[
             :TEXT_MAX
         ],
-        path=page_of(deployment.pk),
+        path=build_deployment_path(deployment.pk),
     )
 
 
@@ -104,17 +113,17 @@ def _retire_stopped(volumes: Sequence[Volume]) -> None:
     ended = Allocation.objects.filter(current=True, deployment__status__in=TERMINAL).exclude(
         desired=Desired.RETIRE
     )
-    for row in instances_mounting(ended, volumes):
+    for row in list_mounting_instances(ended, volumes):
         together = Allocation.objects.filter(
             deployment=row.deployment_id, ensemble_node=row.ensemble_node, node=row.node_id
         )
         together.update(desired=Desired.RETIRE, desired_why="its volumes were restored on another machine")
 
 
-def restores_abandon(deployment: Deployment, recovery: Recovery) -> None:
+def abandon_recovery(deployment: Deployment, recovery: Recovery) -> None:
     """End a recovery, and delete what it has restored."""
-    restores = restores_for(deployment.pk, recovery.node)
-    if recovery.stage is Stage.FAILED:
+    restores = list_recovery_restores(deployment.pk, recovery.node)
+    if recovery.stage is RecoveryStage.FAILED:
         # Without the pause that follows a failure, a restore that somebody has cancelled would begin again at once.
         restores.filter(state=TransferState.CANCELLED).update(
             state=TransferState.FAILED, reason="it was cancelled"
@@ -122,7 +131,7 @@ def restores_abandon(deployment: Deployment, recovery: Recovery) -> None:
     _discard(restores)
 
 
-def recoveries_tidy() -> None:
+def discard_orphaned_recoveries() -> None:
     """End the recoveries for which no instance stands by any more, as after a stop or the loss of their target."""
     claimed = Transfer.objects.exclude(deployment_key="").order_by()
     for key, node, target in list(
@@ -140,16 +149,16 @@ def recoveries_tidy() -> None:
         with transaction.atomic():
             Deployment.objects.select_for_update(no_key=True).filter(pk=key).exists()
             if not waiting.exists():
-                _discard(restores_for(key, node).filter(target=target))
+                _discard(list_recovery_restores(key, node).filter(target=target))
 
 
-def _volumes(recovery: Recovery) -> list[Volume]:
+def _load_volumes(recovery: Recovery) -> list[Volume]:
     return list(Volume.objects.filter(pk__in=recovery.volumes).order_by("name"))
 
 
-def _own_restores(deployment: Deployment, recovery: Recovery) -> dict[int | None, Transfer]:
+def _retain_own_restores(deployment: Deployment, recovery: Recovery) -> dict[int | None, Transfer]:
     """Return the restores of a recovery by the ids of their volumes. Discard those for another target or version."""
-    restores = restores_for(deployment.pk, recovery.node)
+    restores = list_recovery_restores(deployment.pk, recovery.node)
     own = restores.filter(target=recovery.target.id, source__in=recovery.volumes)
     _discard(restores.exclude(pk__in=own.values("pk")))
     return {restore.source_id: restore for restore in own.select_related("copy")}
@@ -158,9 +167,9 @@ def _own_restores(deployment: Deployment, recovery: Recovery) -> dict[int | None
 def _discard(restores: QuerySet[Transfer]) -> None:
     for restore in list(restores):
         Transfer.objects.filter(pk=restore.pk).update(deployment_key="")
-        if transfer_end(restore, TransferState.CANCELLED, "its recovery has ended"):
+        if abort_transfer(restore, TransferState.CANCELLED, "its recovery has ended"):
             continue
         # A whole copy must not stay: it would pass for the volume. Only one that somebody has mounted is theirs.
         unused = Volume.objects.filter(pk=restore.copy_id or 0, copy_key=restore.key.hex, mounted_at=None)
         if (copy := unused.first()) and request_volume_deletion(copy):
-            enqueue_on_commit(TAKE_AWAY, queue=format_node_queue(copy.node_id))
+            enqueue_on_commit(DISK_CLEANUP_TASK, queue=format_node_queue(copy.node_id))

@@ -9,7 +9,7 @@ from rest_framework import serializers, viewsets
 
 from capabilities.caller import get_caller_identity
 from deployments.models import Secret
-from deployments.storage.secret.selectors import demand_own_secret, secrets_visible_to
+from deployments.storage.secret.selectors import require_own_secret, secrets_visible_to
 from node.pages.rest_actions import BehaviorAction, RequestFields, Verbs
 
 SET = "/dms/node/deployment/secret/set"
@@ -50,7 +50,7 @@ class SecretViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Secret]):
     def row(self) -> RequestFields:
         """Name a secret of the caller or of a team."""
         secret = self.get_object()
-        demand_own_secret(get_caller_identity(self.request), secret)
+        require_own_secret(get_caller_identity(self.request), secret)
         return {"name": secret.name, "team": str(secret.team or "")}
 
     def identify_created_row(self, members: RequestFields, result: RequestFields) -> tuple[int, bool]:

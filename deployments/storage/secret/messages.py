@@ -40,7 +40,7 @@ class SecretUser(Message):
     kind: Literal["deployment", "schedule", "array"] = Field(alias="Kind")
 
     @property
-    def called(self) -> str:
+    def display_name(self) -> str:
         """Its name in a sentence."""
         return self.name if self.kind == "deployment" else f"the {self.kind} {self.name}"
 

@@ -31,7 +31,7 @@ def secrets_visible_to(identity: Identity) -> QuerySet[Secret]:
     )
 
 
-def demand_own_secret(identity: Identity, secret: Secret) -> None:
+def require_own_secret(identity: Identity, secret: Secret) -> None:
     """Raise Refusal for another person's secret. Administrators see it, but to a behavior its name means their own."""
     if secret.team_id is None and secret.owner_id != identity.pk:
         detail = f"{secret.name} is a secret of {secret.owner}, and only they may change or delete it"
@@ -39,7 +39,7 @@ def demand_own_secret(identity: Identity, secret: Secret) -> None:
 
 
 @dataclass(slots=True)
-class Usable:
+class UsableSecrets:
     """The secrets that the deployments of one person may use, by each name that finds them.
 
     A person's own secret comes before one of a team with the same name. `unclear` has the full names of those that
@@ -51,18 +51,18 @@ class Usable:
     former_owners: dict[str, str] = field(default_factory=dict)
 
 
-def usable_by(owner: Identity, name_owners: NameOwners = NO_OWNERS) -> Usable:
+def load_usable_secrets(owner: Identity, name_owners: NameOwners = NO_OWNERS) -> UsableSecrets:
     """Return the secrets of a person, and of the teams in which their role includes new deployments.
 
     A name in `name_owners` finds only the secret of that owner.
     """
     rows = TeamMembership.objects.filter(identity=owner).select_related("role")
     teams = [row.team_id for row in rows if covered(tuple(row.role.capabilities), [NEW])]
-    known = Secret.objects.filter(Q(owner=owner) | Q(team__in=teams))
+    candidates = Secret.objects.filter(Q(owner=owner) | Q(team__in=teams))
     by_name = defaultdict[str, dict[str, Secret]](dict)
-    for secret in known.select_related("owner", "team__organisation").defer("sealed"):
+    for secret in candidates.select_related("owner", "team__organisation").defer("sealed"):
         by_name[secret.name][secret.owner_key] = by_name[secret.full_name][secret.owner_key] = secret
-    usable = Usable()
+    usable = UsableSecrets()
     for name, by_owner in by_name.items():
         match pick_by_owner(by_owner, owner, name_owners.secrets.get(name, "")):
             case []:

@@ -25,23 +25,28 @@ from capabilities.services import get_scoped_deployment_id
 from deployments.models import Allocation, AllocationSecrets, Secret
 from deployments.rules.references import NO_OWNERS, NameOwners
 from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.problems import suggest
+from deployments.spec.ensemble.problems import suggest_close_match
 from deployments.spec.ensemble.secrets import (
     NAME,
-    filled_login,
-    secrets_of,
-    text_of,
-    texts_in,
+    decode_secret_text,
+    inject_login_secret,
+    list_allocation_secrets,
+    list_text_secrets,
 )
-from deployments.spec.ensemble.workload.build import DOCKERFILE_MAX_BYTES, Build
+from deployments.spec.ensemble.workload.build import DOCKERFILE_MAX_BYTES, BuildSpec
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import RegistryLogin
 from deployments.spec.formats.repository import Repository
-from deployments.storage.files.services import store_of
-from deployments.storage.secret.rules.generated import is_generated
-from deployments.storage.secret.rules.masking import NOTHING, Covers, stand_ins
-from deployments.storage.secret.rules.registries import host_in, login_name, registries_in, registry_of
-from deployments.storage.secret.selectors import Usable, usable_by
+from deployments.storage.files.services import get_upload_store
+from deployments.storage.secret.rules.generated import is_generated_secret
+from deployments.storage.secret.rules.masking import NO_MASKS, SecretMasks, build_secret_placeholders
+from deployments.storage.secret.rules.registries import (
+    format_login_secret_name,
+    list_dockerfile_registries,
+    parse_image_registry,
+    parse_login_registry,
+)
+from deployments.storage.secret.selectors import UsableSecrets, load_usable_secrets
 
 PURPOSE = b"dms:secret:1"
 SEED_BYTES = 16
@@ -52,7 +57,7 @@ EARLIER_MAX = 64
 
 
 @dataclass(frozen=True, slots=True)
-class Value:
+class SecretValue:
     """The value of a secret, and the seed of the stand-ins that replace it in logs."""
 
     data: bytes
@@ -62,22 +67,24 @@ class Value:
         return "Value(..)"
 
 
-Values = Mapping[str, Value]
+SecretValues = Mapping[str, SecretValue]
 
 
-def secret_set(
+def store_secret(
     name: str, data: bytes, *, owner: Identity | None, team: Team | None, by: Identity, replaces: bool = True
 ) -> tuple[Secret, bool]:
     """Store a secret of a person or a team, and return it with whether it is new. Raises Refusal."""
     if not NAME.fullmatch(name):
-        raise _invalid("Name", f"{name[:60]!r} is no name of a secret", "letters, digits, _, - and dots")
+        raise _build_invalid_refusal(
+            "Name", f"{name[:60]!r} is no name of a secret", "letters, digits, _, - and dots"
+        )
     if not data:
-        raise _invalid(
+        raise _build_invalid_refusal(
             "Secret", "the value is empty", f"delete the secret instead: {DMS} secret delete {name}"
         )
     if len(data) > NUMBERS.secret_max_bytes:
         limit = f"a secret has at most {NUMBERS.secret_max_bytes} bytes, and this one has {len(data)}"
-        raise _invalid("Secret", limit, "put a large file into a volume")
+        raise _build_invalid_refusal("Secret", limit, "put a large file into a volume")
     rows = Secret.objects.filter(owner=owner, team=team)
     if not rows.filter(name=name).exists() and rows.count() >= NUMBERS.secrets_max_count:
         raise Refusal(
@@ -96,33 +103,33 @@ def secret_set(
     )
 
 
-def _invalid(member: str, text: str, hint: str) -> Refusal:
-    reason = Reason("value", text, member, hint=hint)
+def _build_invalid_refusal(field_name: str, text: str, hint: str) -> Refusal:
+    reason = Reason("value", text, field_name, hint=hint)
     return Refusal("invalid_request", text, status=422, hint=hint, reasons=(reason,))
 
 
-def values_of(
+def load_secret_values(
     owner: Identity, names: Collection[str], name_owners: NameOwners = NO_OWNERS
-) -> dict[str, Value]:
+) -> dict[str, SecretValue]:
     """Return the values of these secrets for a deployment of `owner`. Raise Refusal if one is missing."""
-    usable = usable_by(owner, name_owners)
-    missing = [_missing(name, usable, "") for name in sorted(names) if name not in usable.found]
+    usable = load_usable_secrets(owner, name_owners)
+    missing = [_explain_missing(name, usable, "") for name in sorted(names) if name not in usable.found]
     if missing:
         raise Refusal(
             "secrets_missing", missing[0].message, status=409, hint=missing[0].hint, reasons=tuple(missing)
         )
     rows = {name: usable.found[name].pk for name in names}
     sealed = dict(Secret.objects.filter(pk__in=rows.values()).values_list("pk", "sealed"))
-    found = {}
+    values = {}
     for name, key in rows.items():
         opened = custody.unseal_secret(bytes(sealed[key]), PURPOSE)
-        found[name] = Value(opened[SEED_BYTES:], opened[:SEED_BYTES])
-    return found
+        values[name] = SecretValue(opened[SEED_BYTES:], opened[:SEED_BYTES])
+    return values
 
 
-def _missing(name: str, usable: Usable, path: str) -> Reason:
+def _explain_missing(name: str, usable: UsableSecrets, path: str) -> Reason:
     if name in usable.unclear:
-        several = " or ".join(f"${{secret:{one}}}" for one in usable.unclear[name])
+        several = " or ".join(f"${{secret:{qualified_name}}}" for qualified_name in usable.unclear[name])
         return Reason("secret", f"several of your teams have a secret {name}", path, hint=f"write {several}")
     if name in usable.former_owners:
         text = f"the secret {name} of {describe_owner(usable.former_owners[name])} is no longer available"
@@ -131,85 +138,95 @@ def _missing(name: str, usable: Usable, path: str) -> Reason:
         )
     team, _, last = name.rpartition("/")
     command = f"{DMS} secret set {last[:100]}" + (f" --team {team}" if team else "")
-    near = suggest(name, usable.found) if usable.found else ""
+    near = suggest_close_match(name, usable.found) if usable.found else ""
     near = f"{near}; " if near.startswith("did you mean") else ""
     return Reason("secret", f"there is no secret {name[:100]!r}", path, hint=f"{near}set it: {command}")
 
 
-def with_logins(owner: Identity, ensemble: Ensemble) -> Ensemble:
+def add_registry_logins(owner: Identity, ensemble: Ensemble) -> Ensemble:
     """Return the ensemble with the logins that its owner has for the registries of its images.
 
     A build gets one: for the first registry of its base images that has any.
     """
     images = {
-        name: [login_name(registry) for registry in registries_of(owner, spec.workload)]
+        name: [
+            format_login_secret_name(registry) for registry in list_workload_registries(owner, spec.workload)
+        ]
         for name, spec in ensemble.allocations.items()
         if spec.executor == "docker" and not spec.workload.registry_login
     }
     named = {login for logins in images.values() for login in logins}
     if not named or not Secret.objects.filter(name__in=named).exists():
         return ensemble
-    usable, allocations = usable_by(owner), dict(ensemble.allocations)
+    usable, allocations = load_usable_secrets(owner), dict(ensemble.allocations)
     for name, logins in images.items():
-        if login := next((one for one in logins if one in usable.found), ""):
+        if login := next((candidate for candidate in logins if candidate in usable.found), ""):
             workload = allocations[name].workload
-            added = RegistryLogin(secret=login, registry=host_in(login) if workload.build else "")
+            added = RegistryLogin(
+                secret=login, registry=parse_login_registry(login) if workload.build else ""
+            )
             allocations[name] = replace(allocations[name], workload=replace(workload, registry_login=added))
     return replace(ensemble, allocations=allocations)
 
 
-def registries_of(owner: Identity, workload: Workload) -> list[str]:
+def list_workload_registries(owner: Identity, workload: Workload) -> list[str]:
     """Return the registries from which an execution gets images."""
     build = workload.build
     if not build:
-        return [registry_of(workload.image)]
-    return registries_in(dockerfile_text(owner, build))
+        return [parse_image_registry(workload.image)]
+    return list_dockerfile_registries(read_build_dockerfile(owner, build))
 
 
-def dockerfile_text(owner: Identity, build: Build) -> str:
+def read_build_dockerfile(owner: Identity, build: BuildSpec) -> str:
     """Return the Dockerfile of a build; empty if the owner's files lack it."""
     text = build.dockerfile_inline
-    with suppress(Refusal):  # `demand_bundles` says what is missing
-        data = None if text else store_of(owner).file(build.context, build.path, DOCKERFILE_MAX_BYTES)
+    with suppress(Refusal):  # `require_uploaded_bundles` says what is missing
+        data = None if text else get_upload_store(owner).file(build.context, build.path, DOCKERFILE_MAX_BYTES)
         text = text or (data or b"").decode(errors="replace")
     return text
 
 
-def login_of(owner: Identity, image: str) -> RegistryLogin | None:
+def find_registry_login(owner: Identity, image: str) -> RegistryLogin | None:
     """Return the login of a person for the registry of an image; None without one."""
-    name = login_name(registry_of(image))
-    if name not in usable_by(owner).found:
+    name = format_login_secret_name(parse_image_registry(image))
+    if name not in load_usable_secrets(owner).found:
         return None
-    return filled_login(RegistryLogin(secret=name), {name: values_of(owner, [name])[name].data})
+    return inject_login_secret(
+        RegistryLogin(secret=name), {name: load_secret_values(owner, [name])[name].data}
+    )
 
 
-def with_git_login(person: Identity, repository: Repository) -> Repository:
+def add_git_login(person: Identity, repository: Repository) -> Repository:
     """Return a repository with the login that a person has for it. A token for one deployment gets none."""
-    usable = {} if get_scoped_deployment_id(person) else usable_by(person).found
-    name = next((one for one in repository.secrets if one in usable), None)
-    return replace(repository, login=values_of(person, [name])[name].data.strip()) if name else repository
+    usable = {} if get_scoped_deployment_id(person) else load_usable_secrets(person).found
+    name = next((candidate for candidate in repository.login_secret_names if candidate in usable), None)
+    return (
+        replace(repository, login=load_secret_values(person, [name])[name].data.strip())
+        if name
+        else repository
+    )
 
 
-def secrets_missing(
+def list_missing_secrets(
     owner: Identity, named: Mapping[str, Collection[str]], name_owners: NameOwners = NO_OWNERS
 ) -> list[Reason]:
     """Return a reason for each secret that deployments of `owner` do not find. `named` has the names by their path."""
-    usable = usable_by(owner, name_owners)
+    usable = load_usable_secrets(owner, name_owners)
     return [
-        _missing(name, usable, path)
+        _explain_missing(name, usable, path)
         for path, names in named.items()
         for name in sorted(set(names) - usable.found.keys())
-        if not is_generated(name)
+        if not is_generated_secret(name)
     ]
 
 
-def demand_secrets(owner: Identity, ensemble: Ensemble, name_owners: NameOwners = NO_OWNERS) -> None:
+def require_secrets(owner: Identity, ensemble: Ensemble, name_owners: NameOwners = NO_OWNERS) -> None:
     """Raise Refusal if the ensemble names secrets that are missing, or that do not fit their place."""
-    used = {name: secrets_of(spec) for name, spec in ensemble.allocations.items()}
+    used = {name: list_allocation_secrets(spec) for name, spec in ensemble.allocations.items()}
     if not any(used.values()):
         return
     by_path = {f"allocations.{name}": names for name, names in used.items()}
-    if lacking := secrets_missing(owner, by_path, name_owners):
+    if lacking := list_missing_secrets(owner, by_path, name_owners):
         raise Refusal(
             "secrets_missing",
             f"{lacking[0].path}: {lacking[0].message}",
@@ -218,9 +235,11 @@ def demand_secrets(owner: Identity, ensemble: Ensemble, name_owners: NameOwners 
             reasons=tuple(lacking),
         )
     for allocation, names in used.items():
-        values = values_of(owner, [name for name in names if not is_generated(name)], name_owners)
-        for name in texts_in(ensemble.allocations[allocation].workload) & values.keys():
-            text_of(name, values[name].data)
+        values = load_secret_values(
+            owner, [name for name in names if not is_generated_secret(name)], name_owners
+        )
+        for name in list_text_secrets(ensemble.allocations[allocation].workload) & values.keys():
+            decode_secret_text(name, values[name].data)
         size = sum(len(value.data) for value in values.values())
         if size > NUMBERS.secrets_of_allocation_max_bytes:
             raise Refusal(
@@ -232,13 +251,15 @@ def demand_secrets(owner: Identity, ensemble: Ensemble, name_owners: NameOwners 
             )
 
 
-def sealed_values(values: Values, reader: PublicKey) -> bytes:
+def seal_secret_values(values: SecretValues, reader: PublicKey) -> bytes:
     """Return the values as bytes that only the holder of a key can read."""
-    document = {name: [_text(one.seed), _text(one.data)] for name, one in values.items()}
+    document = {
+        name: [_encode_base64(value.seed), _encode_base64(value.data)] for name, value in values.items()
+    }
     return encrypt_for_key(reader, json.dumps(document).encode())
 
 
-def opened_values(sealed: bytes) -> dict[str, Value]:
+def unseal_secret_values(sealed: bytes) -> dict[str, SecretValue]:
     """Return the values that were sealed for the site or the node of this process. Raises InvalidKeyError."""
     try:
         opened = decrypt_sealed_box(custody.node_key(), sealed)
@@ -246,59 +267,62 @@ def opened_values(sealed: bytes) -> dict[str, Value]:
         opened = decrypt_sealed_box(custody.load_own_key(), sealed)
     document: dict[str, Any] = json.loads(opened)
     return {
-        name: Value(base64.b64decode(data), base64.b64decode(seed)) for name, (seed, data) in document.items()
+        name: SecretValue(base64.b64decode(data), base64.b64decode(seed))
+        for name, (seed, data) in document.items()
     }
 
 
-def _text(data: bytes) -> str:
+def _encode_base64(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def secrets_given(allocation: Allocation, values: Values) -> Covers:
+def record_secrets_for_masking(allocation: Allocation, values: SecretValues) -> SecretMasks:
     """Keep the secrets of an allocation that starts, so that its log can hide them. Return everything to hide."""
     with transaction.atomic():
         row = AllocationSecrets.objects.select_for_update().filter(pk=allocation.pk).first()
         # The log of earlier attempts may contain earlier values, so these stay under names of their own.
-        before = values_in(row.sealed) if row is not None else {}
-        seeds = {one.seed for one in values.values()}
+        before = try_unseal_secret_values(row.sealed) if row is not None else {}
+        seeds = {value.seed for value in values.values()}
         earlier = {
-            name if EARLIER in name else f"{name}{EARLIER}{one.seed.hex()}": one
-            for name, one in before.items()
-            if one.seed not in seeds
+            name if EARLIER in name else f"{name}{EARLIER}{value.seed.hex()}": value
+            for name, value in before.items()
+            if value.seed not in seeds
         }
         kept = dict(list(earlier.items())[-EARLIER_MAX:]) | dict(values)
-        sealed = sealed_values(kept, custody.node_key().public)
+        sealed = seal_secret_values(kept, custody.node_key().public)
         AllocationSecrets.objects.update_or_create(pk=allocation.pk, defaults={"sealed": sealed})
-    return _covers(kept.values())
+    return _build_masks(kept.values())
 
 
-def values_before(allocation: Allocation, names: Collection[str]) -> Values | None:
+def find_last_attempt_secrets(allocation: Allocation, names: Collection[str]) -> SecretValues | None:
     """Return the secrets that the allocation had in its last attempt; None if one of these names was not there."""
     row = AllocationSecrets.objects.filter(pk=allocation.pk).first()
-    known = values_in(row.sealed) if row is not None else {}
-    return {name: known[name] for name in names} if known.keys() >= set(names) else None
+    stored = try_unseal_secret_values(row.sealed) if row is not None else {}
+    return {name: stored[name] for name in names} if stored.keys() >= set(names) else None
 
 
-def covers_of(allocation: Allocation) -> Covers:
+def load_secret_masks(allocation: Allocation) -> SecretMasks:
     """Return what the log of an allocation has to hide."""
-    if not secrets_of(allocation.declared):
-        return NOTHING
-    return covers_on([allocation.pk]).get(allocation.pk, NOTHING)
+    if not list_allocation_secrets(allocation.parsed_spec):
+        return NO_MASKS
+    return load_masks_by_allocation([allocation.pk]).get(allocation.pk, NO_MASKS)
 
 
-def covers_on(allocations: Collection[str]) -> dict[str, Covers]:
+def load_masks_by_allocation(allocations: Collection[str]) -> dict[str, SecretMasks]:
     """Return what to hide for those allocations that have had secrets."""
     rows = AllocationSecrets.objects.filter(pk__in=allocations).values_list("pk", "sealed")
-    return {key: _covers(values_in(sealed).values()) for key, sealed in rows}
+    return {key: _build_masks(try_unseal_secret_values(sealed).values()) for key, sealed in rows}
 
 
-def values_in(sealed: bytes | memoryview) -> dict[str, Value]:
+def try_unseal_secret_values(sealed: bytes | memoryview) -> dict[str, SecretValue]:
     """Return the values of a row; none if it was written for the node where the allocation was before."""
     try:
-        return opened_values(bytes(sealed))
+        return unseal_secret_values(bytes(sealed))
     except InvalidKeyError:
         return {}
 
 
-def _covers(values: Iterable[Value]) -> Covers:
-    return Covers(tuple(pair for one in values for pair in stand_ins(one.data, one.seed)))
+def _build_masks(values: Iterable[SecretValue]) -> SecretMasks:
+    return SecretMasks(
+        tuple(pair for value in values for pair in build_secret_placeholders(value.data, value.seed))
+    )

@@ -15,9 +15,9 @@ from deployments.storage.transfer.messages import (
     VolumeCopyRequest,
 )
 from deployments.storage.transfer.selectors import transfers_visible_to
-from deployments.storage.transfer.services import transfer_end, transfer_open
-from deployments.storage.volume.behaviors import volume_meant
-from deployments.storage.volume.selectors import demand_on_volume
+from deployments.storage.transfer.services import abort_transfer, start_transfer
+from deployments.storage.volume.behaviors import resolve_requested_volume
+from deployments.storage.volume.selectors import require_volume_permission
 from node.actors.registry import Call, behavior
 from node.peers.services.remote_nodes import resolve_any_site_node
 
@@ -31,15 +31,15 @@ from node.peers.services.remote_nodes import resolve_any_site_node
 )
 def volume_copy(call: Call, request: VolumeCopyRequest) -> CopyItem:
     """Begin to copy a volume to a node of any site. The copy becomes a volume once nothing writes to its source."""
-    row = volume_meant(call, request)
-    demand_on_volume(call.invoker, row, call.path)
+    row = resolve_requested_volume(call, request)
+    require_volume_permission(call.invoker, row, call.path)
     if request.replace and row.owner_id != call.invoker.pk and not is_root(call.invoker):
         text = (
             f"{row.name} belongs to {row.owner}: only they or an administrator may replace a volume of theirs"
         )
         raise Refusal("not_authorized", text, status=403, hint="copy it under a name that is free")
     target = resolve_any_site_node(request.to) if request.to else row.node
-    return copy_item(transfer_open(row, target, replace=request.replace, name=request.new_name or ""))
+    return build_copy_item(start_transfer(row, target, replace=request.replace, name=request.new_name or ""))
 
 
 @behavior("/dms/node/volume/copy/list", request=CopyListRequest, response=CopyListResponse)
@@ -49,7 +49,7 @@ def copy_list(call: Call, request: CopyListRequest) -> CopyListResponse:
     if request.id and not (rows := rows.filter(pk=request.id)):
         raise not_found("copy", request.id)
     page = rows[request.offset : request.offset + request.limit]
-    return CopyListResponse(copies=[copy_item(row) for row in page], total=rows.count())
+    return CopyListResponse(copies=[build_copy_item(row) for row in page], total=rows.count())
 
 
 @behavior(
@@ -67,13 +67,13 @@ def copy_cancel(call: Call, request: CopyCancelRequest) -> CopyItem:
     if row.moves:
         text = f"copy {row.pk} belongs to the move of a deployment"
         raise Refusal("part_of_move", text, status=409, hint=f"{DMS} cancel DEPLOYMENT ends the move")
-    if not transfer_end(row, TransferState.CANCELLED) and row.state == TransferState.DONE:
+    if not abort_transfer(row, TransferState.CANCELLED) and row.state == TransferState.DONE:
         hint = f"{DMS} volume delete {row.name} --node {row.target.peer_id} deletes it"
         raise Refusal("ended", f"copy {row.pk} has finished", status=409, hint=hint)
-    return copy_item(row)
+    return build_copy_item(row)
 
 
-def copy_item(row: Transfer) -> CopyItem:
+def build_copy_item(row: Transfer) -> CopyItem:
     """Return a transfer as a response has it."""
     source = row.source if row.source and not row.source.delete_wanted else None
     return CopyItem(

@@ -13,10 +13,14 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Transfer, Update, VolumeBackup
 from deployments.rules.states import TRANSFER_OPEN, TransferState
-from deployments.services.stop import ADVANCE
+from deployments.services.stop import ADVANCE_TASK
 from deployments.spec.formats.bundle import CACHES_VOLUME, FILES_VOLUME, MANAGED_VOLUMES
-from deployments.storage.transfer.incoming import demand_name, demand_room, demand_welcome
-from deployments.storage.volume.removal import volume_delete
+from deployments.storage.transfer.incoming import (
+    require_free_volume_name,
+    require_node_accepts_copy,
+    require_space_for_copy,
+)
+from deployments.storage.volume.removal import delete_volume
 from node.models import Node, Peer, Volume
 from node.pages.live import publish_live_update
 from node.peers.rules.multiaddr import is_multiaddr
@@ -29,7 +33,7 @@ COPY: Final = "workers.tasks.transfers.copy"
 FINISH: Final = "workers.tasks.transfers.finish"
 
 
-def transfer_open(
+def start_transfer(
     volume: Volume, target: Node, *, update: Update | None = None, replace: bool = False, name: str = ""
 ) -> Transfer:
     """Begin to copy a volume, which may be written meanwhile. Raise Refusal if that cannot work.
@@ -41,7 +45,7 @@ def transfer_open(
     with transaction.atomic():
         # The transfers of one owner are opened in turn.
         Identity.objects.select_for_update(no_key=True).filter(pk=volume.owner_id or 0).exists()
-        owner = demand_possible(volume, target, replace=replace, name=name)
+        owner = require_transferable(volume, target, replace=replace, name=name)
         transfer = Transfer.objects.create(
             owner=owner,
             source=volume,
@@ -56,46 +60,52 @@ def transfer_open(
     return transfer
 
 
-def demand_possible(volume: Volume, target: Node, *, replace: bool = False, name: str = "") -> Identity:
-    """Raise Refusal if `transfer_open` would; write nothing. Return the owner of the volume.
+def require_transferable(volume: Volume, target: Node, *, replace: bool = False, name: str = "") -> Identity:
+    """Raise Refusal if `start_transfer` would; write nothing. Return the owner of the volume.
 
     Another site checks its room when the copying begins.
     """
     name, owner = name or volume.name, volume.owner
-    if (why := why_not_copied(volume)) or owner is None:
-        text = f"the volume {volume.name} on {volume.node.name} cannot be copied: {why or 'it has no owner'}"
+    if (reason := explain_copy_blocker(volume)) or owner is None:
+        text = (
+            f"the volume {volume.name} on {volume.node.name} cannot be copied: {reason or 'it has no owner'}"
+        )
         raise Refusal("not_copied", text, status=409)
     if (target.pk, name) == (volume.node_id, volume.name):
         text = f"the volume {name} is on {target.name} already"
         raise Refusal("same_place", text, status=409, hint="name another node, or give the copy another name")
     for node in (volume.node, target):
-        demand_able(node)
-    demand_target(target, owner, name, volume.used_bytes, replace=replace)
+        require_transfer_support(node)
+    require_transfer_target(target, owner, name, volume.used_bytes, replace=replace)
     return owner
 
 
-def demand_target(target: Node, owner: Identity, name: str, size_bytes: int, *, replace: bool) -> None:
+def require_transfer_target(
+    target: Node, owner: Identity, name: str, size_bytes: int, *, replace: bool
+) -> None:
     """Raise Refusal unless a node can get a volume of this name and size."""
-    there = volume_at(target, owner, name)
+    existing = find_volume_on_node(target, owner, name)
     under_way = Transfer.objects.filter(state__in=TRANSFER_OPEN, owner=owner)
-    busy = under_way.filter(target=target, name=name) | under_way.filter(source=there.pk if there else 0)
+    busy = under_way.filter(target=target, name=name) | under_way.filter(
+        source=existing.pk if existing else 0
+    )
     if other := busy.first():
         text = f"the volume {name} on {target.name} is part of a copy that has not ended"
         raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volume cancel {other.pk} ends it")
-    demand_name(there, replace=replace)
+    require_free_volume_name(existing, replace=replace)
     if not target.site:
-        if not (replace and there):
-            demand_welcome(target, owner, timezone.now())
-        demand_room(target, owner, size_bytes)
+        if not (replace and existing):
+            require_node_accepts_copy(target, owner, timezone.now())
+        require_space_for_copy(target, owner, size_bytes)
 
 
-def volume_at(node: Node, owner: Identity, name: str) -> Volume | None:
+def find_volume_on_node(node: Node, owner: Identity, name: str) -> Volume | None:
     """Return the owner's volume of this name on a node, if there is one."""
     rows = Volume.objects.filter(node=node, owner=owner, name=name, delete_wanted=False)
     return rows.select_related("node").first()
 
 
-def why_not_copied(volume: Volume) -> str:
+def explain_copy_blocker(volume: Volume) -> str:
     """Return why no copy of a volume can be made; empty if its row has no reason."""
     reasons = (
         (volume.delete_wanted, "it is deleted"),
@@ -107,10 +117,10 @@ def why_not_copied(volume: Volume) -> str:
         (volume.name in MANAGED_VOLUMES, "it holds datasets, which travel by themselves"),
         (volume.owner and volume.owner.kind == Identity.Kind.PEER, "it belongs to another site"),
     )
-    return next((why for holds, why in reasons if holds), "")
+    return next((reason for holds, reason in reasons if holds), "")
 
 
-def demand_able(node: Node) -> None:
+def require_transfer_support(node: Node) -> None:
     """Raise Refusal unless volumes can travel to and from a node."""
     if not node.site:
         return
@@ -126,58 +136,64 @@ def demand_able(node: Node) -> None:
         raise Refusal("no_https", text, status=409)
 
 
-def transfer_finish(transfer: Transfer) -> None:
+def start_final_transfer_pass(transfer: Transfer) -> None:
     """Copy the rest, and make the copy a volume. Nothing may write to the source any more."""
-    if transfer_set(transfer, TransferState.FINISHING, was=(TransferState.COPYING, TransferState.CAUGHT_UP)):
+    if set_transfer_state(
+        transfer, TransferState.FINISHING, from_states=(TransferState.COPYING, TransferState.CAUGHT_UP)
+    ):
         enqueue_on_commit(FINISH, transfer.pk, queue=NETWORK_QUEUE)
 
 
-def transfer_cancel(transfer: Transfer) -> None:
+def cancel_transfer(transfer: Transfer) -> None:
     """End a transfer, and delete its unfinished copy. A finished copy stays, but deployments return to the source."""
-    if not transfer_end(transfer, TransferState.CANCELLED) and transfer.source_id:
+    if not abort_transfer(transfer, TransferState.CANCELLED) and transfer.source_id:
         Volume.objects.filter(pk=transfer.copy_id or 0).update(mounted_at=None, deployment_key="")
 
 
-def backups_follow(source: Volume, copy: Volume) -> None:
+def reassign_backups(source: Volume, copy: Volume) -> None:
     """Give the backups of a volume that has moved to the row of its new place, with the wish to be left out."""
     source.snapshots.update(volume=copy, node=copy.node_id, folder=copy.folder)
     if VolumeBackup.objects.filter(volume=source, left_out=True).exists():
         VolumeBackup.objects.update_or_create(volume=copy, defaults={"left_out": True})
 
 
-def source_delete(transfer: Transfer) -> None:
+def delete_transfer_source(transfer: Transfer) -> None:
     """Delete the source of a finished transfer, unless it is gone. Raise Refusal while something else mounts it."""
     done = Volume.objects.filter(transfers=transfer, transfers__state=TransferState.DONE, delete_wanted=False)
     for row in done.select_related("node"):
-        volume_delete(row)
+        delete_volume(row)
 
 
-def transfer_end(transfer: Transfer, state: TransferState, reason: str = "") -> bool:
+def abort_transfer(transfer: Transfer, state: TransferState, reason: str = "") -> bool:
     """End a transfer that has not finished, and delete its copy. Return False if it had ended before."""
     with transaction.atomic():
-        ended = transfer_set(transfer, state, reason)
+        ended = set_transfer_state(transfer, state, reason)
         if ended and transfer.copy and transfer.copy.incoming_at and not transfer.copy.delete_wanted:
-            volume_delete(transfer.copy)
+            delete_volume(transfer.copy)
     return ended
 
 
-def transfer_set(
-    transfer: Transfer, state: TransferState, reason: str = "", *, was: Collection[str] = TRANSFER_OPEN
+def set_transfer_state(
+    transfer: Transfer,
+    state: TransferState,
+    reason: str = "",
+    *,
+    from_states: Collection[str] = TRANSFER_OPEN,
 ) -> bool:
-    """Give a transfer a state, if it is in one of `was`, and wake the engine. `transfer` is read again."""
+    """Give a transfer a state, if it is in one of `from_states`, and wake the engine. `transfer` is read again."""
     now = timezone.now()
-    rows = Transfer.objects.filter(pk=transfer.pk, state__in=was)
+    rows = Transfer.objects.filter(pk=transfer.pk, state__in=from_states)
     done = rows.update(state=state, reason=reason, changed_at=now, due_at=now)
     transfer.refresh_from_db()
     if done:
-        transfer_announce(transfer)
+        announce_transfer(transfer)
     return bool(done)
 
 
-def transfer_announce(transfer: Transfer) -> None:
+def announce_transfer(transfer: Transfer) -> None:
     """Tell open pages and the engine that a transfer has another state or reason."""
     publish_live_update(f"identity.{transfer.owner_id}")
     if transfer.deployment_key:
-        enqueue_on_commit(ADVANCE, transfer.deployment_key, queue="orchestrator")
+        enqueue_on_commit(ADVANCE_TASK, transfer.deployment_key, queue="orchestrator")
     for key in Update.objects.filter(pk=transfer.update_id or 0).values_list("deployment", flat=True):
-        enqueue_on_commit(ADVANCE, key, queue="orchestrator")
+        enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")

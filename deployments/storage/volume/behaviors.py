@@ -7,11 +7,11 @@ from capabilities.people.services import resolve_identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import can_see_all_deployments
-from deployments.outside import Command
-from deployments.rules.browsing import CHANGING, path_checked
+from deployments.access.worker_interfaces import ExecCommand
+from deployments.rules.browsing import CHANGING, validate_file_path
 from deployments.rules.sharing import Level
-from deployments.rules.users import Users
-from deployments.storage.transfer.creating import volume_create
+from deployments.rules.storage_consumers import StorageConsumers
+from deployments.storage.transfer.empty_volume import create_empty_volume
 from deployments.storage.volume import removal
 from deployments.storage.volume.messages import (
     Declared,
@@ -31,13 +31,13 @@ from deployments.storage.volume.messages import (
 from deployments.storage.volume.remote import services as elsewhere
 from deployments.storage.volume.selectors import (
     FILES,
-    demand_on_volume,
-    disk_quota,
-    mounts_of,
-    users_seen,
+    collect_volume_references,
+    list_volume_mounts,
+    load_disk_quota,
+    require_volume_permission,
     volumes_visible_to,
 )
-from deployments.storage.volume.tickets import files_ticket
+from deployments.storage.volume.tickets import issue_volume_files_ticket
 from node.actors.registry import Call, behavior
 from node.machine.rules.instances import to_public_allocation_id
 from node.models import Node, Volume
@@ -52,22 +52,22 @@ def volume_list(call: Call, request: VolumeListRequest) -> VolumeListResponse:
     """List the volumes of the caller and their teams, with their sizes. Administrators see those of all people."""
     rows = volumes_visible_to(call.invoker)
     if request.node:
-        rows = rows.filter(node=_node(request.node))
+        rows = rows.filter(node=_resolve_node(request.node))
     sizes = list(rows.values_list("used_bytes", flat=True))
     page = list(rows.order_by("-used_bytes", "name", "pk")[request.offset : request.offset + request.limit])
-    users = users_seen(page, call.invoker)
-    items = [_item(row, users[row.pk]) for row in page]
+    users = collect_volume_references(page, call.invoker)
+    items = [_build_volume_item(row, users[row.pk]) for row in page]
     return VolumeListResponse(volumes=items, total=len(sizes), used_bytes=sum(sizes))
 
 
 @behavior("/dms/node/volume/info", request=VolumeInfoRequest, response=VolumeInfoResponse)
 def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
     """Show a volume: its size, its last use, its owner's quota, and the allocations that mount it."""
-    row = volume_meant(call, request)
-    users = users_seen([row], call.invoker)[row.pk]
-    used, limit = disk_quota(row.owner)
+    row = resolve_requested_volume(call, request)
+    users = collect_volume_references([row], call.invoker)[row.pk]
+    used, limit = load_disk_quota(row.owner)
     return VolumeInfoResponse(
-        **_item(row, users).model_dump(),
+        **_build_volume_item(row, users).model_dump(),
         mounts=[
             VolumeMount(
                 allocation=to_public_allocation_id(mount.allocation_id),
@@ -78,7 +78,7 @@ def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
                 written_bytes=mount.written_bytes,
                 limit_bytes=mount.limit_bytes,
             )
-            for mount in mounts_of(row, users.allocations)
+            for mount in list_volume_mounts(row, users.allocations)
         ],
         quota_used_bytes=used,
         quota_bytes=limit,
@@ -94,16 +94,18 @@ def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
 )
 def volume_created(call: Call, request: VolumeCreateRequest) -> VolumeItem:
     """Create an empty volume. Deployments that mount it run on its node."""
-    there = Volume.objects.filter(
+    existing = Volume.objects.filter(
         owner=call.invoker, name=request.name, delete_wanted=False, incoming_at=None
     )
-    if other := there.select_related("node").first():
+    if other := existing.select_related("node").first():
         text = f"you have a volume called {other.name} already, on {other.node.name}"
         raise Refusal(
             "volume_exists", text, status=409, hint=f"{DMS} volume copy brings it to another machine"
         )
     node = resolve_any_site_node(request.node) if request.node else call.node
-    return _item(volume_create(call.invoker, node, request.name, call.now), Users([]))
+    return _build_volume_item(
+        create_empty_volume(call.invoker, node, request.name, call.now), StorageConsumers([])
+    )
 
 
 @behavior(
@@ -116,9 +118,9 @@ def volume_created(call: Call, request: VolumeCreateRequest) -> VolumeItem:
 )
 def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteResponse:
     """Delete a volume with all its files. The request is refused while a deployment mounts it or waits to."""
-    row = volume_meant(call, request)
-    demand_on_volume(call.invoker, row, call.path)
-    removal.volume_delete(row, call.invoker)
+    row = resolve_requested_volume(call, request)
+    require_volume_permission(call.invoker, row, call.path)
+    removal.delete_volume(row, call.invoker)
     return VolumeDeleteResponse(ok=True, name=row.name, node=row.node.name, used_bytes=row.used_bytes)
 
 
@@ -132,14 +134,14 @@ def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteRespo
 )
 def volume_files(call: Call, request: VolumeFilesRequest) -> VolumeFilesResponse:
     """Work on the files of a volume. The response contains a ticket for a WebSocket that carries them."""
-    row = volume_meant(call, request)
-    demand_on_volume(call.invoker, row, call.path)
+    row = resolve_requested_volume(call, request)
+    require_volume_permission(call.invoker, row, call.path)
     if call.source == "peer":
         raise Refusal("files_need_login", "files need a login or an API token of this site", status=409)
     if request.files in CHANGING:
-        removal.refuse_datasets(row)
-    command = Command(files=request.files, argv=(path_checked(request.path),))
-    return files_ticket(call, row, command, "/ws/exec/")
+        removal.require_non_dataset_volume(row)
+    command = ExecCommand(files=request.files, argv=(validate_file_path(request.path),))
+    return issue_volume_files_ticket(call, row, command, "/ws/exec/")
 
 
 @behavior(
@@ -160,7 +162,7 @@ def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
     owner = resolve_identity(request.to, f"{DMS} user list shows the people of this site")
     rows = volumes_visible_to(call.invoker).exclude(node__site="").filter(name=request.name)
     rows = rows.filter(pk=request.id) if request.id else rows.filter(stored_as=request.name)
-    node = _node(request.node) if request.node else None
+    node = _resolve_node(request.node) if request.node else None
     places = {(row.node, row.stored_as) for row in (rows.filter(node=node) if node else rows)}
     if not places and node is not None and node.site and not request.id:
         places = {(node, request.name)}
@@ -171,43 +173,43 @@ def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
             status=409 if places else 404,
             hint=f"name its node or its id: {DMS} volume assign NAME --to PERSON --node NODE",
         )
-    row = elsewhere.volume_assign(*places.pop(), owner, request.new_name or request.name)
-    return _item(row, users_seen([row], call.invoker)[row.pk])
+    row = elsewhere.assign_remote_volume(*places.pop(), owner, request.new_name or request.name)
+    return _build_volume_item(row, collect_volume_references([row], call.invoker)[row.pk])
 
 
-def _node(text: str) -> Node:
+def _resolve_node(text: str) -> Node:
     """Return the node with this name or id, which may be one of another site."""
     node = find_node(Node.known.all(), text)
     return node if node and node.site else node_named(text)
 
 
-def volume_meant(call: Call, request: VolumeInfoRequest) -> Volume:
+def resolve_requested_volume(call: Call, request: VolumeInfoRequest) -> Volume:
     """Return the one volume that a request names. Raise Refusal if the caller sees none, or several."""
     key = f"{request.owner}/{request.name}" if request.owner else request.name
     rows = volumes_visible_to(call.invoker)
     if request.node:
-        rows = rows.filter(node=_node(request.node))
+        rows = rows.filter(node=_resolve_node(request.node))
     if request.id:
         rows = rows.filter(pk=request.id)
-    found = list(filter_by_owned_name(rows, call.invoker, key, what="volumes").order_by("pk")[: SHOWN + 1])
-    if not found:
+    matches = list(filter_by_owned_name(rows, call.invoker, key, what="volumes").order_by("pk")[: SHOWN + 1])
+    if not matches:
         refusal = not_found("volume", request.name)
         refusal.hint = f"{DMS} volume list shows the volumes that you may see"
         raise refusal
-    if len(found) > 1:
+    if len(matches) > 1:
         places = ", ".join(
-            f"{row.owner or 'nobody'} on {row.node.name} (id {row.pk})" for row in found[:SHOWN]
+            f"{row.owner or 'nobody'} on {row.node.name} (id {row.pk})" for row in matches[:SHOWN]
         )
         raise Refusal(
             "ambiguous",
             f"several volumes are called {request.name}: those of {places}",
             status=409,
-            hint=f"choose one by its node, its owner or its id, as in {DMS} volume show NAME --id {found[0].pk}",
+            hint=f"choose one by its node, its owner or its id, as in {DMS} volume show NAME --id {matches[0].pk}",
         )
-    return found[0]
+    return matches[0]
 
 
-def _item(row: Volume, users: Users) -> VolumeItem:
+def _build_volume_item(row: Volume, users: StorageConsumers) -> VolumeItem:
     declared = Declared(deployment=row.deployment_name, allocation=row.allocation_name, path=row.destination)
     return VolumeItem(
         id=row.pk,

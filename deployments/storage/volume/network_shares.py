@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.version.selectors import readable
+from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Deployment
 from deployments.rules.host_paths import MOUNT_SHARE_ON_HOST
 from deployments.spec.ensemble.model import NETWORK_VOLUMES, Ensemble
 
 
-def refuse_new_shares(ensemble: Ensemble, earlier: Iterable[Ensemble] = ()) -> None:
+def require_no_new_network_shares(ensemble: Ensemble, earlier: Iterable[Ensemble] = ()) -> None:
     """Raise Refusal if the ensemble mounts a network share, unless one of its `earlier` versions has that volume."""
     shares = set(ensemble.metadata.get(NETWORK_VOLUMES, "").split()) & _list_volume_names(ensemble)
     if not shares:
@@ -35,7 +35,7 @@ def read_versions(deployments: Iterable[Deployment]) -> Iterator[Ensemble]:
     """Yield the stored versions of the deployments, the newest first. Nothing is read until one is needed."""
     for deployment in deployments:
         for version_id in deployment.versions.order_by("-number").values_list("pk", flat=True):
-            if ensemble := readable(version_id):
+            if ensemble := find_readable_ensemble(version_id):
                 yield ensemble
 
 

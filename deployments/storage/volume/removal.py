@@ -8,10 +8,10 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.rules.states import TRANSFER_OPEN
-from deployments.rules.users import Users
+from deployments.rules.storage_consumers import StorageConsumers
 from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME
-from deployments.storage.volume.remote.selectors import only_listed
-from deployments.storage.volume.selectors import users_seen
+from deployments.storage.volume.remote.selectors import explain_legacy_volume_site
+from deployments.storage.volume.selectors import collect_volume_references
 from node.machine.signals import capacity_freed
 from node.models import Volume
 from node.selectors import host_node
@@ -19,28 +19,28 @@ from node.volume.person_keys import COMPARE
 from node.volume.services import delete_volume_row, request_volume_deletion
 from node.wake import NETWORK_QUEUE, enqueue_on_commit, format_node_queue
 
-TAKE_AWAY: Final = "workers.tasks.execute.disks"
+DISK_CLEANUP_TASK: Final = "workers.tasks.execute.disks"
 SHOWN: Final = 10
 
 
-def refuse_datasets(row: Volume) -> None:
+def require_non_dataset_volume(row: Volume) -> None:
     """Raise Refusal for a change to a volume with datasets: others rely on their content."""
     if row.name in (DATASETS_VOLUME, COPIES_VOLUME):
         hint = f"{DMS} volume withdraw NAME frees the room of one, and unused copies go by themselves"
         raise Refusal("holds_datasets", f"the volume {row.name} holds datasets", status=409, hint=hint)
 
 
-def volume_delete(row: Volume, asker: Identity | None = None) -> None:
+def delete_volume(row: Volume, caller: Identity | None = None) -> None:
     """Delete a volume; a worker removes its files. Raise Refusal while it is in use, or if its site cannot do it.
 
     A volume whose files are gone is never in use: its deletion lets what waits for it begin with an empty one.
-    The refusal names only allocations that `asker` may see.
+    The refusal names only allocations that `caller` may see.
     """
     node = row.node
-    refuse_datasets(row)
-    if why := only_listed(node):
+    require_non_dataset_volume(row)
+    if reason := explain_legacy_volume_site(node):
         hint = f"its operator can delete it there: {DMS} volume delete {row.stored_as}"
-        raise Refusal("older_release", why, status=409, hint=hint)
+        raise Refusal("older_release", reason, status=409, hint=hint)
     if copying := (row.transfers.all() | row.copied_by.all()).filter(state__in=TRANSFER_OPEN).first():
         text = f"volume {row.name} is being copied to {copying.target.name}"
         raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volume cancel {copying.pk} ends that")
@@ -49,15 +49,17 @@ def volume_delete(row: Volume, asker: Identity | None = None) -> None:
         return
     # Each person who used a disputed volume has a row of it.
     rows = list(Volume.objects.filter(node=node, stored_as=row.stored_as)) if row.disputed else [row]
-    found = [] if row.missing_at or row.incoming_at else list(users_seen(rows, asker).values())
-    users = Users(
-        [key for one in found for key in one.allocations],
-        later=[words for one in found for words in one.later],
-        others=sum(one.others for one in found),
+    all_references = (
+        [] if row.missing_at or row.incoming_at else list(collect_volume_references(rows, caller).values())
+    )
+    users = StorageConsumers(
+        [key for references in all_references for key in references.allocations],
+        later=[description for references in all_references for description in references.later],
+        others=sum(references.others for references in all_references),
     )
     if users or not all(map(request_volume_deletion, rows)):
         only_later = users.later and not users.allocations
-        named = users.named(SHOWN) or "an allocation that has just begun"
+        named = users.format_names(SHOWN) or "an allocation that has just begun"
         raise Refusal(
             "volume_mounted",
             f"volume {row.name} {'will be' if only_later else 'is'} mounted by {named}",
@@ -74,6 +76,6 @@ def volume_delete(row: Volume, asker: Identity | None = None) -> None:
         enqueue_on_commit(COMPARE, node.site, queue=NETWORK_QUEUE)
         capacity_freed.send(sender=None, node_id=host_node().pk)
     elif node.left_at is None:
-        enqueue_on_commit(TAKE_AWAY, queue=format_node_queue(row.node_id))
+        enqueue_on_commit(DISK_CLEANUP_TASK, queue=format_node_queue(row.node_id))
     else:
         delete_volume_row(row)  # its files are on a machine that has left the site

@@ -13,17 +13,22 @@ from capabilities.people.services import list_team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize, can_see_all_deployments, get_scoped_deployment_id
+from deployments.lifecycle.version.pending_work import (
+    PlannedWork,
+    UnplacedAllocation,
+    iter_planned_work,
+    iter_unplaced_allocations,
+)
 from deployments.models import Allocation
-from deployments.placement.quota.services import limits_of, used_by
+from deployments.placement.quota.services import load_account_limits, sum_quota_usage
 from deployments.rules import states
-from deployments.rules.limits import ceiling
-from deployments.rules.users import Users
-from deployments.selectors import team_share_lacks, visible_to
-from deployments.spec.ensemble.document import volumes_of
+from deployments.rules.limits import compute_resource_limits
+from deployments.rules.storage_consumers import StorageConsumers
+from deployments.selectors import describe_team_share_denial, visible_to
+from deployments.spec.ensemble.document import deserialize_volumes
 from deployments.spec.ensemble.model import AllocationSpec, VolumeSpec
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.formats.bundle import FILES_VOLUME
-from deployments.waiting import Planned, Unplaced, planned, unplaced
 from node.machine.rules.resources import Resources
 from node.models import Node, Volume
 from node.selectors import find_onboarded_resources
@@ -50,7 +55,7 @@ def volumes_visible_to(identity: Identity) -> QuerySet[Volume]:
     return rows.filter(Q(owner=identity) | Q(last_allocation__in=of_teams))
 
 
-def _lacks(identity: Identity, volume: Volume, path: str) -> str:
+def _explain_denial(identity: Identity, volume: Volume, path: str) -> str:
     """Return why the identity may not change the volume with the behavior `path`, empty when it may."""
     if can_see_all_deployments(identity):
         return ""
@@ -62,18 +67,18 @@ def _lacks(identity: Identity, volume: Volume, path: str) -> str:
     if last is None:
         return f"it belongs to {volume.owner}"
     # An unnamed volume is always writable, and only the node that has it lists it among the allocation's volumes.
-    items = _items_for(volume, last.declared)
-    if all(item.read_only for item in items) and (items or not volume.deployment_name):
+    items = _list_mount_specs(volume, last.parsed_spec)
+    if all(mount.read_only for mount in items) and (items or not volume.deployment_name):
         return f"{last.deployment.name} mounts it read-only"
-    return team_share_lacks(identity, last.deployment, path)
+    return describe_team_share_denial(identity, last.deployment, path)
 
 
-def demand_on_volume(identity: Identity, volume: Volume, path: str) -> None:
+def require_volume_permission(identity: Identity, volume: Volume, path: str) -> None:
     """Raise Refusal unless the share and the identity's role in the team include the behavior `path`."""
-    if why := _lacks(identity, volume, path):
+    if reason := _explain_denial(identity, volume, path):
         raise Refusal(
             "not_authorized",
-            f"{identity} may not invoke {path} on the volume {volume.name}: {why}",
+            f"{identity} may not invoke {path} on the volume {volume.name}: {reason}",
             status=403,
             hint=f"an administrator decides with {DMS} volume assign"
             if volume.disputed
@@ -82,7 +87,7 @@ def demand_on_volume(identity: Identity, volume: Volume, path: str) -> None:
         )
 
 
-def volume_refused(identity: Identity, volume_id: int) -> Refusal | None:
+def find_volume_refusal(identity: Identity, volume_id: int) -> Refusal | None:
     """Return why the identity may not work on the files of a volume, or None."""
     decision = authorize(identity, FILES)
     if not decision.allowed:
@@ -92,107 +97,115 @@ def volume_refused(identity: Identity, volume_id: int) -> Refusal | None:
     if volume is None:
         return not_found("volume", str(volume_id))
     try:
-        demand_on_volume(identity, volume, FILES)
+        require_volume_permission(identity, volume, FILES)
     except Refusal as refusal:
         return refusal
     return None
 
 
-def mounted_by(volumes: Sequence[Volume]) -> dict[int, list[str]]:
+def map_mounting_allocations(volumes: Sequence[Volume]) -> dict[int, list[str]]:
     """Return the ids of the unfinished allocations that mount each volume, and then of those that wait to."""
-    found: dict[int, list[str]] = {row.pk: [] for row in volumes}
+    keys_by_volume: dict[int, list[str]] = {row.pk: [] for row in volumes}
     places = {(row.node_id, row.owner_id, row.name): row.pk for row in volumes}
     rows = Allocation.objects.filter(node__in={node for node, _, _ in places})
     rows = rows.filter(owner__in={owner for _, owner, _ in places if owner})
     rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL).order_by("pk")
     for key, node_id, owner_id, items in rows.values_list("pk", "node_id", "owner_id", "spec__volume"):
-        for name in {one.folder for one in volumes_of(items)}:
+        for name in {mount.folder for mount in deserialize_volumes(items)}:
             if place := places.get((node_id, owner_id, name)):
-                found[place].append(key)
+                keys_by_volume[place].append(key)
     # Only another site knows what its images declare, and tells which allocation had an unnamed volume last.
-    told = {row.pk: row.last_allocation for row in volumes if row.deployment_name and row.stored_as}
-    unfinished = set(rows.filter(pk__in=told.values()).values_list("pk", flat=True))
-    for place, key in told.items():
-        found[place] += [key] if key in unfinished else []
+    last_allocations = {
+        row.pk: row.last_allocation for row in volumes if row.deployment_name and row.stored_as
+    }
+    unfinished = set(rows.filter(pk__in=last_allocations.values()).values_list("pk", flat=True))
+    for place, key in last_allocations.items():
+        keys_by_volume[place] += [key] if key in unfinished else []
     for row in volumes:
         if row.name == FILES_VOLUME:
-            found[row.pk] = bundles_used_by(row.owner_id)
-    waiting = list(unplaced({row.owner_id for row in volumes if row.owner_id}))
+            keys_by_volume[row.pk] = list_allocations_with_uploads(row.owner_id)
+    waiting = list(iter_unplaced_allocations({row.owner_id for row in volumes if row.owner_id}))
     for row in volumes:
-        found[row.pk] += [one.key for one in waiting if _waits_for(one, row)]
-    return found
+        keys_by_volume[row.pk] += [pending.key for pending in waiting if _will_mount(pending, row)]
+    return keys_by_volume
 
 
-def users_seen(volumes: Sequence[Volume], identity: Identity | None) -> dict[int, Users]:
+def collect_volume_references(
+    volumes: Sequence[Volume], identity: Identity | None
+) -> dict[int, StorageConsumers]:
     """Return what mounts each volume, now or later, as far as `identity` may see it. Without one, all are counted."""
-    found, later = mounted_by(volumes), planned_for(volumes)
-    wanted = {_deployment_of(key) for keys in found.values() for key in keys}
+    keys_by_volume, later = map_mounting_allocations(volumes), map_planned_mounts(volumes)
+    wanted = {_parse_deployment_id(key) for keys in keys_by_volume.values() for key in keys}
     seen = dict(visible_to(identity).filter(pk__in=wanted).values_list("pk", "name")) if identity else {}
     whole = identity is not None and any(later.values()) and can_see_all_deployments(identity)
     users = {}
-    for pk, keys in found.items():
-        shown = [key for key in keys if _deployment_of(key) in seen]
-        names = {key: seen[_deployment_of(key)] for key in shown}
-        coming = [one for one in later[pk] if one.by.pk not in map(_deployment_of, keys)]
-        known = [str(one) for one in coming if whole or (identity and one.by.owner_id == identity.pk)]
-        hidden = len(keys) - len(shown) + len(coming) - len(known)
-        users[pk] = Users(allocations=shown, later=known, others=hidden, deployments=names)
+    for pk, keys in keys_by_volume.items():
+        shown = [key for key in keys if _parse_deployment_id(key) in seen]
+        names = {key: seen[_parse_deployment_id(key)] for key in shown}
+        coming = [work for work in later[pk] if work.by.pk not in map(_parse_deployment_id, keys)]
+        visible_later = [
+            str(work) for work in coming if whole or (identity and work.by.owner_id == identity.pk)
+        ]
+        hidden = len(keys) - len(shown) + len(coming) - len(visible_later)
+        users[pk] = StorageConsumers(allocations=shown, later=visible_later, others=hidden, deployments=names)
     return users
 
 
-def planned_for(volumes: Sequence[Volume]) -> dict[int, list[Planned]]:
+def map_planned_mounts(volumes: Sequence[Volume]) -> dict[int, list[PlannedWork]]:
     """Return the work that will mount each volume later. Of several with one name, it takes the one used last."""
-    named: dict[tuple[int, str], dict[str, Planned]] = {}
-    for one in planned({row.owner_id for row in volumes if row.owner_id}):
-        for spec in one.ensemble.allocations.values():
+    named: dict[tuple[int, str], dict[str, PlannedWork]] = {}
+    for work in iter_planned_work({row.owner_id for row in volumes if row.owner_id}):
+        for spec in work.ensemble.allocations.values():
             uploads = [FILES_VOLUME] if spec.workload.bundles else []
-            for name in (*(item.src for item in spec.volumes), *uploads):
-                named.setdefault((one.by.owner_id, name), {})[one.by.pk] = one
-    found: dict[int, list[Planned]] = {row.pk: [] for row in volumes}
+            for name in (*(mount.src for mount in spec.volumes), *uploads):
+                named.setdefault((work.by.owner_id, name), {})[work.by.pk] = work
+    work_by_volume: dict[int, list[PlannedWork]] = {row.pk: [] for row in volumes}
     if named:
         rows = Volume.objects.filter(owner__in={key[0] for key in named}, name__in={key[1] for key in named})
         rows = rows.filter(delete_wanted=False, incoming_at=None).order_by(
             F("mounted_at").asc(nulls_first=True)
         )
         last = {(owner, name): pk for owner, name, pk in rows.values_list("owner", "name", "pk")}
-        found |= {pk: list(named[key].values()) for key, pk in last.items() if key in named and pk in found}
+        work_by_volume |= {
+            pk: list(named[key].values()) for key, pk in last.items() if key in named and pk in work_by_volume
+        }
         # Nobody knows on which node the uploads will be needed.
-        found |= {
+        work_by_volume |= {
             row.pk: list(named.get((row.owner_id or 0, row.name), {}).values())
             for row in volumes
             if row.name == FILES_VOLUME
         }
-    return found
+    return work_by_volume
 
 
-def _deployment_of(allocation_id: str) -> str:
+def _parse_deployment_id(allocation_id: str) -> str:
     return allocation_id.partition("_")[0]
 
 
-def _waits_for(one: Unplaced, volume: Volume) -> bool:
-    if one.owner_id != volume.owner_id:
+def _will_mount(pending: UnplacedAllocation, volume: Volume) -> bool:
+    if pending.owner_id != volume.owner_id:
         return False
     if volume.name == FILES_VOLUME:
-        return bool(one.spec.workload.bundles)
-    declares = one.deployment_name == volume.deployment_name and one.key.endswith(
+        return bool(pending.spec.workload.bundles)
+    declares = pending.deployment_name == volume.deployment_name and pending.key.endswith(
         f".{volume.allocation_name}"
     )
-    return one.may_come_to(volume.node) and (declares or bool(_items_for(volume, one.spec)))
+    return pending.can_run_on(volume.node) and (declares or bool(_list_mount_specs(volume, pending.spec)))
 
 
-def _items_for(volume: Volume, spec: AllocationSpec) -> list[VolumeSpec]:
-    return [item for item in spec.volumes if item.folder == volume.name]
+def _list_mount_specs(volume: Volume, spec: AllocationSpec) -> list[VolumeSpec]:
+    return [mount for mount in spec.volumes if mount.folder == volume.name]
 
 
-def bundles_used_by(owner_id: int | None) -> list[str]:
+def list_allocations_with_uploads(owner_id: int | None) -> list[str]:
     """Return the ids of the owner's unfinished allocations that have uploaded files."""
     rows = Allocation.objects.filter(owner=owner_id).exclude(status__in=states.ALLOCATION_TERMINAL)
-    found = rows.order_by("pk").values_list("pk", "spec__execution__params")
-    return [key for key, params in found if Workload.of(params).bundles]
+    params_by_key = rows.order_by("pk").values_list("pk", "spec__execution__params")
+    return [key for key, params in params_by_key if Workload.from_params(params).bundles]
 
 
 @dataclass(frozen=True, slots=True)
-class Mounted:
+class AllocationMount:
     """A volume as an unfinished allocation mounts it: where, and what the allocation has written to its volumes."""
 
     allocation_id: str
@@ -205,43 +218,48 @@ class Mounted:
     limit_bytes: int
 
 
-def mounts_of(volume: Volume, keys: Collection[str]) -> list[Mounted]:
+def list_volume_mounts(volume: Volume, keys: Collection[str]) -> list[AllocationMount]:
     """Return how the allocations with these ids mount a volume, or will if they wait for a place."""
     # An allocation that waits for a new place has the id of its ended instance.
     rows = (
         Allocation.objects.filter(pk__in=keys).exclude(status__in=states.ALLOCATION_TERMINAL).order_by("pk")
     )
     placed = rows.select_related("deployment").only("name", "spec", "deployment__name")
-    waiting = [one for one in unplaced([volume.owner_id or 0]) if one.key in keys]
-    users = [(row.pk, row.deployment_id, row.deployment.name, row.declared, False) for row in placed]
-    users += [(one.key, one.deployment_id, one.deployment_name, one.spec, True) for one in waiting]
+    waiting = [
+        pending for pending in iter_unplaced_allocations([volume.owner_id or 0]) if pending.key in keys
+    ]
+    users = [(row.pk, row.deployment_id, row.deployment.name, row.parsed_spec, False) for row in placed]
+    users += [
+        (pending.key, pending.deployment_id, pending.deployment_name, pending.spec, True)
+        for pending in waiting
+    ]
     declared = [VolumeSpec("local", volume.destination)] if volume.deployment_name else []
     return [
-        Mounted(
+        AllocationMount(
             key,
             deployment_id,
             deployment_name,
             waits,
-            item.mount_destination or f"/{item.name}",
-            item.read_only,
+            mount.mount_destination or f"/{mount.name}",
+            mount.read_only,
             max(0, volume.charges.get(key, 0)),
-            _disk_limit(spec, volume.node),
+            _compute_disk_limit(spec, volume.node),
         )
         for key, deployment_id, deployment_name, spec, waits in users
-        for item in _items_for(volume, spec) or declared
+        for mount in _list_mount_specs(volume, spec) or declared
     ]
 
 
-def _disk_limit(spec: AllocationSpec, node: Node) -> int:
+def _compute_disk_limit(spec: AllocationSpec, node: Node) -> int:
     """Return how much an allocation may write; 0 if that is the whole offer of a node of another site."""
     reserved = Resources(disk_bytes=spec.resources.disk_bytes)
     disk = {"disk": spec.resources.details.get("disk", {})}
-    return ceiling(disk, reserved, find_onboarded_resources(node) or reserved).disk_bytes
+    return compute_resource_limits(disk, reserved, find_onboarded_resources(node) or reserved).disk_bytes
 
 
-def disk_quota(owner: Identity | None) -> tuple[int, int | None]:
+def load_disk_quota(owner: Identity | None) -> tuple[int, int | None]:
     """Return how many bytes of disk the owner's deployments and volumes use, and the owner's limit if there is one."""
     if owner is None:
         return 0, None
-    limit = limits_of(owner)[0].disk_bytes
-    return used_by([owner])[owner.pk].disk_bytes, None if limit is None or limit < 0 else limit
+    limit = load_account_limits(owner)[0].disk_bytes
+    return sum_quota_usage([owner])[owner.pk].disk_bytes, None if limit is None or limit < 0 else limit

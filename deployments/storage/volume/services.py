@@ -15,75 +15,77 @@ from django.db.models import QuerySet
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.version.selectors import ensemble_in, versions_in_use
+from deployments.lifecycle.version.selectors import list_versions_in_use, load_version_ensemble
 from deployments.models import IN_SERVICE, Allocation, Deployment
 from deployments.rules import states
-from deployments.spec.ensemble.document import volumes_of
+from deployments.spec.ensemble.document import deserialize_volumes
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble, VolumeSpec
 
 # The number of earlier allocations of the same name that are compared.
-LOOKED_AT = 50
+HISTORY_DEPTH = 50
 
 
-def volumes_adopted(owner: Identity, ensemble: Ensemble) -> Ensemble:
+def adopt_existing_volumes(owner: Identity, ensemble: Ensemble) -> Ensemble:
     """Return the ensemble with the names of the existing volumes that hold the data of its services."""
     mounted = [(spec, volume) for spec in ensemble.allocations.values() for volume in spec.volumes]
-    asked = {(volume.src, volume.formerly) for _, volume in mounted if volume.formerly}
-    if not asked:
+    candidates = {(volume.src, volume.formerly) for _, volume in mounted if volume.formerly}
+    if not candidates:
         return ensemble
-    found: dict[tuple[str, tuple[str, ...]], str] = {}
+    chosen: dict[tuple[str, tuple[str, ...]], str] = {}
     for spec, volume in mounted:
         key = (volume.src, volume.formerly)
-        if key in asked - found.keys() and (name := _name_before(owner, spec, ensemble, volume)):
-            found[key] = name
-    used = {*found.values(), *(volume.src for _, volume in mounted if not volume.formerly)}
-    for src, formerly in sorted(asked - found.keys()):
+        if key in candidates - chosen.keys() and (name := _find_previous_name(owner, spec, ensemble, volume)):
+            chosen[key] = name
+    used = {*chosen.values(), *(volume.src for _, volume in mounted if not volume.formerly)}
+    for src, formerly in sorted(candidates - chosen.keys()):
         # A new volume must not get the data of another volume of this ensemble.
-        found[src, formerly] = next((name for name in (src, *formerly) if name not in used), src)
+        chosen[src, formerly] = next((name for name in (src, *formerly) if name not in used), src)
 
-    def called(volume: VolumeSpec) -> VolumeSpec:
-        name = found.get((volume.src, volume.formerly), volume.src)
+    def rename(volume: VolumeSpec) -> VolumeSpec:
+        name = chosen.get((volume.src, volume.formerly), volume.src)
         others = {volume.src, *volume.formerly} - {name}
         return volume if name == volume.src else replace(volume, src=name, formerly=tuple(sorted(others)))
 
     return replace(
         ensemble,
         allocations={
-            name: replace(spec, volumes=tuple(map(called, spec.volumes)))
+            name: replace(spec, volumes=tuple(map(rename, spec.volumes)))
             for name, spec in ensemble.allocations.items()
         },
     )
 
 
-def _name_before(owner: Identity, spec: AllocationSpec, ensemble: Ensemble, volume: VolumeSpec) -> str:
+def _find_previous_name(owner: Identity, spec: AllocationSpec, ensemble: Ensemble, volume: VolumeSpec) -> str:
     """Return the name of the volume that the same service last mounted at the same place, or an empty text."""
     names = {volume.src, *volume.formerly}
     claimed = set()
-    for mounted, services in _earlier(owner, spec.name):
-        for item in mounted:
-            src = item.src
-            known = {src, *item.formerly}
+    for mounted, services in _iter_earlier_mounts(owner, spec.name):
+        for mount in mounted:
+            src = mount.src
+            aliases = {src, *mount.formerly}
             if src not in names:
                 continue
-            if len(known) > 1 and known != names:
+            if len(aliases) > 1 and aliases != names:
                 claimed.add(src)  # another project with a service of the same name uses it
             elif (
                 src not in claimed
-                and item.mount_destination == volume.mount_destination
-                and _alike(services, ensemble)
+                and mount.mount_destination == volume.mount_destination
+                and _is_same_project(services, ensemble)
             ):
                 return src
     return ""
 
 
-def _earlier(owner: Identity, name: str) -> Iterator[tuple[tuple[VolumeSpec, ...], dict[str, str]]]:
+def _iter_earlier_mounts(
+    owner: Identity, name: str
+) -> Iterator[tuple[tuple[VolumeSpec, ...], dict[str, str]]]:
     """Yield the volumes of earlier allocations of this name, the newest first, with the images of their ensembles."""
     rows = Allocation.objects.filter(owner=owner, name=name, deployment__site="").order_by("-created_at")
-    for items, version in rows.values_list("spec__volume", "version_id")[:LOOKED_AT]:
-        yield volumes_of(items), _images(ensemble_in(version))
+    for items, version in rows.values_list("spec__volume", "version_id")[:HISTORY_DEPTH]:
+        yield deserialize_volumes(items), _map_bare_image_names(load_version_ensemble(version))
 
 
-def _images(ensemble: Ensemble) -> dict[str, str]:
+def _map_bare_image_names(ensemble: Ensemble) -> dict[str, str]:
     """Return the image of each allocation, without its registry, tag and digest."""
     images = {name: spec.workload.image for name, spec in ensemble.allocations.items()}
     return {
@@ -91,33 +93,37 @@ def _images(ensemble: Ensemble) -> dict[str, str]:
     }
 
 
-def _alike(services: Mapping[str, str], ensemble: Ensemble) -> bool:
+def _is_same_project(services: Mapping[str, str], ensemble: Ensemble) -> bool:
     """Return whether two ensembles come from one compose file, to which services may have been added or removed."""
-    now = _images(ensemble)
+    now = _map_bare_image_names(ensemble)
     return services.items() <= now.items() or now.items() <= services.items()
 
 
-def unfinished_called(owner: Identity, name: str) -> QuerySet[Deployment]:
+def list_unfinished_by_name(owner: Identity, name: str) -> QuerySet[Deployment]:
     """Return the owner's deployments of this name that neither have ended nor are being stopped, the newest first."""
     return Deployment.objects.filter(IN_SERVICE, owner=owner, name=name, site="").order_by("-created_at")
 
 
-def refuse_second_writer(
-    owner: Identity, name: str, ensemble: Ensemble, *, but: Collection[str] = ()
+def require_single_writer(
+    owner: Identity, name: str, ensemble: Ensemble, *, excluded_ids: Collection[str] = ()
 ) -> None:
-    """Raise Refusal if a deployment of the same name, `but` these, runs a service that writes to the same volume.
+    """Raise Refusal if a deployment of the same name, `excluded_ids` these, runs a service that writes to the same volume.
 
     Two databases on one volume destroy each other's data, and PostgreSQL in containers does not notice the other one.
     """
-    wanted = _written(ensemble)
+    wanted = _list_service_writes(ensemble)
     if not wanted:
         return
-    for key, version in versions_in_use(unfinished_called(owner, name).exclude(pk__in=but)).values_list(
-        "deployment", "pk"
-    ):
-        before = ensemble_in(version)
-        for service, volume in sorted(wanted & _written(before)):
-            places = {of.peer for of in (ensemble.node_of(service), before.node_of(service)) if of}
+    for key, version in list_versions_in_use(
+        list_unfinished_by_name(owner, name).exclude(pk__in=excluded_ids)
+    ).values_list("deployment", "pk"):
+        before = load_version_ensemble(version)
+        for service, volume in sorted(wanted & _list_service_writes(before)):
+            places = {
+                of.peer
+                for of in (ensemble.find_allocation_node(service), before.find_allocation_node(service))
+                if of
+            }
             if len(places - {""}) < 2:  # on two nodes, these are two volumes
                 raise Refusal(
                     "volume_in_use",
@@ -127,9 +133,9 @@ def refuse_second_writer(
                 )
 
 
-def writer_ending(allocation: Allocation) -> str:
+def describe_stopping_writer(allocation: Allocation) -> str:
     """Return which allocation of a deployment that is being stopped still writes to a volume of this one, or ""."""
-    wanted = _writable(allocation.declared)
+    wanted = _list_writable_volumes(allocation.parsed_spec)
     if not wanted:
         return ""
     rows = Allocation.objects.filter(
@@ -137,7 +143,7 @@ def writer_ending(allocation: Allocation) -> str:
     )
     ending = rows.filter(deployment__desired=states.Desired.STOP).exclude(deployment=allocation.deployment_id)
     for row in ending.select_related("deployment").only("name", "ensemble_node", "spec", "deployment__name"):
-        if shared := wanted & _writable(row.declared):
+        if shared := wanted & _list_writable_volumes(row.parsed_spec):
             # Those with whom this deployment is shared read the text, and may not see the owner's others.
             same = row.deployment.name == allocation.deployment.name
             other = f"{row} of {row.deployment.name}" if same else "another deployment"
@@ -145,20 +151,20 @@ def writer_ending(allocation: Allocation) -> str:
     return ""
 
 
-def _writable(spec: AllocationSpec) -> set[str]:
-    return {one.src for one in spec.volumes if one.src and not one.read_only}
+def _list_writable_volumes(spec: AllocationSpec) -> set[str]:
+    return {mount.src for mount in spec.volumes if mount.src and not mount.read_only}
 
 
-def _written(ensemble: Ensemble) -> set[tuple[str, str]]:
+def _list_service_writes(ensemble: Ensemble) -> set[tuple[str, str]]:
     """Return the services of the ensemble, each with a volume that it may write to."""
     return {
         (spec.name, volume.src)
         for spec in ensemble.allocations.values()
         for volume in spec.volumes
-        if spec.type == AllocationType.SERVICE and is_named(volume) and not volume.read_only
+        if spec.type == AllocationType.SERVICE and is_named_volume(volume) and not volume.read_only
     }
 
 
-def is_named(volume: VolumeSpec) -> bool:
+def is_named_volume(volume: VolumeSpec) -> bool:
     """Say whether a volume is one of the owner's own, not a folder of the machine."""
     return volume.type == "local" and "/" not in volume.src

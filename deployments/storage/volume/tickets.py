@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from deployments.access.exec.services import exec_ask
-from deployments.outside import Command
+from deployments.access.exec.services import create_exec_session
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.storage.volume.messages import VolumeFilesResponse
 from node.actors.registry import Call
 from node.models import Volume
 
 
-def files_ticket(call: Call, volume: Volume, command: Command, door: str) -> VolumeFilesResponse:
-    """Issue the ticket for work on the files of a volume. `door` is the path of the WebSocket."""
-    session, ticket = exec_ask(
+def issue_volume_files_ticket(
+    call: Call, volume: Volume, command: ExecCommand, socket_path: str
+) -> VolumeFilesResponse:
+    """Issue the ticket for work on the files of a volume. `socket_path` is the path of the WebSocket."""
+    session, ticket = create_exec_session(
         allocation=None,
         volume=volume,
         owner=call.invoker,
@@ -21,5 +23,5 @@ def files_ticket(call: Call, volume: Volume, command: Command, door: str) -> Vol
         now=call.now,
     )
     return VolumeFilesResponse(
-        ticket=ticket, path=f"{door}{ticket}/", expires_at=session.expires_at.isoformat()
+        ticket=ticket, path=f"{socket_path}{ticket}/", expires_at=session.expires_at.isoformat()
     )

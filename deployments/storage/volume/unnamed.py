@@ -23,10 +23,10 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import IN_SERVICE, Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.services.timeline import record
+from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble.model import VolumeSpec
-from deployments.storage.volume.removal import volume_delete
-from deployments.storage.volume.told import Told
+from deployments.storage.volume.descriptions import VolumeDescription
+from deployments.storage.volume.removal import delete_volume
 from node.models import Node, Volume
 from node.volume.person_keys import append_person_key, split_person_key
 
@@ -34,11 +34,11 @@ _UNFIT = re.compile(r"[^A-Za-z0-9]+")
 WORD_MAX = 30
 
 
-class VolumeBusy(Exception):
+class VolumeBusyError(Exception):
     """An allocation that is being stopped still has the volume, or it is a half-made copy. The text says which."""
 
 
-def name_for(deployment: str, allocation: str, path: str, number: int = 1) -> str:
+def derive_unnamed_volume_name(deployment: str, allocation: str, path: str, number: int = 1) -> str:
     """Return the name of an unnamed volume. People recognise its words, and its digest keeps it apart from others."""
     words = (
         _UNFIT.sub("-", text)[:WORD_MAX].strip("-")
@@ -48,23 +48,23 @@ def name_for(deployment: str, allocation: str, path: str, number: int = 1) -> st
     return "_".join([*filter(None, words), digest])
 
 
-def unnamed_take(
-    allocation: Allocation, paths: Sequence[str], make: Callable[[str], str], *, inherit: bool = True
+def claim_unnamed_volumes(
+    allocation: Allocation, paths: Sequence[str], create_folder: Callable[[str], str], *, inherit: bool = True
 ) -> dict[str, str]:
     """Return the name of the allocation's volume for each path, and store in its `spec` that it mounts them.
 
-    `make` creates the folder of a name if need be, and returns the name of the owner's folder. Without `inherit`, the
-    allocation brings its files from the engine, and takes no volume that another deployment has left. Raise VolumeBusy
+    `create_folder` creates the folder of a name if need be, and returns the name of the owner's folder. Without `inherit`, the
+    allocation brings its files from the engine, and takes no volume that another deployment has left. Raise VolumeBusyError
     if it has to wait, and Refusal if another deployment has taken its volume meanwhile.
     """
-    if inherit and (other := _ending(allocation)):
-        raise VolumeBusy(f"{other} of {other.deployment.name} ({other.deployment_id[:8]}) has ended")
+    if inherit and (other := _find_stopping_predecessor(allocation)):
+        raise VolumeBusyError(f"{other} of {other.deployment.name} ({other.deployment_id[:8]}) has ended")
     with transaction.atomic():
         Deployment.objects.select_for_update(no_key=True).filter(pk=allocation.deployment_id).exists()
         # Deployments of one name choose in turn.
         Node.objects.select_for_update(no_key=True).filter(pk=allocation.node_id).exists()
-        names = {path: _take(allocation, path, make, inherit=inherit) for path in paths}
-        spec = allocation.declared
+        names = {path: _claim_volume(allocation, path, create_folder, inherit=inherit) for path in paths}
+        spec = allocation.parsed_spec
         named = [item for item in spec.volumes if not item.unnamed]
         items = [VolumeSpec("local", path, src=name, unnamed=True) for path, name in names.items()]
         allocation.spec = replace(spec, volumes=(*named, *items)).document()
@@ -72,7 +72,7 @@ def unnamed_take(
     return names
 
 
-def _ending(allocation: Allocation) -> Allocation | None:
+def _find_stopping_predecessor(allocation: Allocation) -> Allocation | None:
     """Return the same allocation of an earlier version that is still being stopped. Its volumes come next."""
     rows = Allocation.objects.filter(
         owner=allocation.owner_id,
@@ -86,7 +86,9 @@ def _ending(allocation: Allocation) -> Allocation | None:
     return others.select_related("deployment").first()
 
 
-def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inherit: bool) -> str:
+def _claim_volume(
+    allocation: Allocation, path: str, create_folder: Callable[[str], str], *, inherit: bool
+) -> str:
     deployment = allocation.deployment
     place = {"deployment_name": deployment.name, "allocation_name": allocation.name, "destination": path}
     owned = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id)
@@ -98,45 +100,49 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
     running = set(holders.values_list("pk", flat=True))
     # A replaced deployment that starts again has new instances, which must not begin with empty volumes.
     instances = deployment.instances.filter(name=allocation.name)
-    had = {item.src for one in instances for item in one.declared.volumes if item.unnamed}
-    found = next((row for row in rows if row.name in had), None)
-    if found is not None and found.deployment_key in running:
+    previous_names = {
+        item.src for instance in instances for item in instance.parsed_spec.volumes if item.unnamed
+    }
+    reused = next((row for row in rows if row.name in previous_names), None)
+    if reused is not None and reused.deployment_key in running:
         raise Refusal(
             "volume_in_use",
-            f"{deployment.name} ({found.deployment_key[:8]}) has not ended, and has its volume {found.name} now",
+            f"{deployment.name} ({reused.deployment_key[:8]}) has not ended, and has its volume {reused.name} now",
             status=409,
-            hint=f"{DMS} stop {found.deployment_key[:8]} ends it; the volume stays",
+            hint=f"{DMS} stop {reused.deployment_key[:8]} ends it; the volume stays",
         )
     # A site of an earlier release does not say which of its people a job belongs to.
-    if found is None and inherit and (deployment.person or not deployment.site):
-        found = next((row for row in rows if row.deployment_key not in running), None)
+    if reused is None and inherit and (deployment.person or not deployment.site):
+        reused = next((row for row in rows if row.deployment_key not in running), None)
     taken = {row.name for row in rows}
     names = (
-        append_person_key(name_for(deployment.name, allocation.name, path, number), deployment.person)
+        append_person_key(
+            derive_unnamed_volume_name(deployment.name, allocation.name, path, number), deployment.person
+        )
         for number in count(1)
     )
-    name = found.name if found else next(name for name in names if name not in taken)
+    name = reused.name if reused else next(name for name in names if name not in taken)
     values = {"owner": allocation.owner, "deployment_key": deployment.pk, "mounted_at": timezone.now()}
     Volume.objects.update_or_create(
-        node=allocation.node, folder=make(name), name=name, defaults=place | values
+        node=allocation.node, folder=create_folder(name), name=name, defaults=place | values
     )
-    told = Told(split_person_key(name)[0], exists=found is not None)
-    if found:
+    description = VolumeDescription(split_person_key(name)[0], exists=reused is not None)
+    if reused:
         beside = ""
     elif not inherit:
         beside = ", and gets the files of the container engine's own volume"
     else:
         beside = ", because another deployment of this name has its own" if rows else ""
-    record(
+    record_timeline_event(
         deployment,
         EventKind.NOTICE,
-        f"{path} of {allocation}: {told.sentence}{beside}",
+        f"{path} of {allocation}: {description.sentence}{beside}",
         allocation=allocation,
     )
     return name
 
 
-def note_unused(allocation: Allocation) -> None:
+def record_unused_volumes(allocation: Allocation) -> None:
     """Say on the timeline which unnamed volumes of an earlier version a started allocation does not mount.
 
     Its image declares another path now, a named volume has taken the place, or the service has another name.
@@ -153,7 +159,7 @@ def note_unused(allocation: Allocation) -> None:
         deployment_name=deployment.name,
         delete_wanted=False,
     ).exclude(deployment_key__in=running.values("pk"))
-    mounted = {item.mount_destination for item in allocation.declared.volumes if item.unnamed}
+    mounted = {item.mount_destination for item in allocation.parsed_spec.volumes if item.unnamed}
     for row in rows:
         name, person = split_person_key(row.name)
         # Deployments that ran side by side have left several volumes for one path.
@@ -163,10 +169,10 @@ def note_unused(allocation: Allocation) -> None:
             f"its files stay until the last deployment called {deployment.name} is deleted"
         )
         if person == deployment.person and not spare and not deployment.events.filter(text=text).exists():
-            record(deployment, EventKind.NOTICE, text)
+            record_timeline_event(deployment, EventKind.NOTICE, text)
 
 
-def going_with(deployments: QuerySet[Deployment]) -> list[str]:
+def list_cascading_volumes(deployments: QuerySet[Deployment]) -> list[str]:
     """Return the names of the unnamed volumes that the deletion of these deployments would take along."""
     alike = {"owner": OuterRef("owner"), "name": OuterRef("deployment_name")}
     left = Deployment.objects.filter(delete_wanted=False, **alike).exclude(pk__in=deployments.values("pk"))
@@ -175,7 +181,7 @@ def going_with(deployments: QuerySet[Deployment]) -> list[str]:
     return list(rows.order_by("name").values_list("name", flat=True))
 
 
-def _abandoned() -> QuerySet[Volume]:
+def _query_abandoned() -> QuerySet[Volume]:
     """Return the unnamed volumes whose owner has no deployment of their name any more."""
     left = Deployment.objects.filter(
         owner=OuterRef("owner"), name=OuterRef("deployment_name"), delete_wanted=False
@@ -183,10 +189,10 @@ def _abandoned() -> QuerySet[Volume]:
     return Volume.objects.filter(~Q(deployment_name=""), ~Exists(left), delete_wanted=False)
 
 
-def unnamed_drop() -> None:
+def delete_abandoned_volumes() -> None:
     """Delete the unnamed volumes whose last deployment is deleted, unless something mounts them by their name."""
     # The site of a person with a key says when theirs go: it may still have a deployment whose job is deleted here.
-    for row in _abandoned().exclude(Q(owner=None) & ~Q(node__site="")).select_related("node"):
+    for row in _query_abandoned().exclude(Q(owner=None) & ~Q(node__site="")).select_related("node"):
         if not split_person_key(row.name)[1]:
             with suppress(Refusal):
-                volume_delete(row)
+                delete_volume(row)

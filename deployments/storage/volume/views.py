@@ -12,13 +12,13 @@ from capabilities.caller import get_caller_identity
 from capabilities.models import Identity, Team
 from capabilities.people.services import list_team_ids
 from capabilities.services import can_see_all_deployments
-from deployments.storage.transfer.services import why_not_copied
-from deployments.storage.volume.remote.selectors import only_listed
+from deployments.storage.transfer.services import explain_copy_blocker
+from deployments.storage.volume.remote.selectors import explain_legacy_volume_site
 from deployments.storage.volume.selectors import (
-    disk_quota,
-    mounts_of,
-    users_seen,
-    volume_refused,
+    collect_volume_references,
+    find_volume_refusal,
+    list_volume_mounts,
+    load_disk_quota,
     volumes_visible_to,
 )
 from node.actors import invocation
@@ -62,8 +62,8 @@ def volume_list(request: HttpRequest) -> HttpResponse:
         default_sort="-size",
     )
     rows = list(listing.page.object_list)
-    users = users_seen(rows, identity)
-    quotas = {owner: disk_quota(owner) for owner in {row.owner for row in rows}}
+    users = collect_volume_references(rows, identity)
+    quotas = {owner: load_disk_quota(owner) for owner in {row.owner for row in rows}}
     context = {
         "listing": listing,
         "rows": [(row, users[row.pk], quotas[row.owner]) for row in rows],
@@ -79,31 +79,31 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
     require_page_capabilities(request, INFO)
     identity = get_caller_identity(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
-    listed, decides = (
-        only_listed(volume.node),
+    legacy_reason, decides = (
+        explain_legacy_volume_site(volume.node),
         can_see_all_deployments(identity) and invocation.can_invoke(identity, ASSIGN),
     )
-    users = users_seen([volume], identity)[volume.pk]
+    users = collect_volume_references([volume], identity)[volume.pk]
     context = {
         "volume": volume,
         "users": users,
-        "mounts": mounts_of(volume, users.allocations),
-        "quota": disk_quota(volume.owner),
+        "mounts": list_volume_mounts(volume, users.allocations),
+        "quota": load_disk_quota(volume.owner),
         "may_delete": invocation.can_invoke(identity, DELETE)
-        and not listed
+        and not legacy_reason
         and (decides or not volume.disputed),
-        "may_files": volume_refused(identity, volume.pk) is None
-        and not listed
+        "may_files": find_volume_refusal(identity, volume.pk) is None
+        and not legacy_reason
         and not (volume.missing_at or volume.incoming_at),
-        "only_listed": listed,
+        "only_listed": legacy_reason,
         "own": can_manage_volume_backups(identity, volume),
         "backup": volume.snapshots.first(),
-        "people": _people(volume) if decides and volume.node.site else (),
+        "people": _list_possible_owners(volume) if decides and volume.node.site else (),
     }
     if (
         volume.owner_id == identity.pk
         and invocation.can_invoke(identity, PUBLISH)
-        and not why_not_copied(volume)
+        and not explain_copy_blocker(volume)
     ):
         dataset = identity.datasets.filter(name=volume.name).first()
         teams = sorted(
@@ -136,14 +136,14 @@ def volume_assign(request: HttpRequest, pk: int) -> HttpResponse:
     """Say whose volume on another site this is."""
     volume = get_object_or_404(volumes_visible_to(get_caller_identity(request)), pk=pk)
     with flash_refusals(request):
-        asked = {"Name": volume.name, "ID": volume.pk, "To": request.POST.get("to", "")}
-        answer = invoke_as_user(request, ASSIGN, asked | {"As": request.POST.get("name") or volume.name})
-        messages.info(request, f"The volume {answer['Name']} belongs to {answer['OwnerName']} now.")
-        pk = answer["ID"]
+        payload = {"Name": volume.name, "ID": volume.pk, "To": request.POST.get("to", "")}
+        response = invoke_as_user(request, ASSIGN, payload | {"As": request.POST.get("name") or volume.name})
+        messages.info(request, f"The volume {response['Name']} belongs to {response['OwnerName']} now.")
+        pk = response["ID"]
     return redirect("volume", pk=pk)
 
 
-def _people(volume: Volume) -> list[Identity]:
+def _list_possible_owners(volume: Volume) -> list[Identity]:
     """Return the people between whom an administrator chooses: those who used the volume, or all if nobody is known."""
     if volume.disputed:
         used = Identity.objects.filter(volumes__node=volume.node, volumes__stored_as=volume.stored_as)

@@ -12,7 +12,7 @@ import click
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.chain.rules import after_members
+from deployments.lifecycle.chain.rules import parse_after_options
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.reading import read_text
 
@@ -88,10 +88,10 @@ def array_options(command: Callable[..., Any]) -> Callable[..., Any]:
                     "--retries, --retry-pause and --into need --array, --array-file or --grid"
                 )
             return command(*args, array=None, **others)
-        from deployments.lifecycle.array.rules.tasks import Tasks  # it loads the model of ensembles
+        from deployments.operations.array.rules.tasks import ArrayTaskSet  # it loads the model of ensembles
 
         lines = None if array_file is None else _lines(array_file)
-        Tasks.parse(indices or "", lines, grid)  # before anything is uploaded
+        ArrayTaskSet.parse(indices or "", lines, grid)  # before anything is uploaded
         members = {"Indices": indices, "Lines": lines, "Retries": retries, "RetryPauseSeconds": retry_pause}
         given: dict[str, object] = {name: value for name, value in members.items() if value is not None}
         given |= {"Grid": list(grid)} if grid else {}
@@ -112,7 +112,7 @@ def after_options(command: Callable[..., Any]) -> Callable[..., Any]:
     @click.option("--after-end", multiple=True, metavar="NAME[:/PATH]", help="The same after any end of it.")
     @functools.wraps(command)
     def gathered(*args: Any, after: tuple[str, ...], after_end: tuple[str, ...], **others: Any) -> Any:
-        listed = [*after_members(after, any_end=False), *after_members(after_end, any_end=True)]
+        listed = [*parse_after_options(after, any_end=False), *parse_after_options(after_end, any_end=True)]
         return command(*args, after={"After": listed} if listed else {}, **others)
 
     return gathered

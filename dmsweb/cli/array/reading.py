@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from deployments.lifecycle.array.rules.words import progress
+from deployments.operations.array.rules.progress import format_task_counts
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.listing import age
 from dmsweb.cli.common.output import Table, table
@@ -37,7 +37,7 @@ def tasks_of(
 def progress_of(array: answers.ArrayView) -> str:
     """Return the numbers of an array's tasks in words."""
     ended = {"done": array["Done"], "failed": array["Failed"], "cancelled": array["Cancelled"]}
-    return progress(array["Total"], running=array["Running"], waiting=array["Waiting"], **ended)
+    return format_task_counts(array["Total"], running=array["Running"], waiting=array["Waiting"], **ended)
 
 
 def arrays_table(arrays: Sequence[answers.ArrayView]) -> Table:

@@ -12,7 +12,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.rules.states import GOING_BACK, UPDATE_ENDED, Status, UpdateState
+from deployments.rules.states import ROLLBACK_STATES, UPDATE_ENDED, Status, UpdateState
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.change.differences import plan_lines
 from dmsweb.cli.common import answers
@@ -208,7 +208,7 @@ def _words(update: answers.Update, short: str) -> str:
             return f"{version} has failed, back at version {update['previous']}: {reason}"
         case UpdateState.CANCELLED:
             return f"{version} is cancelled, back at version {update['previous']}: {reason}"
-        case state if state in GOING_BACK:
+        case state if state in ROLLBACK_STATES:
             return f"going back to version {update['previous']}: {reason}"
     return f"updating to {version}"
 

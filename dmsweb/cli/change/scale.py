@@ -7,7 +7,7 @@ import re
 import click
 
 from capabilities.rules.product import DMS
-from deployments.spec.ensemble.limits import SERVICE_COPIES
+from deployments.spec.ensemble.limits import SERVICE_REPLICAS
 from dmsweb.cli.change.following import How, carry_out, change_options, tell_plan
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.session import Session, verb
@@ -44,10 +44,10 @@ def counts_of(words: tuple[str, ...]) -> dict[str, int]:
     found: dict[str, int] = {}
     for word in words or ("",):
         match = _COUNT.fullmatch(word)
-        if match is None or int(match[2]) > SERVICE_COPIES.most:
+        if match is None or int(match[2]) > SERVICE_REPLICAS.most:
             wrong = f"{word[:80]!r} is wrong: " if word else ""
             raise click.UsageError(
-                f"{wrong}give SERVICE=COPIES, such as web=3, with 0 to {SERVICE_COPIES.most}"
+                f"{wrong}give SERVICE=COPIES, such as web=3, with 0 to {SERVICE_REPLICAS.most}"
             )
         if match[1] in found:
             raise click.UsageError(f"{match[1]} has two numbers")

@@ -200,7 +200,7 @@ class Client:
             if not response.headers.get("Content-Type", "").startswith(frames.CONTENT_TYPE):
                 yield from ((frames.TEXT, chunk) for chunk in _chunks(response))
                 return
-            for kind, payload in frames.unpacked(_chunks(response)):
+            for kind, payload in frames.decode_log_frames(_chunks(response)):
                 if kind == frames.END:
                     return
                 if kind == frames.BROKEN:

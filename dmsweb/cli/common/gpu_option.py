@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from deployments.spec.ensemble.text.gpu_shorthand import format_gpus, parse_gpus
-from deployments.spec.ensemble.text.shorthand import Unclear
+from deployments.spec.ensemble.text.shorthand import ShorthandError
 
 
 class GpuShorthand(click.ParamType[str]):
@@ -17,5 +17,5 @@ class GpuShorthand(click.ParamType[str]):
         """Return the checked text."""
         try:
             return format_gpus(parse_gpus(str(value)))
-        except Unclear as fault:
+        except ShorthandError as fault:
             self.fail(str(fault), param, ctx)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from deployments.billing.cost.rules.lines import money_words
+from deployments.billing.cost.rules.lines import format_money_amounts
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
@@ -15,7 +15,12 @@ budget = verbs("budget", help="Show or limit what people and teams spend on othe
 def _show(session: Session, answer: answers.BudgetList) -> None:
     def people(out: Output) -> None:
         rows = [
-            [one["For"], money_words([one["Spent"]]), money_words([one["Amount"]]), f"{one['Percent']} %"]
+            [
+                one["For"],
+                format_money_amounts([one["Spent"]]),
+                format_money_amounts([one["Amount"]]),
+                f"{one['Percent']} %",
+            ]
             for one in answer["Budgets"]
         ]
         out.table(table(["for", "spent this month", "budget", "used"], rows), "no budgets")

@@ -12,8 +12,8 @@ from click.core import ParameterSource
 
 from capabilities.rules import gojson
 from capabilities.rules.times import parse_time_or_span
-from deployments.billing.cost.rules.asking import Asked
-from deployments.billing.cost.rules.contract import short
+from deployments.billing.cost.rules.contract import shorten_contract_did
+from deployments.billing.cost.rules.draft import ContractDraft
 from deployments.billing.cost.rules.terms import (
     FEE_PATTERN,
     NS,
@@ -124,7 +124,7 @@ def _show(session: Session, one: answers.ContractInfo) -> None:
 def new(session: Session, file: str | None, **given: Any) -> None:
     if file is None:
         try:
-            request = _asked(given).request()
+            request = _asked(given).to_request()
         except ValueError as fault:
             raise click.UsageError(str(fault)) from None
     elif any(
@@ -140,14 +140,14 @@ def new(session: Session, file: str | None, **given: Any) -> None:
     _show(session, session.call("/dms/tokenomics/contract/create", request))
 
 
-def _asked(given: Mapping[str, Any]) -> Asked:
+def _asked(given: Mapping[str, Any]) -> ContractDraft:
     if bool(given["provider"]) == bool(given["requestor"]):
         raise click.UsageError("name the other site with either --provider or --requestor")
     needed = ("model", "currency", "end", *(() if given["model"] == Model.RESOURCES else ("fee",)))
     if missing := [f"--{name}" for name in needed if not given[name]]:
         raise click.UsageError(f"a contract needs {' and '.join(missing)}")
     now, fees = datetime.now(UTC), (given[f"{name}_fee"] for name in ("core", "memory", "disk", "gpu"))
-    return Asked(
+    return ContractDraft(
         site=given["provider"] or given["requestor"],
         provides=bool(given["requestor"]),
         model=Model(given["model"]),
@@ -166,7 +166,7 @@ def _asked(given: Mapping[str, Any]) -> Asked:
 @lists("/dms/tokenomics/contract/list", "contracts", empty="no contracts", paged=True)
 def listing(one: answers.ContractInfo) -> Cells:
     return {
-        "id": short(one["contract_did"]),
+        "id": shorten_contract_did(one["contract_did"]),
         "work": f"{'for' if one['role'] == 'provider' else 'on'} {one['site']}",
         "state": _state(one),
         "ends": moment(one["ends_at"]),

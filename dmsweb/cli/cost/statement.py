@@ -11,19 +11,19 @@ from pydantic import ValidationError
 from capabilities.rules import gojson
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.billing.cost.rules.amounts import hours_in_words
+from deployments.billing.cost.rules.amounts import format_billed_time
 from deployments.billing.cost.rules.lines import (
     REST,
     LinesBy,
-    balance_words,
-    details_of,
-    money_words,
-    month_rows,
-    reading_words,
-    statement_rows,
-    title_of,
+    describe_balance,
+    format_line_details,
+    format_line_title,
+    format_meter_reading,
+    format_money_amounts,
+    iter_month_csv_rows,
+    iter_statement_csv_rows,
 )
-from deployments.billing.cost.rules.papers import Deed
+from deployments.billing.cost.rules.signed_documents import Deed
 from deployments.billing.cost.rules.statement import SignedStatement
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, moment, table
@@ -43,8 +43,8 @@ csv_option = click.option("--csv", "as_csv", is_flag=True, help="Print the lines
 
 
 def _figures(figures: answers.Figures | answers.CostLine) -> str:
-    time = hours_in_words(figures["Seconds"]) if figures["Seconds"] else ""
-    return ", ".join(filter(None, (money_words(figures["Amounts"]), time))) or "-"
+    time = format_billed_time(figures["Seconds"]) if figures["Seconds"] else ""
+    return ", ".join(filter(None, (format_money_amounts(figures["Amounts"]), time))) or "-"
 
 
 def _state(name: str) -> str:
@@ -72,7 +72,9 @@ def month_(session: Session, month: str, site: str, by: str, as_csv: bool) -> No
 
     def people(out: Output) -> None:
         if as_csv:
-            click.echo(format_csv(month_rows(answer["Month"], LinesBy(by), answer["Lines"])), nl=False)
+            click.echo(
+                format_csv(iter_month_csv_rows(answer["Month"], LinesBy(by), answer["Lines"])), nl=False
+            )
             return
         if not answer["Sites"]:
             out.line(f"no costs with other sites in {answer['Month']}")
@@ -82,7 +84,7 @@ def month_(session: Session, month: str, site: str, by: str, as_csv: bool) -> No
                 one["Name"],
                 _figures(one["Given"]),
                 _figures(one["Taken"]),
-                balance_words(one["Balance"]) or "even",
+                describe_balance(one["Balance"]) or "even",
             ]
             for one in answer["Sites"]
         ]
@@ -122,7 +124,7 @@ def listing(one: answers.StatementInfo) -> Cells:
 def show(session: Session, key: str, signed: bool, as_csv: bool) -> None:
     answer = session.call("/dms/node/cost/statement/info", {"ID": key})
     paper = SignedStatement.model_validate(answer["Document"]) if "Document" in answer else None
-    if paper is None or not paper.complete:
+    if paper is None or not paper.is_fully_signed:
         waits = f"the statement is not signed by both sites yet: {answer['Trouble'] or 'they compare their meters'}"
         if signed or as_csv:
             raise Refusal("statement_unsigned", waits, status=409, hint="try again in a minute")
@@ -130,7 +132,7 @@ def show(session: Session, key: str, signed: bool, as_csv: bool) -> None:
     elif signed:
         click.echo(json.dumps(paper.wire(), indent=1))
     elif as_csv:
-        click.echo(format_csv(statement_rows(paper.statement)), nl=False)
+        click.echo(format_csv(iter_statement_csv_rows(paper.statement)), nl=False)
     else:
         session.show(answer, lambda out: _tell(out, paper))
 
@@ -142,17 +144,17 @@ def _tell(out: Output, paper: SignedStatement) -> None:
     out.line(f"provider:  {body.provider} {body.provider_name!r}")
     out.line(f"requestor: {body.requestor} {body.requestor_name!r}")
     out.line(
-        f"due: {money_words(one.wire() for one in body.totals or ()) or 'nothing'}; {_state(paper.standing)}"
+        f"due: {format_money_amounts(one.wire() for one in body.totals or ()) or 'nothing'}; {_state(paper.standing)}"
     )
-    if paid := paper.act(Deed.PAY):
+    if paid := paper.find_act(Deed.PAY):
         out.line(f"reference, which nobody has checked: {paid.reference!r}")
     rows = [
         [
-            title_of(one),
-            details_of(one),
-            reading_words(one, one.settled),
-            f"provider: {reading_words(one, one.provider, exact=True)}; "
-            f"requestor: {reading_words(one, one.requestor, exact=True)}"
+            format_line_title(one),
+            format_line_details(one),
+            format_meter_reading(one, one.settled),
+            f"provider: {format_meter_reading(one, one.provider, exact=True)}; "
+            f"requestor: {format_meter_reading(one, one.requestor, exact=True)}"
             if one.differs
             else "",
         ]
@@ -180,7 +182,7 @@ def verify(session: Session, file: str) -> None:
         hint = f"{DMS} statement show ID --signed prints one"
         raise Refusal("invalid_statement", f"{file} is no statement: {why}", hint=hint) from None
     paper.verify()
-    if not paper.complete:
+    if not paper.is_fully_signed:
         raise Refusal("statement_unsigned", f"only {min(paper.signers)} has signed the statement")
 
     def people(out: Output) -> None:

@@ -21,7 +21,7 @@ from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.session import Session
 
 if TYPE_CHECKING:
-    from deployments.spec.translate import Outline
+    from deployments.spec.translate import ProjectOutline
 
 PROJECT = "compose project"  # its key in the `meta` of click
 ID_LENGTH = 64
@@ -50,7 +50,7 @@ class Project:
         """Return the name of the project's deployment."""
         return self.name or self.outline(session).name
 
-    def outline(self, session: Session) -> Outline:
+    def outline(self, session: Session) -> ProjectOutline:
         """Return the name and the services that its files have."""
         from dmsweb.cli.deployment.source import Source, outline_here  # it loads the parser
 
@@ -146,14 +146,14 @@ def called(session: Session, deployment: str) -> str:
     return deployment
 
 
-def _is_service(word: str, project: Outline) -> bool:
+def _is_service(word: str, project: ProjectOutline) -> bool:
     """Return whether a word names a service of the project, one of its copies, or an instance."""
     name = word.partition("~")[0]
     service, _, number = name.rpartition("-")
     return name in project.services or (number.isdecimal() and service in project.services)
 
 
-def project_here(session: Session) -> Outline | None:
+def project_here(session: Session) -> ProjectOutline | None:
     """Return the compose project of this folder; None if it has none."""
     if not _may_be_here():
         return None

@@ -8,10 +8,10 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.ensemble.parse import Parsed, parse
-from deployments.spec.ensemble.problems import Mark, Problem, Report
-from deployments.spec.ensemble.text.placeholders import resolve_placeholders, sources_of
-from deployments.spec.ensemble.text.source import decode, read, read_stream
+from deployments.spec.ensemble.parse import EnsembleParseResult, parse_ensemble
+from deployments.spec.ensemble.problems import Problem, ProblemReport, SourcePosition
+from deployments.spec.ensemble.text.placeholders import build_placeholder_sources, resolve_placeholders
+from deployments.spec.ensemble.text.source import decode_source, read_source_file, read_stream
 from deployments.spec.formats.answers import Doubt
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session
@@ -19,20 +19,20 @@ from dmsweb.cli.files.context import packed_by, there, with_contexts
 from dmsweb.cli.files.uploads import Uploads
 
 
-def check(file: str, content: bytes | None = None) -> Parsed:
+def check(file: str, content: bytes | None = None) -> EnsembleParseResult:
     """Parse the ensemble in `file`, with placeholders resolved from the environment and the folder of the file."""
-    report = Report()
+    report = ProblemReport()
     text = resolved(file, report, content)
     if text is not None:
-        parsed = parse(text)
+        parsed = parse_ensemble(text)
         if report.errors:
             named = {(error.line, error.column) for error in report.errors}
             # The report has a better message for each unresolved placeholder, so the parser's own is left out.
             rest = [error for error in parsed.errors if (error.line, error.column) not in named]
             errors = sorted([*report.errors, *rest], key=lambda error: (error.line, error.column))
-            return Parsed(None, tuple(errors), parsed.warnings, parsed.effects)
+            return EnsembleParseResult(None, tuple(errors), parsed.warnings, parsed.effects)
         return parsed
-    return Parsed(None, tuple(report.errors))
+    return EnsembleParseResult(None, tuple(report.errors))
 
 
 def ensemble_text(file: str, content: bytes | None = None, uploads: Uploads | None = None) -> str:
@@ -41,11 +41,11 @@ def ensemble_text(file: str, content: bytes | None = None, uploads: Uploads | No
     `content` is that of the file, if somebody has read it already: a pipe can be read only once. `uploads` gets the
     folders that must be uploaded.
     """
-    report = Report()
+    report = ProblemReport()
     text = resolved(file, report, content, uploads)
     if text is None or report.errors:
-        Parsed(None, tuple(report.errors)).required()
-    parse(text or "").required()
+        EnsembleParseResult(None, tuple(report.errors)).require_ensemble()
+    parse_ensemble(text or "").require_ensemble()
     return text or ""
 
 
@@ -55,12 +55,12 @@ def warned(session: Session, file: str, text: str, *, strict: bool) -> list[Doub
     With `strict`, raise Refusal if there are any. The command line decides this, because a site of an earlier release
     knows no such option.
     """
-    parsed = parse(text)
+    parsed = parse_ensemble(text)
     if strict:
-        parsed.strictly()
-    for problem in parsed.doubts:
+        parsed.require_no_warnings()
+    for problem in parsed.all_warnings:
         session.output.log(problem_line(file, "warning", problem))
-    return [problem.document() for problem in parsed.doubts]
+    return [problem.document() for problem in parsed.all_warnings]
 
 
 def tell_volumes(session: Session, volumes: Iterable[answers.NamedVolume]) -> None:
@@ -72,11 +72,11 @@ def tell_volumes(session: Session, volumes: Iterable[answers.NamedVolume]) -> No
 
 
 def resolved(
-    file: str, report: Report, content: bytes | None = None, uploads: Uploads | None = None
+    file: str, report: ProblemReport, content: bytes | None = None, uploads: Uploads | None = None
 ) -> str | None:
     """Return the text of `file` with its placeholders resolved on this machine, or None if it cannot be read."""
     limit = NUMBERS.ensemble_max_bytes
-    text = _text(file, report) if content is None else decode(content, report, max_bytes=limit)
+    text = _text(file, report) if content is None else decode_source(content, report, max_bytes=limit)
     if text is None:
         return None
     folder = Path.cwd() if file == "-" else Path(file).parent
@@ -84,22 +84,24 @@ def resolved(
     if uploads is not None:
         uploads.folder = folder
         packed = uploads.carried
-    text = resolve_placeholders(text, report, sources_of(folder, os.environ, packed))
+    text = resolve_placeholders(text, report, build_placeholder_sources(folder, os.environ, packed))
     return with_contexts(text, there(folder) if uploads is None else packed_by(uploads))
 
 
-def _text(file: str, report: Report) -> str | None:
+def _text(file: str, report: ProblemReport) -> str | None:
     limit = NUMBERS.ensemble_max_bytes
     try:
         if file == "-":
             data = read_stream(sys.stdin.buffer, report, max_bytes=limit)
         else:
-            data = read(Path(file), report, max_bytes=limit)
+            data = read_source_file(Path(file), report, max_bytes=limit)
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
-        report.error("", Mark(), f"{file}: {reason}", "give the path of an ensemble, or - for standard input")
+        report.error(
+            "", SourcePosition(), f"{file}: {reason}", "give the path of an ensemble, or - for standard input"
+        )
         return None
-    return None if data is None else decode(data, report, max_bytes=limit)
+    return None if data is None else decode_source(data, report, max_bytes=limit)
 
 
 def problem_line(file: str, word: str, problem: Problem) -> str:

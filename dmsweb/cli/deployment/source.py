@@ -12,12 +12,12 @@ import click
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.rules.names import NAME_MAX, name_of
-from deployments.spec.ensemble.parse import parse
+from deployments.rules.names import NAME_MAX, derive_deployment_name
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.problems import Problem
 from deployments.spec.formats.answers import Doubt
-from deployments.spec.translate import LEFT_OUT, Outline, Translation, services_of
-from deployments.spec.translate.allowed import allowance_of, with_one_command
+from deployments.spec.translate import PROFILE_HINT, ProjectOutline, Translation, find_compose_service_names
+from deployments.spec.translate.allowance_notes import merge_allowance_notes, parse_needed_allowance
 from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import typed_project
@@ -97,7 +97,7 @@ def read_source(
         content = read_compose(files[0])
     except Refusal:
         content = None  # the reader of ensembles says what is wrong
-    if len(files) == 1 and (content is None or services_of(content) is None):
+    if len(files) == 1 and (content is None or find_compose_service_names(content) is None):
         if content is not None and (source.profiles or source.env_files):
             raise click.UsageError(f"--profile and --env-file are for compose files; {files[0]} is none")
         return files[0], content
@@ -109,12 +109,12 @@ def read_source(
     done = convert()
     if any(".ports[" in problem.path for problem in done.not_carried):
         done = convert(numbers=replace(NUMBERS, port_own_from=_lowest_port(session)))
-    if any(allowance_of(problem) for problem in done.not_carried):
-        done = with_one_command(done, _allowed(session))
+    if any(parse_needed_allowance(problem) for problem in done.not_carried):
+        done = merge_allowance_notes(done, _allowed(session))
     return files[0], done
 
 
-def outline_here(session: Session, source: Source | None = None) -> Outline | None:
+def outline_here(session: Session, source: Source | None = None) -> ProjectOutline | None:
     """Return the name and the services of the project that `deploy` takes from `source`; None if there is none."""
     source = source or Source(())
     if (files := source.found(session)) is None:
@@ -123,8 +123,8 @@ def outline_here(session: Session, source: Source | None = None) -> Outline | No
     if found is not None and found.name:
         return replace(found, name=found.name[:NAME_MAX])
     # The whole translation says what is wrong, or names a project whose own name has no Latin letter.
-    ensemble = parse(text_of(session, source, strict=False)[0]).required()
-    return Outline(name_of(ensemble), tuple(ensemble.allocations))
+    ensemble = parse_ensemble(text_of(session, source, strict=False)[0]).require_ensemble()
+    return ProjectOutline(derive_deployment_name(ensemble), tuple(ensemble.allocations))
 
 
 def _told(session: Session, name: str, done: Translation, *, strict: bool) -> tuple[str, list[Doubt]]:
@@ -150,7 +150,7 @@ def _told(session: Session, name: str, done: Translation, *, strict: bool) -> tu
 
 def differences(done: Translation) -> list[Problem]:
     """Return what differs from compose, which leaves out the services of other profiles, too."""
-    return [problem for problem in done.not_carried if problem.hint != LEFT_OUT]
+    return [problem for problem in done.not_carried if problem.hint != PROFILE_HINT]
 
 
 def _grouped(name: str, problems: Sequence[Problem]) -> list[tuple[list[str], str]]:

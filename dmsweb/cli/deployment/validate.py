@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import click
 
-from deployments.spec.ensemble.parse import Parsed
+from deployments.spec.ensemble.parse import EnsembleParseResult
 from deployments.spec.ensemble.problems import Problem
-from deployments.spec.ensemble.secrets import secrets_of
+from deployments.spec.ensemble.secrets import list_allocation_secrets
 from deployments.spec.translate import Translation
 from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.output import EXIT_FAILED, Output
@@ -40,19 +40,19 @@ def validate(
     """
     file, found = read_source(session, Source((*files, *named), profiles, env_files), Uploads(site=session))
     if isinstance(found, Translation):
-        parsed = Parsed(found.ensemble, found.errors, tuple(differences(found)))
+        parsed = EnsembleParseResult(found.ensemble, found.errors, tuple(differences(found)))
     else:
         parsed = check(file, found)
     parsed = _with_secrets(session, parsed)
     session.show(parsed.document(), lambda out: _people(out, file, parsed))
-    if parsed.faults or (strict and parsed.doubts):
+    if parsed.all_errors or (strict and parsed.all_warnings):
         session.exit(EXIT_FAILED)
 
 
-def _with_secrets(session: Session, parsed: Parsed) -> Parsed:
+def _with_secrets(session: Session, parsed: EnsembleParseResult) -> EnsembleParseResult:
     """Add an error for each secret that the site does not have. Without a site that answers, nothing is added."""
     allocations = parsed.ensemble.allocations if parsed.ensemble else {}
-    found = {f"allocations.{name}": secrets_of(spec) for name, spec in allocations.items()}
+    found = {f"allocations.{name}": list_allocation_secrets(spec) for name, spec in allocations.items()}
     named = {path: sorted(names) for path, names in found.items() if names}
     if not named:
         return parsed
@@ -63,12 +63,14 @@ def _with_secrets(session: Session, parsed: Parsed) -> Parsed:
     return replace(parsed, ensemble=None, errors=errors) if errors else parsed
 
 
-def _people(out: Output, file: str, parsed: Parsed) -> None:
-    for word, problems in (("error", parsed.faults), ("warning", parsed.doubts)):
+def _people(out: Output, file: str, parsed: EnsembleParseResult) -> None:
+    for word, problems in (("error", parsed.all_errors), ("warning", parsed.all_warnings)):
         for problem in problems:
             out.line(problem_line(file, word, problem))
-    if parsed.ensemble is None or parsed.faults:
-        out.line(f"{file}: invalid, {len(parsed.faults)} error{'s' if len(parsed.faults) != 1 else ''}")
+    if parsed.ensemble is None or parsed.all_errors:
+        out.line(
+            f"{file}: invalid, {len(parsed.all_errors)} error{'s' if len(parsed.all_errors) != 1 else ''}"
+        )
     else:
         count = len(parsed.ensemble.allocations)
         out.line(f"{file}: valid, {count} allocation{'s' if count != 1 else ''}")

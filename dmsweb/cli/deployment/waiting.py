@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.states import TERMINAL
-from deployments.spec.formats.results import lost
+from deployments.spec.formats.results import list_lost_results
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, Safe
 from dmsweb.cli.common.session import Session
@@ -210,7 +210,7 @@ def tell_results(session: Session, document: answers.DeploymentDetail) -> bool:
             session.output.log(f"results: {DMS} cp {source} .")
         for text in event["data"]["left_out"]:
             session.output.log(f"results of {name}: {text}")
-        whole &= not lost(event["data"]["left_out"])
+        whole &= not list_lost_results(event["data"]["left_out"])
     return whole
 
 

@@ -78,10 +78,10 @@ class Deployed:
 
     def _other_profiles(self) -> dict[str, str]:
         """Return the deployed services that no chosen profile has, by their names in the ensemble."""
-        from deployments.spec.translate.naming import allocation_name  # it loads the parser
+        from deployments.spec.translate.naming import derive_allocation_name  # it loads the parser
 
         deployed = {spec.get("copy_of") or name for name, spec in self._specs}
-        named = {allocation_name(service): service for service in self._outline.unchosen}
+        named = {derive_allocation_name(service): service for service in self._outline.unchosen}
         return {name: named[name] for name in sorted(deployed & named.keys())}
 
     def _of_files(self, volumes: Iterable[str]) -> list[str]:

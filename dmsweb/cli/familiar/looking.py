@@ -29,14 +29,14 @@ def config(session: Session, section: str | None, quiet: bool) -> None:
     """Print the merged files without the services of other profiles. Short forms stay as they are written."""
     import yaml
 
-    from deployments.spec.ensemble.text.tree import plain
+    from deployments.spec.ensemble.text.tree import tree_to_json
     from dmsweb.cli.deployment.source import Source, text_of
     from dmsweb.cli.files.uploads import Uploads
 
     project = typed_project()
     text_of(session, Source(project.files, project.profiles, project.env_files), Uploads(), strict=False)
     outline = project.outline(session)
-    model = plain(outline.tree) if outline.tree else {}
+    model = tree_to_json(outline.tree) if outline.tree else {}
     model = {"name": project.name or outline.name} | {key: one for key, one in model.items() if key != "name"}
     model["services"] = {
         name: one for name, one in model.get("services", {}).items() if name not in outline.unchosen

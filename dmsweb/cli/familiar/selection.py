@@ -8,11 +8,16 @@ from typing import Self
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.model import CONTINUE, STOP_FIRST
-from deployments.spec.ensemble.parse import parse
-from deployments.spec.ensemble.problems import suggest
-from deployments.spec.ensemble.text.editing import Path, data_of, top_of, with_values
-from deployments.spec.ensemble.text.partial import only_changed, with_needed
-from deployments.spec.translate.naming import allocation_name
+from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.ensemble.problems import suggest_close_match
+from deployments.spec.ensemble.text.editing import (
+    KeyPath,
+    parse_literal_yaml,
+    set_yaml_values,
+    unwrap_ensemble_data,
+)
+from deployments.spec.ensemble.text.partial_update import include_dependencies, merge_selected_services
+from deployments.spec.translate.naming import derive_allocation_name
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import typed_project
 from dmsweb.cli.deployment.source import Source, text_of
@@ -42,14 +47,16 @@ class Selection:
         project, uploads = typed_project(), Uploads(site=session)
         source = Source(project.files, project.profiles, project.env_files)
         text, warnings = text_of(session, source, uploads, strict=False)
-        ensemble = parse(text).required()
+        ensemble = parse_ensemble(text).require_ensemble()
         whole = cls(text, warnings, {spec.service for spec in ensemble.allocations.values()})
         counts = {whole.named([name]).pop(): count for name, count in copies.items()}
-        text = with_values(text, {("allocations", name, "replicas"): count for name, count in counts.items()})
+        text = set_yaml_values(
+            text, {("allocations", name, "replicas"): count for name, count in counts.items()}
+        )
         services = whole.services - deployed.of_other_profiles
         if named:
-            services = whole.named(named) if no_deps else with_needed(ensemble, whole.named(named))
-            text = only_changed(text, deployed.source, services)
+            services = whole.named(named) if no_deps else include_dependencies(ensemble, whole.named(named))
+            text = merge_selected_services(text, deployed.source, services)
         uploads.upload(session)
         return replace(whole, text=text, services=services)
 
@@ -57,20 +64,23 @@ class Selection:
         """Return the text in which the exit of these services is a result, and does not roll the update back."""
         if not services:
             return self.text
-        root, ensemble = top_of(data_of(self.text))
-        policies: dict[Path, object] = {}
+        root, ensemble = unwrap_ensemble_data(parse_literal_yaml(self.text))
+        policies: dict[KeyPath, object] = {}
         for name, allocation in ensemble["allocations"].items():
             if name in services:
                 # An instance that exits never replaces one that still runs, so that has to stop first.
                 policy = {"order": STOP_FIRST, "failure_action": CONTINUE}
                 policies[*root, "allocations", name, "update"] = (allocation.get("update") or {}) | policy
-        return with_values(self.text, policies)
+        return set_yaml_values(self.text, policies)
 
     def named(self, services: Iterable[str]) -> set[str]:
         """Return the names that services of the compose file have in the ensemble. Raise Refusal for another."""
-        found = set(map(allocation_name, services))
+        found = set(map(derive_allocation_name, services))
         for name in sorted(found - self.services):
             raise Refusal(
-                "no_such_service", f"no such service: {name}", status=404, hint=suggest(name, self.services)
+                "no_such_service",
+                f"no such service: {name}",
+                status=404,
+                hint=suggest_close_match(name, self.services),
             )
         return found

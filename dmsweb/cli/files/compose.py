@@ -13,8 +13,16 @@ from pathlib import Path
 from capabilities.config.numbers import NUMBERS, Numbers
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.compose_names import DOTENV, NAMES, OVERRIDES
-from deployments.spec.translate import Files, Folders, Outline, Translation, outline, translate, variables_at
-from deployments.spec.translate.compose import OF_SERVICE
+from deployments.spec.translate import (
+    FolderLister,
+    ProjectOutline,
+    TextFileReader,
+    Translation,
+    load_variables_quietly,
+    read_project_outline,
+    translate_compose,
+)
+from deployments.spec.translate.compose import SERVICE_PROFILE_PREFIX
 from deployments.spec.translate.project.name import VARIABLE as NAME_VARIABLE
 from dmsweb.cli.files.uploads import Uploads
 
@@ -56,9 +64,9 @@ class ComposeFiles:
         named = profiles or variables.get("COMPOSE_PROFILES", "").split(",")
         return cls(found, frozenset(one.strip() for one in named) - {""}, env_files, folder)
 
-    def outline(self) -> Outline | None:
+    def outline(self) -> ProjectOutline | None:
         """Return the project's name and services, which takes less time than its translation."""
-        return outline(
+        return read_project_outline(
             [(name, read_compose(name)) for name in self.files],
             project=self.folder.name,
             variables=_variables(self.env_files, self.folder),
@@ -79,7 +87,7 @@ class ComposeFiles:
         return converted(
             self.files,
             self.folder,
-            profiles=[*self.profiles, *(OF_SERVICE + one for one in services if one)],
+            profiles=[*self.profiles, *(SERVICE_PROFILE_PREFIX + one for one in services if one)],
             env_files=self.env_files,
             name=name,
             content=content,
@@ -92,7 +100,7 @@ def _variables(env_files: Sequence[str], folder: Path) -> Mapping[str, str]:
     """Return the caller's variables, and those of these files or else of the `.env` in `folder`."""
     if not env_files and (folder / DOTENV).is_file():
         env_files = (str(folder / DOTENV),)
-    return variables_at([(name, read_compose(name)) for name in env_files], os.environ)
+    return load_variables_quietly([(name, read_compose(name)) for name in env_files], os.environ)
 
 
 def _found(
@@ -133,7 +141,7 @@ def converted(
     """
     uploads = uploads or Uploads(packs=False)
     uploads.folder = folder
-    return translate(
+    return translate_compose(
         read_compose(files[0]) if content is None else content,
         more=[(file, read_compose(file)) for file in files[1:]],
         project="" if files[0] == STREAM else folder.name,
@@ -165,7 +173,7 @@ def read_compose(file: str) -> bytes:
         ) from None
 
 
-def lister(folder: Path) -> Folders:
+def lister(folder: Path) -> FolderLister:
     """Return a function that lists the files below a folder relative to `folder`, if they are few."""
 
     def inside(name: str) -> Sequence[str]:
@@ -178,7 +186,7 @@ def lister(folder: Path) -> Folders:
     return inside
 
 
-def reader(folder: Path) -> Files:
+def reader(folder: Path) -> TextFileReader:
     """Return a function that reads text files relative to `folder`, up to the size limit of an ensemble."""
     read = contents(folder)
 

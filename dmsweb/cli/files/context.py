@@ -11,13 +11,13 @@ from typing import Any
 import yaml
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.problems import Mark, Report
-from deployments.spec.ensemble.text.load import load
+from deployments.spec.ensemble.problems import ProblemReport, SourcePosition
+from deployments.spec.ensemble.text.loader import load_yaml_tree
 from deployments.spec.ensemble.text.placeholders import UNPACKED
 from deployments.spec.ensemble.text.tree import Mapping, Scalar, Tree
 from deployments.spec.ensemble.workload.build import BUILD, CONTEXT, DOCKERFILE
 from deployments.spec.formats.entries import FILE, FOLDER, is_digest
-from deployments.spec.formats.repository import is_address
+from deployments.spec.formats.repository import is_repository_address
 from dmsweb.cli.files.uploads import Uploads
 
 # Returns the digest of a folder with a Dockerfile at this path in it; empty if there is no such folder.
@@ -28,13 +28,13 @@ def packed_by(uploads: Uploads) -> Packed:
     """Return a function that packs folders. It raises Refusal if one has no Dockerfile."""
 
     def packed(folder: str, dockerfile: str) -> str:
-        if uploads.kind(folder) != FOLDER:
+        if uploads.detect_kind(folder) != FOLDER:
             return ""
         place = posixpath.join(folder, dockerfile)
-        if dockerfile and not is_address(folder) and uploads.kind(place) != FILE:
+        if dockerfile and not is_repository_address(folder) and uploads.detect_kind(place) != FILE:
             hint = "write its path in the folder: `build: {context: .., dockerfile: ..}`"
             raise Refusal("no_dockerfile", f"there is no file {place}", hint=hint)
-        return uploads.context(folder, dockerfile)
+        return uploads.pack_build_context(folder, dockerfile)
 
     return packed
 
@@ -43,7 +43,7 @@ def there(top: Path) -> Packed:
     """Return a function that only looks whether the folders exist, as seen from the folder of the ensemble."""
 
     def found(folder: str, dockerfile: str) -> str:
-        return UNPACKED if is_address(folder) or (top / folder / dockerfile).exists() else ""
+        return UNPACKED if is_repository_address(folder) or (top / folder / dockerfile).exists() else ""
 
     return found
 
@@ -52,13 +52,16 @@ def with_contexts(text: str, packed: Packed) -> str:
     """Return the ensemble with a digest in place of each folder in `build`. Lines and comments stay."""
     if BUILD not in text:
         return text
-    folders = {node.mark: (node.text, dockerfile) for node, dockerfile in _folders(load(text, Report()))}
+    folders = {
+        node.mark: (node.text, dockerfile)
+        for node, dockerfile in _folders(load_yaml_tree(text, ProblemReport()))
+    }
     pieces: list[str] = []
     done = 0
     for event in yaml.parse(text, Loader=yaml.CSafeLoader) if folders else ():
         start: Any = event.start_mark
         end: Any = event.end_mark
-        found = folders.get(Mark(start.line + 1, start.column + 1))
+        found = folders.get(SourcePosition(start.line + 1, start.column + 1))
         if found and isinstance(event, yaml.ScalarEvent) and (digest := packed(*found)):
             pieces += [text[done : start.index], json.dumps(digest)]
             done = end.index

@@ -11,7 +11,7 @@ from typing import cast
 import click
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.archives import Broken, gathered, sifted
+from deployments.spec.formats.archives import InvalidArchiveError, coalesce_chunks, sanitize_archive
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.files.ignore import warn_of_private
 from dmsweb.cli.files.results import FROM_WORKLOAD, machine
@@ -40,7 +40,7 @@ def copy(session: Session, source: str, target: str) -> None:
         )
     try:
         code = _download(session, *there, target) if there else _upload(session, source, *cast(Side, here))
-    except (Fault, Broken, OSError) as fault:
+    except (Fault, InvalidArchiveError, OSError) as fault:
         code_of = fault.code if isinstance(fault, Fault) else "copy_failed"
         raise Refusal(code_of, str(fault)) from None
     session.exit(code)
@@ -69,7 +69,7 @@ def _download(session: Session, deployment: str, path: str, target: str) -> int:
         try:
             with _progress(session, facts["size"] if facts["type"] == "file" else None) as seen:
                 if target == STREAM:
-                    for chunk in sifted(iter(work.read, b"")):
+                    for chunk in sanitize_archive(iter(work.read, b"")):
                         seen(len(chunk))
                         sys.stdout.buffer.write(chunk)
                     sys.stdout.buffer.flush()
@@ -84,7 +84,7 @@ def _download(session: Session, deployment: str, path: str, target: str) -> int:
                     only=only,
                     seen=seen,
                 )
-        except (Fault, Broken):
+        except (Fault, InvalidArchiveError):
             if work.ended:  # the other side says why the archive ends early
                 work.finish()
             raise
@@ -106,7 +106,7 @@ def _upload(session: Session, source: str, deployment: str, path: str) -> int:
     with Work.in_allocation(session, deployment, "unpack", path) as work:
         with _progress(session, size) as seen:
             try:
-                for chunk in gathered(chunks, MESSAGE_BYTES):
+                for chunk in coalesce_chunks(chunks, MESSAGE_BYTES):
                     work.write(chunk)
                     seen(len(chunk))
             except Fault:

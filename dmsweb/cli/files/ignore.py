@@ -11,7 +11,7 @@ from itertools import islice
 from pathlib import Path
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IGNORE_MAX_BYTES, Ignored, Read
+from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IGNORE_MAX_BYTES, FileReader, IgnoreRules
 from dmsweb.cli.common.output import Output
 from workers.storage.browse.tree import shown
 
@@ -22,7 +22,7 @@ LOOKED_MAX = 20_000
 NAMED_MAX = 6
 
 
-def files_of(folder: Path) -> Read:
+def files_of(folder: Path) -> FileReader:
     """Return a function that reads the ignore files of a folder. It raises Refusal if one cannot be read."""
 
     def read(name: str) -> bytes | None:
@@ -38,7 +38,7 @@ def files_of(folder: Path) -> Read:
 
 
 def warn_of_private(
-    output: Output, folder: Path, name: str, ignored: Ignored | None, *, dockerignore: bool = True
+    output: Output, folder: Path, name: str, ignored: IgnoreRules | None, *, dockerignore: bool = True
 ) -> None:
     """Name the secrets, environments and files that Git ignores, if they are about to leave this machine.
 
@@ -48,7 +48,7 @@ def warn_of_private(
         return
     chosen = dockerignore and ignored is not None and (folder / DOCKERIGNORE).exists()
     of_git = (lambda path: False) if chosen else _git_ignores(folder)
-    found = sorted(_private(folder, ignored or Ignored(), of_git), key=lambda path: not _is_private(path))
+    found = sorted(_private(folder, ignored or IgnoreRules(), of_git), key=lambda path: not _is_private(path))
     if not found:
         return
     more = f" and {len(found) - NAMED_MAX} more" if len(found) > NAMED_MAX else ""
@@ -70,7 +70,7 @@ def _git_ignores(folder: Path) -> Callable[[str], bool]:
     return lambda path: False
 
 
-def _private(top: Path, ignored: Ignored, of_git: Callable[[str], bool]) -> Iterator[str]:
+def _private(top: Path, ignored: IgnoreRules, of_git: Callable[[str], bool]) -> Iterator[str]:
     """Yield the paths that travel and look private, the upper ones first. That of a folder ends with a slash."""
     waiting, left = deque([""]), LOOKED_MAX
     while waiting and left:

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.repository import is_address
+from deployments.spec.formats.repository import is_repository_address
 from dmsweb.cli.common.session import Session
 
 # The site fetches for at most some minutes.
@@ -32,7 +32,11 @@ class Folder(click.Path):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Return a Path, or an address as text."""
-        return value if isinstance(value, str) and is_address(value) else super().convert(value, param, ctx)
+        return (
+            value
+            if isinstance(value, str) and is_repository_address(value)
+            else super().convert(value, param, ctx)
+        )
 
 
 def fetch(session: Session, address: str, dockerfile: str | None = None) -> Fetched:

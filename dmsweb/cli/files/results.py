@@ -19,9 +19,9 @@ from urllib3.exceptions import HTTPError
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.archives import opened
-from deployments.spec.formats.entries import leaves
-from deployments.spec.formats.results import Left
+from deployments.spec.formats.archives import open_chunk_stream
+from deployments.spec.formats.entries import describe_link_escape
+from deployments.spec.formats.results import AttemptResults
 from dmsweb.cli.common.patience import patiently
 from dmsweb.cli.common.progress import Progress
 from dmsweb.cli.common.session import Session
@@ -30,7 +30,7 @@ from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, NS, Fault, Tree, sh
 from workers.storage.browse.unpacker import Arrival, Rules, Unpacker
 
 # A link that led out of its copy would make the next command that uses its name write or read anywhere.
-FROM_WORKLOAD = Rules(bars_link=leaves, spares_disk=True)
+FROM_WORKLOAD = Rules(bars_link=describe_link_escape, spares_disk=True)
 PAUSE_S = 0.5
 
 
@@ -95,12 +95,12 @@ class Results:
         # The timeline says what the node could not store.
         events = self._session.pages("/events/", allocation=allocation, kind="results")
         data = events[0]["data"] if events else {"places": (), "left_out": ()}
-        left = Left(places=tuple(data["places"]), left_out=tuple(data["left_out"]))
+        left = AttemptResults(places=tuple(data["places"]), left_out=tuple(data["left_out"]))
         self._problems += left.left_out
         for text in dict.fromkeys(self._problems):
             self._session.output.problem({"detail": text})
-        places = [*filter(None, left.places if self._stayed else ()), *left.held]
-        self._stayed |= bool(left.held)
+        places = [*filter(None, left.places if self._stayed else ()), *left.retained_paths]
+        self._stayed |= bool(left.retained_paths)
         for place in dict.fromkeys(places):
             self._session.output.log(
                 f"the site keeps them: {DMS} cp {shlex.quote(f'{deployment[:8]}:{place}')} PLACE"
@@ -125,7 +125,7 @@ class Results:
             Tree(os.open(place.parent, FOLDER)) as above,
         ):
             Unpacker(above.root, place.name, rules, self._leave_out).unpack(
-                opened(_chunks(answer)), progress.add
+                open_chunk_stream(_chunks(answer)), progress.add
             )
 
     def _leave_out(self, text: str) -> None:

@@ -16,7 +16,7 @@ from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.bundle import Bundle, digest_of
+from deployments.spec.formats.bundle import Bundle, compute_chunk_digest
 from deployments.spec.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
@@ -25,14 +25,14 @@ from deployments.spec.formats.entries import (
     LINK,
     ROOT,
     SMALL_BYTES,
-    Entry,
-    checked,
+    BundleEntry,
+    describe_link_escape,
+    format_mtime,
     is_target,
-    leaves,
-    shown,
-    time_of,
+    quote_file_name,
+    validate_entry_stream,
 )
-from deployments.spec.formats.ignore import Ignored
+from deployments.spec.formats.ignore import IgnoreRules
 
 # On average so many small files share a chunk, unless it is full before.
 TOGETHER: Final = 64
@@ -40,7 +40,7 @@ TOGETHER: Final = 64
 WAITING_MAX: Final = 1_000
 # Gets the name and the content of each chunk.
 Sink = Callable[[str, bytes], object]
-Found = tuple[Entry, bytes]
+Found = tuple[BundleEntry, bytes]
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ def scan(
     path: Path,
     sink: Sink = lambda digest, data: None,
     *,
-    ignored: Ignored | None = None,
+    ignored: IgnoreRules | None = None,
     most_bytes: int = NUMBERS.files_max_bytes,
     dated: bool = False,
     owned: bool = False,
@@ -72,24 +72,26 @@ def scan(
     With `dated`, the files keep their times, which then count for the digest. With `owned`, so do their owners.
     Links that lead out of the folder travel only `for_image`.
     """
-    reader = Reader(path, sink, ignored or Ignored(), dated=dated, owned=owned, for_image=for_image)
+    reader = Reader(path, sink, ignored or IgnoreRules(), dated=dated, owned=owned, for_image=for_image)
     listed, names = bytearray(), list[str]()
 
     def write(size: int) -> None:
         data = bytes(listed[:size])
         del listed[:size]
-        names.append(digest_of(data))
+        names.append(compute_chunk_digest(data))
         sink(names[-1], data)
 
     count = size = 0
     try:
-        for entry in checked(reader.entries(), most=NUMBERS.files_max_count, most_bytes=most_bytes):
-            listed += entry.line()
+        for entry in validate_entry_stream(
+            reader.entries(), most=NUMBERS.files_max_count, most_bytes=most_bytes
+        ):
+            listed += entry.to_json_line()
             count, size = count + 1, size + entry.size
             while len(listed) >= BUNDLE_CHUNK_BYTES:
                 write(BUNDLE_CHUNK_BYTES)
     except OSError as error:
-        named = shown(os.fsencode(error.filename)) if error.filename else path
+        named = quote_file_name(os.fsencode(error.filename)) if error.filename else path
         raise Refusal("unreadable_file", f"{named}: {error.strerror}") from None
     if listed:
         write(BUNDLE_CHUNK_BYTES)
@@ -105,7 +107,7 @@ class Reader:
         self,
         top: Path,
         sink: Sink,
-        ignored: Ignored,
+        ignored: IgnoreRules,
         *,
         dated: bool = False,
         owned: bool = False,
@@ -117,7 +119,7 @@ class Reader:
         self._sink = sink
         self._ignored = ignored
 
-    def entries(self) -> Iterator[Entry]:
+    def entries(self) -> Iterator[BundleEntry]:
         """Yield the entries in the order of their paths. The chunks of each have reached the sink by then."""
         waiting: list[Found] = []
         size = 0
@@ -136,12 +138,12 @@ class Reader:
                 waiting, size = [], 0
         yield from self._shared(waiting)
 
-    def _shared(self, waiting: list[Found]) -> Iterator[Entry]:
+    def _shared(self, waiting: list[Found]) -> Iterator[BundleEntry]:
         """Yield the entries, whose small files now share a chunk."""
         data = b"".join(content for _, content in waiting)
         if not data:
             return
-        digest, at = digest_of(data), 0
+        digest, at = compute_chunk_digest(data), 0
         self._sink(digest, data)
         for entry, content in waiting:
             if content:
@@ -168,7 +170,9 @@ class Reader:
         return tuple(
             (name, to)
             for name, to in links
-            if is_target(to) and leaves(to, path.count(b"/")) and not self._ignored.matches(path + name)
+            if is_target(to)
+            and describe_link_escape(to, path.count(b"/"))
+            and not self._ignored.matches(path + name)
         )
 
     def _below(self, folder: bytes, path: bytes) -> Iterator[Found]:
@@ -196,30 +200,34 @@ class Reader:
                 continue
             elif place.is_symlink():
                 to = os.readlink(place.path)  # noqa: PTH115 - a Path would lose "./"
-                if why := leaves(to, inside.count(b"/")):
+                if why := describe_link_escape(to, inside.count(b"/")):
                     if not (self._for_image and is_target(to)):
-                        self.left_out.append(f"{shown(inside)} {why}")
+                        self.left_out.append(f"{quote_file_name(inside)} {why}")
                 else:
                     yield (
-                        Entry(inside, LINK, to=to, modified=self._time(place.stat(follow_symlinks=False))),
+                        BundleEntry(
+                            inside, LINK, to=to, modified=self._time(place.stat(follow_symlinks=False))
+                        ),
                         b"",
                     )
             elif place.is_file(follow_symlinks=False):
                 yield self._file(place.path, inside)
             else:
-                self.left_out.append(f"{shown(inside)} is no file, folder or link")
+                self.left_out.append(f"{quote_file_name(inside)} is no file, folder or link")
 
     def _file(self, place: bytes, path: bytes) -> Found:
         with open(place, "rb", buffering=0) as file:  # noqa: PTH123 - names are bytes
             status = os.fstat(file.fileno())
             data = file.read(SMALL_BYTES + 1) or b""
             if len(data) <= SMALL_BYTES:
-                return self._entry(path, FILE, status, len(data), (digest_of(data),) if data else ()), data
+                return self._entry(
+                    path, FILE, status, len(data), (compute_chunk_digest(data),) if data else ()
+                ), data
             chunks, size = list[str](), 0
             while data:
                 while len(data) < BUNDLE_CHUNK_BYTES and (more := file.read(BUNDLE_CHUNK_BYTES - len(data))):
                     data += more
-                chunks.append(digest_of(data))
+                chunks.append(compute_chunk_digest(data))
                 self._sink(chunks[-1], data)
                 size += len(data)
                 data = file.read(BUNDLE_CHUNK_BYTES) or b""
@@ -227,12 +235,12 @@ class Reader:
 
     def _entry(
         self, path: bytes, kind: str, status: os.stat_result, size: int = 0, chunks: tuple[str, ...] = ()
-    ) -> Entry:
+    ) -> BundleEntry:
         ids = (status.st_uid, status.st_gid)
         owner = ids if self._owned and max(ids) <= ID_MAX else None
-        return Entry(
+        return BundleEntry(
             path, kind, status.st_mode & 0o777, size, chunks, modified=self._time(status), owner=owner
         )
 
     def _time(self, status: os.stat_result) -> str:
-        return time_of(status.st_mtime_ns) if self._dated else ""
+        return format_mtime(status.st_mtime_ns) if self._dated else ""

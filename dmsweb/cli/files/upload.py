@@ -8,8 +8,8 @@ from itertools import count
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.formats.bundle import frame
-from deployments.spec.formats.ignore import Ignored
+from deployments.spec.formats.bundle import encode_length_prefix
+from deployments.spec.formats.ignore import IgnoreRules
 from dmsweb.cli.common.patience import patiently
 from dmsweb.cli.common.progress import MIB, Progress
 from dmsweb.cli.common.session import Session
@@ -27,7 +27,7 @@ def upload(
     path: Path,
     name: str,
     *,
-    ignored: Ignored | None = None,
+    ignored: IgnoreRules | None = None,
     most_bytes: int = NUMBERS.files_max_bytes,
     dated: bool = False,
     for_image: bool = False,
@@ -121,7 +121,11 @@ class Sender:
             size = sum(missing.values()) + 4 * len(missing)
 
             def send() -> None:
-                body = (piece for digest in missing for piece in (frame(group[digest]), group[digest]))
+                body = (
+                    piece
+                    for digest in missing
+                    for piece in (encode_length_prefix(group[digest]), group[digest])
+                )
                 self._session.client.carry("/dms/node/deployment/files/add", body=body, size=size).close()
 
             patiently(send)

@@ -10,9 +10,9 @@ from pathlib import Path
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.entries import FILE, FOLDER, time_of
-from deployments.spec.formats.ignore import Ignored
-from deployments.spec.formats.repository import is_address
+from deployments.spec.formats.entries import FILE, FOLDER, format_mtime
+from deployments.spec.formats.ignore import IgnoreRules
+from deployments.spec.formats.repository import is_repository_address
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.ignore import files_of, warn_of_private
 from dmsweb.cli.files.repository import fetch
@@ -28,7 +28,7 @@ class Packed:
 
     name: str
     digest: str
-    ignored: Ignored | None
+    ignored: IgnoreRules | None
     for_image: bool
     owned: bool = False
 
@@ -47,36 +47,36 @@ class Uploads:
         self._found: dict[tuple[Path, bool, str | None], Packed] = {}
         self._warned: set[tuple[Path, bool]] = set()
 
-    def kind(self, name: str) -> str:
+    def detect_kind(self, name: str) -> str:
         """Return `file` or `folder`, and an empty text for anything else."""
-        if is_address(name):
+        if is_repository_address(name):
             return FOLDER if self.site is not None else ""
         place = self._place(name)
         return FILE if place.is_file() else FOLDER if place.is_dir() else ""
 
-    def real(self, name: str) -> str:
+    def resolve_path(self, name: str) -> str:
         """Return the absolute path without links."""
         try:
             return os.path.realpath(self._place(name))
         except ValueError:  # no file has such a name
             return os.path.abspath(self._place(name))  # noqa: PTH100 - resolve would fail again
 
-    def mode(self, name: str) -> int:
+    def read_mode(self, name: str) -> int:
         """Return the mode of an existing file."""
         return self._place(name).stat().st_mode & 0o777
 
-    def modified(self, name: str) -> str:
+    def read_mtime(self, name: str) -> str:
         """Return the time of an existing file; empty if nothing travels, because the text is then for keeping."""
-        return time_of(self._place(name).stat().st_mtime_ns) if self.packs else ""
+        return format_mtime(self._place(name).stat().st_mtime_ns) if self.packs else ""
 
-    def announce(self, name: str, ignored: Ignored | None = None) -> None:
+    def announce(self, name: str, ignored: IgnoreRules | None = None) -> None:
         """Warn once of the private files in a folder that is about to travel."""
         key = (self._place(name).resolve(), ignored is None)
         if self.site is not None and key not in self._warned:
             self._warned.add(key)
             warn_of_private(self.site.output, self._place(name), f"the folder {name}", ignored)
 
-    def packed(self, name: str, *, ignoring: bool = False, dockerfile: str | None = None) -> str:
+    def pack_path(self, name: str, *, ignoring: bool = False, dockerfile: str | None = None) -> str:
         """Return the digest of a file or folder, empty if it cannot travel. Raise Refusal if it is too large.
 
         With `ignoring`, what the folder's ignore files name stays behind. With a `dockerfile`, the folder is for a
@@ -84,7 +84,7 @@ class Uploads:
         """
         if not self.packs:
             return ""
-        if is_address(name) and self.site is not None:
+        if is_repository_address(name) and self.site is not None:
             if (name, dockerfile) not in self._repositories:
                 self._repositories[name, dockerfile] = fetch(self.site, name, dockerfile).digest
             return self._repositories[name, dockerfile]
@@ -99,9 +99,9 @@ class Uploads:
             try:
                 if ignoring:
                     ignored = (
-                        Ignored.for_upload(read)
+                        IgnoreRules.for_upload(read)
                         if dockerfile is None
-                        else Ignored.for_build(read, dockerfile)
+                        else IgnoreRules.for_build(read, dockerfile)
                     )
                 self.announce(name, ignored)
                 digest = scan(
@@ -115,11 +115,11 @@ class Uploads:
 
     def carried(self, name: str) -> str:
         """Return the digest of a file or folder that an ensemble names; empty if there is none."""
-        return self.packed(name, ignoring=True) if self.kind(name) else ""
+        return self.pack_path(name, ignoring=True) if self.detect_kind(name) else ""
 
-    def context(self, name: str, dockerfile: str) -> str:
+    def pack_build_context(self, name: str, dockerfile: str) -> str:
         """Return the digest of a folder from which an image is built."""
-        return self.packed(name, ignoring=True, dockerfile=dockerfile)
+        return self.pack_path(name, ignoring=True, dockerfile=dockerfile)
 
     def upload(self, session: Session) -> None:
         """Upload everything that was packed, and name what had to be left out."""

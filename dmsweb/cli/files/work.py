@@ -13,7 +13,7 @@ from websockets.sync.client import connect
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.archives import opened
+from deployments.spec.formats.archives import open_chunk_stream
 from dmsweb.cli.common.client import Answered
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC
@@ -83,7 +83,7 @@ class Work:
 
     def file(self) -> BufferedReader:
         """Return the rest of the output as a file."""
-        return opened(iter(self.read, b""))
+        return open_chunk_stream(iter(self.read, b""))
 
     def read(self) -> bytes:
         """Return the next chunk of the output; nothing at the end."""

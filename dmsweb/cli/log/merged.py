@@ -16,7 +16,7 @@ from typing import Any
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE, TEXT, Frame
-from deployments.access.logs.text import is_lost
+from deployments.access.logs.text import is_lost_lines_notice
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.client import Client
 from dmsweb.cli.common.output import Safe
@@ -69,7 +69,7 @@ class Printer:
     def chunk(self, row: answers.Allocation, kind: bytes, chunk: bytes) -> None:
         """Print a part of a log as it is."""
         name = full_name(row)
-        if kind == NOTICE and (self.session.json or not is_lost(chunk)):
+        if kind == NOTICE and (self.session.json or not is_lost_lines_notice(chunk)):
             self.session.notice(name, chunk)
         elif sys.stdout.isatty() and not self.raw and not self.session.json:
             self.session.chunk(name, self._safe.setdefault(name, Safe()).text(chunk))

@@ -8,7 +8,7 @@ from typing import Final
 
 import click
 
-from deployments.spec.template.rules import some_of
+from deployments.spec.template.rules import summarize_template_names
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.command_line import invoke
 from dmsweb.cli.common.output import table
@@ -127,7 +127,7 @@ def add(session: Session, address: str) -> None:
     answer = session.call("/dms/node/template/add", {"Address": address}, timeout_s=FETCH_S)
     for text in answer["Wrong"]:
         session.output.log(f"left out: {text}")
-    session.show(answer, f"{answer['Name']}: {some_of(answer['Templates'])}")
+    session.show(answer, f"{answer['Name']}: {summarize_template_names(answer['Templates'])}")
 
 
 @verb("list", help="List the repositories from which the site has templates.", group=template)
@@ -135,7 +135,7 @@ def add(session: Session, address: str) -> None:
 def listing(one: answers.TemplateSource) -> Cells:
     return {
         "name": one["Name"],
-        "templates": some_of(one["Templates"]),
+        "templates": summarize_template_names(one["Templates"]),
         "address": one["Address"],
         "commit": one["Commit"][:12],
     }

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from deployments.billing.usage.rules import By, Period, freed_words, shown
+from deployments.billing.usage.rules import By, Period, describe_sleep_savings, format_usage_figure
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
 
@@ -44,10 +44,12 @@ def top(session: Session, by: str, last: str | None, node: str) -> None:
 
     def people(out: Output) -> None:
         def cells(line: Mapping[str, Any]) -> list[str]:
-            return [shown(name, line[key], now=last is None) for key, (name, _) in COLUMNS.items()]
+            return [
+                format_usage_figure(name, line[key], now=last is None) for key, (name, _) in COLUMNS.items()
+            ]
 
         freed: Mapping[str, Any] = answer.get("Freed", {})
-        if words := freed_words(
+        if words := describe_sleep_savings(
             {name: freed.get(key, 0) for key, (name, _) in COLUMNS.items()}, now=last is None
         ):
             out.log(words)

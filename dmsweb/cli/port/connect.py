@@ -15,7 +15,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.access.subnet.clients.rules import Tunnel, configuration, key_pair
+from deployments.access.subnet.clients.rules import Tunnel, generate_wireguard_keys, render_wireguard_config
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.options import Seconds
@@ -72,7 +72,7 @@ def connect(
         raise click.UsageError(
             f"wg-quick refuses the name {file.name!r}: use up to 15 letters, digits or `-`, and then .conf"
         )
-    private_key, public_key = key_pair()
+    private_key, public_key = generate_wireguard_keys()
     called = socket.gethostname()[:64] if name is None else name
     asked = {"PublicKey": public_key, "Name": called, "ForS": for_s}
     # The id keeps all requests with one deployment, even if another one takes its name meanwhile.
@@ -80,7 +80,7 @@ def connect(
     with _new_file(file) as opened, _new_client(session, key, asked) as client:
         client = _with_tunnel(session, key, client, timeout_s)
         tunnel = Tunnel.model_validate(client["Tunnel"])
-        text = configuration(tunnel, private_key=private_key, host=host, dns=not no_dns)
+        text = render_wireguard_config(tunnel, private_key=private_key, host=host, dns=not no_dns)
         if opened:
             opened.write(text)
 

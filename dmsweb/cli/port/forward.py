@@ -16,7 +16,7 @@ from websockets.exceptions import InvalidHandshake, InvalidURI
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.outside import Unopened
+from deployments.access.worker_interfaces import OpenFailedError
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.terminal import connection_to
@@ -98,7 +98,7 @@ class Target:
         try:
             if path:
                 return await self._connect(path)
-        except Unopened as fault:
+        except OpenFailedError as fault:
             if fault.code not in ASK_AGAIN:
                 raise
         async with self.asking:
@@ -115,7 +115,7 @@ class Target:
             )
         except (InvalidHandshake, InvalidURI, OSError, TimeoutError) as fault:
             text = f"no connection to {self.session.client.url}: {fault}; a proxy before it must allow WebSockets"
-            raise Unopened("unreachable", text) from None
+            raise OpenFailedError("unreachable", text) from None
 
 
 async def serve(target: Target, local: int | None, *, said: Any) -> None:

@@ -7,7 +7,7 @@ import sys
 import click
 
 from capabilities.rules.product import DMS
-from deployments.storage.secret.rules.registries import HUB, host_in, login_name
+from deployments.storage.secret.rules.registries import HUB, format_login_secret_name, parse_login_registry
 from dmsweb.cli.common.output import table
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.rights.secret import cells_of, team_option
@@ -24,7 +24,7 @@ registry = verbs(
 @team_option
 def login(session: Session, host: str, username: str, password_stdin: bool, team: str) -> None:
     """Store the login as a secret."""
-    name = login_name(host)
+    name = format_login_secret_name(host)
     if password_stdin and not username:
         raise click.UsageError("--password-stdin needs --username")
     username = username or click.prompt("Username", err=True)
@@ -38,7 +38,7 @@ def login(session: Session, host: str, username: str, password_stdin: bool, team
         raise click.UsageError("the password is empty")
     payload = {"Name": name, "Secret": f"{username}:{password}"} | ({"Team": team} if team else {})
     answer = session.call("/dms/node/deployment/secret/set", payload)
-    text = f"deployments of {team or 'yours'} use this login for images of {host_in(name)}"
+    text = f"deployments of {team or 'yours'} use this login for images of {parse_login_registry(name)}"
     session.show(answer, text)
 
 
@@ -49,17 +49,19 @@ def login(session: Session, host: str, username: str, password_stdin: bool, team
 def logout(session: Session, host: str, force: bool, team: str) -> None:
     """Delete the secret."""
     payload = (
-        {"Name": login_name(host)} | ({"Team": team} if team else {}) | ({"Force": True} if force else {})
+        {"Name": format_login_secret_name(host)}
+        | ({"Team": team} if team else {})
+        | ({"Force": True} if force else {})
     )
     answer = session.call("/dms/node/deployment/secret/delete", payload)
-    session.show(answer, f"the login for {host_in(login_name(host))} is deleted")
+    session.show(answer, f"the login for {parse_login_registry(format_login_secret_name(host))} is deleted")
 
 
 @verb("list", help="List the registries for which you and your teams have logins.", group=registry)
 def listing(session: Session) -> None:
     """Show the secrets that are logins."""
     answer = session.whole("/dms/node/deployment/secret/list", "Secrets")
-    found = [(host, item) for item in answer["Secrets"] if (host := host_in(item["Name"]))]
+    found = [(host, item) for item in answer["Secrets"] if (host := parse_login_registry(item["Name"]))]
     rows = [[host, *cells_of(item).values()] for host, item in found]
     shown = table(["registry", "owner", "changed", "used by"], rows)
     empty = f"no logins; {DMS} registry login HOST keeps one"

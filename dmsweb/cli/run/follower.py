@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE
-from deployments.access.logs.text import is_missing
+from deployments.access.logs.text import is_gap_notice
 from dmsweb.cli.common.client import Client
 
 if TYPE_CHECKING:
@@ -100,7 +100,7 @@ class Follower:
         if said in self._said:
             return
         self._said.add(said)
-        if is_missing(text):
+        if is_gap_notice(text):
             self.missing.append(said)
         else:
             self._session.output.log(said)

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.rules.names import name_of
-from deployments.spec.ensemble.parse import parse
+from deployments.rules.names import derive_deployment_name
+from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.cli.accounts.price import call_agreed
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.session import Session
@@ -81,7 +81,9 @@ def _of_project(
         text, _ = text_of(session, source, uploads, strict=False)
         uploads.upload(session)
         payload = payload | {"Ensemble": text}
-        deployment = deployment or _deployed(session, name_of(parse(text).required()))
+        deployment = deployment or _deployed(
+            session, derive_deployment_name(parse_ensemble(text).require_ensemble())
+        )
     return payload | {"ID": deployment}
 
 

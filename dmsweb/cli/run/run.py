@@ -14,10 +14,10 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.parse import parse
+from deployments.spec.ensemble.parse import parse_ensemble
 from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU
-from deployments.spec.ensemble.text.shorthand import Unclear
-from deployments.spec.formats.ignore import Ignored
+from deployments.spec.ensemble.text.shorthand import ShorthandError
+from deployments.spec.formats.ignore import IgnoreRules
 from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.array.following import array_submit, run_array, tell_submitted
@@ -291,7 +291,7 @@ def run(
             **options,
         )
         text = literal(single.ensemble())
-    except Unclear as fault:
+    except ShorthandError as fault:
         raise click.UsageError(str(fault)) from None
     try:
         back = Results(session, wanted) if wanted and not (detach or array) else None
@@ -311,7 +311,7 @@ def run(
                 return
             key = submit_one_off(session, payload, deployment, files, yes=yes)["EnsembleID"]
         else:
-            parse(text).required()
+            parse_ensemble(text).require_ensemble()
             yes = consent(session, text, yes=yes, own=own_machines)
             if folder is not None:
                 digest, bytes_ = _brought(session, folder)
@@ -376,7 +376,7 @@ def _words(entrypoint: str) -> list[str]:
     try:
         return shlex.split(entrypoint)
     except ValueError as fault:
-        raise Unclear(f"--entrypoint {entrypoint}: {fault}") from None
+        raise ShorthandError(f"--entrypoint {entrypoint}: {fault}") from None
 
 
 def _as_service(single: Single) -> dict[str, Any]:
@@ -396,7 +396,7 @@ def _brought(session: Session, folder: Path | str) -> tuple[str, int]:
     if isinstance(folder, str):
         fetched = fetch(session, folder)
         return fetched.digest, fetched.size
-    ignored = Ignored.for_upload(files_of(folder))
+    ignored = IgnoreRules.for_upload(files_of(folder))
     warn_of_private(session.output, folder, f"the folder {folder}", ignored)
     found = upload(session, folder, str(folder), ignored=ignored, dated=True)
     return found.digest, found.bundle.size

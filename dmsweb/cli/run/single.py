@@ -8,13 +8,17 @@ from pathlib import Path
 from typing import Any, Final
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.ensemble.problems import Report
+from deployments.spec.ensemble.problems import ProblemReport
 from deployments.spec.ensemble.text.gpu_shorthand import RAM_WITH_GPU, parse_gpus
-from deployments.spec.ensemble.text.placeholders import HELD
-from deployments.spec.ensemble.text.shorthand import Unclear, port_of, volume_of
-from deployments.spec.ensemble.text.source import decode, read
-from deployments.spec.translate.project.dotenv import Unreadable, read_dotenv
-from deployments.spec.translate.project.interpolation import layered
+from deployments.spec.ensemble.text.placeholders import SECRET_DELIMITERS
+from deployments.spec.ensemble.text.shorthand import (
+    ShorthandError,
+    parse_port_shorthand,
+    parse_volume_shorthand,
+)
+from deployments.spec.ensemble.text.source import decode_source, read_source_file
+from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv
+from deployments.spec.translate.project.interpolation import chain_variables
 
 ALLOCATION: Final = "main"
 NODE: Final = "here"
@@ -55,7 +59,7 @@ class Single:
     fresh_results: bool = False
 
     def ensemble(self) -> dict[str, Any]:
-        """Return the ensemble. Raises Unclear if a port, volume or variable cannot be read."""
+        """Return the ensemble. Raises ShorthandError if a port, volume or variable cannot be read."""
         execution: dict[str, Any] = {"type": self.executor}
         if self.image:
             execution["image"] = self.image
@@ -125,68 +129,72 @@ class Single:
 
 
 def variable(text: str) -> str:
-    """Return `text` if it has the form KEY=VALUE. Raises Unclear."""
+    """Return `text` if it has the form KEY=VALUE. Raises ShorthandError."""
     if not text.partition("=")[1]:
-        raise Unclear(f"--env {text}: write KEY=VALUE")
+        raise ShorthandError(f"--env {text}: write KEY=VALUE")
     return text
 
 
 def variables(given: Sequence[str], files: Sequence[str], environ: Mapping[str, str]) -> list[str]:
-    """Return the `KEY=VALUE` entries of the options --env and --env-file. Raises Unclear.
+    """Return the `KEY=VALUE` entries of the options --env and --env-file. Raises ShorthandError.
 
     A name alone takes its value from `environ`. --env comes before the files, and a later file before an earlier one.
     """
     found: dict[str, str] = {}
     for file in files:
-        report = Report()
+        report = ProblemReport()
         try:
-            data = read(Path(file), report, max_bytes=NUMBERS.ensemble_max_bytes)
+            data = read_source_file(Path(file), report, max_bytes=NUMBERS.ensemble_max_bytes)
         except OSError as fault:
-            raise Unclear(f"--env-file {file}: {fault.strerror}") from None
-        text = None if data is None else decode(data, report, max_bytes=NUMBERS.ensemble_max_bytes)
+            raise ShorthandError(f"--env-file {file}: {fault.strerror}") from None
+        text = None if data is None else decode_source(data, report, max_bytes=NUMBERS.ensemble_max_bytes)
         if text is None:
-            raise Unclear(f"--env-file {file}: {report.errors[0].message}")
+            raise ShorthandError(f"--env-file {file}: {report.errors[0].message}")
         missing: set[str] = set()
         try:
-            found |= read_dotenv(text, layered(environ, found), missing)
-        except Unreadable as fault:
+            found |= read_dotenv(text, chain_variables(environ, found), missing)
+        except DotenvSyntaxError as fault:
             hint = f"; {fault.hint}" if fault.hint else ""
-            raise Unclear(f"--env-file {file}: line {fault.line}: {fault}{hint}") from None
+            raise ShorthandError(f"--env-file {file}: line {fault.line}: {fault}{hint}") from None
         if missing:
-            raise Unclear(f"--env-file {file}: {', '.join(sorted(missing))} is not set")
+            raise ShorthandError(f"--env-file {file}: {', '.join(sorted(missing))} is not set")
     entries = {name: _with_secrets(value) for name, value in found.items()}
     for text in given:
         name, equals, value = text.partition("=")
         if not equals and name not in environ:
-            raise Unclear(f"--env {text}: it is not set here; write KEY=VALUE, or export it first")
+            raise ShorthandError(f"--env {text}: it is not set here; write KEY=VALUE, or export it first")
         entries[name] = value if equals else _with_secrets(environ[name])
     return [f"{name}={value}" for name, value in entries.items()]
 
 
 def _with_secrets(value: str) -> str:
-    """Return a value of a file or of the environment in which only a secret between `HELD` is written as one."""
-    return value.replace("${secret:", "$${secret:").replace(HELD[0], "${").replace(HELD[1], "}")
+    """Return a value of a file or of the environment in which only a secret between `SECRET_DELIMITERS` is written as one."""
+    return (
+        value.replace("${secret:", "$${secret:")
+        .replace(SECRET_DELIMITERS[0], "${")
+        .replace(SECRET_DELIMITERS[1], "}")
+    )
 
 
 def port(text: str) -> dict[str, object]:
-    """Return the port of the option --port. Raises Unclear."""
+    """Return the port of the option --port. Raises ShorthandError."""
     try:
-        return port_of(text, ALLOCATION)
-    except Unclear as fault:
-        raise Unclear(f"--port {fault}") from None
+        return parse_port_shorthand(text, ALLOCATION)
+    except ShorthandError as fault:
+        raise ShorthandError(f"--port {fault}") from None
 
 
 def volume(text: str) -> dict[str, object]:
-    """Return the volume of the option --volume. Raises Unclear."""
+    """Return the volume of the option --volume. Raises ShorthandError."""
     try:
-        return volume_of(text)
-    except Unclear as fault:
-        raise Unclear(f"--volume {fault}") from None
+        return parse_volume_shorthand(text)
+    except ShorthandError as fault:
+        raise ShorthandError(f"--volume {fault}") from None
 
 
 def dataset(text: str) -> dict[str, object]:
-    """Return the mount of the option --dataset. Raises Unclear."""
+    """Return the mount of the option --dataset. Raises ShorthandError."""
     name, colon, path = text.partition(":/")
     if not (name and colon and path.strip("/")):
-        raise Unclear(f"--dataset {text}: write NAME:/path, or NAME@VERSION:/path")
+        raise ShorthandError(f"--dataset {text}: write NAME:/path, or NAME@VERSION:/path")
     return {"path": f"/{path.rstrip('/')}", "dataset": name}

@@ -9,7 +9,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.workload.files import is_web
+from deployments.spec.ensemble.workload.files import is_http_url
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
@@ -50,7 +50,7 @@ def listing(out: Output, answer: answers.VmImageListResponse) -> None:
 def add(session: Session, name: str, source: str, checksum: str, detach: bool) -> None:
     """Upload a file if need be, and invoke /dms/node/vm/image/add."""
     payload = {"Name": name}
-    if is_web(source):
+    if is_http_url(source):
         demand_checksum(checksum)
         payload |= {"URL": source, "Checksum": checksum}
     elif not Path(source).is_file():

@@ -9,9 +9,9 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.text.shorthand import Unclear
-from deployments.spec.ensemble.workload.files import is_web
-from deployments.spec.ensemble.workload.machine import FULL_NAME
+from deployments.spec.ensemble.text.shorthand import ShorthandError
+from deployments.spec.ensemble.workload.files import is_http_url
+from deployments.spec.ensemble.workload.virtual_machine import FULL_NAME
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.common import answers
 from dmsweb.cli.common.options import Finite
@@ -122,7 +122,7 @@ WAIT_S = 600.0
 
 def _image(session: Session, source: str, checksum: str) -> str:
     """Return the image as the execution names it. Upload a file."""
-    if is_web(source):
+    if is_http_url(source):
         demand_checksum(checksum)
     elif Path(source).is_file():
         return upload(session, Path(source).resolve(), source).digest
@@ -134,7 +134,7 @@ def _image(session: Session, source: str, checksum: str) -> str:
 def _port(text: str) -> dict[str, int]:
     try:
         found = port(text)
-    except Unclear as fault:
+    except ShorthandError as fault:
         raise click.UsageError(str(fault)) from None
     if found.get("protocol") == "udp":
         raise click.UsageError(f"--port {text}: only TCP ports; an ensemble can publish UDP, too")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from deployments.spec.formats.ignore import DMSIGNORE, Ignored, Patterns
+from deployments.spec.formats.ignore import DMSIGNORE, IgnorePatterns, IgnoreRules
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.files.ignore import files_of
 from workers.storage.browse.tree import LINKS_MAX, shown
@@ -26,21 +26,21 @@ def read_exclusions(
     options = [_parse_exclude(pattern) for pattern in patterns]
     ignore_file = []
     if (uploads or delete) and not no_ignore and (content := files_of(folder)(DMSIGNORE)) is not None:
-        ignore_file.append(Patterns(content, DMSIGNORE))
+        ignore_file.append(IgnorePatterns(content, DMSIGNORE))
         effect = "skipping" if uploads else "not deleting"
         output.log(f"{effect} what {folder / DMSIGNORE} names; --no-ignore turns that off")
-    both = Ignored([*options, *ignore_file])
-    return Exclusions(skipped=both if uploads else Ignored(options), protected=both)
+    both = IgnoreRules([*options, *ignore_file])
+    return Exclusions(skipped=both if uploads else IgnoreRules(options), protected=both)
 
 
-def _parse_exclude(pattern: str) -> Patterns:
+def _parse_exclude(pattern: str) -> IgnorePatterns:
     """As with rsync and Git, a pattern without a slash in it matches at any depth."""
     if not pattern.strip("/ ") or "\n" in pattern or pattern.startswith("!"):
         raise click.UsageError(
             f"--exclude {pattern!r}: give a name or a path, such as '*.pyc' or /build; exceptions belong in {DMSIGNORE}"
         )
     start = "/" if "/" in pattern.rstrip("/") else "**/"
-    return Patterns(os.fsencode(start + pattern), "--exclude")
+    return IgnorePatterns(os.fsencode(start + pattern), "--exclude")
 
 
 def decode_path(path: str) -> str:
@@ -48,7 +48,7 @@ def decode_path(path: str) -> str:
     return os.fsdecode(path.encode("latin-1", "replace"))
 
 
-def describe_broken_links(folder: Path, links: Iterable[Entry], skipped: Ignored) -> Iterator[str]:
+def describe_broken_links(folder: Path, links: Iterable[Entry], skipped: IgnoreRules) -> Iterator[str]:
     """Describe those links of a folder whose targets are no part of a copy without the `skipped` paths."""
     for link in links:
         path = decode_path(link.path)
@@ -56,7 +56,7 @@ def describe_broken_links(folder: Path, links: Iterable[Entry], skipped: Ignored
             yield f"{shown(path)} -> {shown(decode_path(link.to))} {problem}"
 
 
-def _follow_link(folder: Path, path: str, skipped: Ignored) -> str:
+def _follow_link(folder: Path, path: str, skipped: IgnoreRules) -> str:
     """Go step by step, because a link that leaves the folder and returns to it works only on this computer."""
     steps, reached, followed = list(reversed(Path(path).parts)), Path(), 0
     while steps:

@@ -81,15 +81,15 @@ def _load(folder: str) -> None:
 
 
 def _extend(seconds: str) -> None:
-    from deployments.remote.services.absence import leases_extend
+    from deployments.remote.services.absence import extend_remote_leases
 
-    print("\n".join(leases_extend(float(seconds))))  # noqa: T201 - the answer to the process that asked
+    print("\n".join(extend_remote_leases(float(seconds))))  # noqa: T201 - the answer to the process that asked
 
 
 def _hold(seconds: str) -> None:
-    from deployments.remote.services.absence import parts_hold
+    from deployments.remote.services.absence import postpone_loss_detection
 
-    parts_hold(float(seconds))
+    postpone_loss_detection(float(seconds))
 
 
 def _migrate(_: str) -> None:

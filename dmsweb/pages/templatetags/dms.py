@@ -19,7 +19,7 @@ from django.utils.safestring import SafeString
 from capabilities.people.services import list_team_ids
 from deployments.models import Deployment
 from deployments.rules.reasons import NONE_SO_LARGE
-from deployments.selectors import lacks_on, visible_to
+from deployments.selectors import describe_access_denial, visible_to
 from dmsweb.pages.rules import left as bar_left
 from dmsweb.pages.wording.rules.terms import with_capital, without_groups
 from dmsweb.pages.wording.shown import LONG_ID, as_text, with_links
@@ -83,7 +83,7 @@ def may(context: template.Context, path: str, deployment: Deployment | None = No
     identity = context.get("identity")
     if identity is None or not invocation.can_invoke(identity, path):
         return False
-    return deployment is None or not lacks_on(identity, deployment, path)
+    return deployment is None or not describe_access_denial(identity, deployment, path)
 
 
 @register.simple_tag(takes_context=True)

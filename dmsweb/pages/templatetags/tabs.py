@@ -8,7 +8,7 @@ from django import template
 
 from deployments.models import Allocation
 from deployments.pages.detail import DeploymentPage
-from deployments.pages.tabs.head import Head
+from deployments.pages.tabs.header import DeploymentHeader
 from dmsweb.proxy.rules.hosts import service_host, split
 from node.site.selectors import get_apps_domain
 
@@ -18,15 +18,15 @@ register = template.Library()
 @register.simple_tag(takes_context=True)
 def address(context: template.Context, route: str, *more: object) -> str:
     """Return the address of one of the deployment's pages, with its name."""
-    head: Head = context["head"]
-    return head.addresses.of(route, *more)
+    head: DeploymentHeader = context["head"]
+    return head.addresses.reverse_route(route, *more)
 
 
 @register.simple_tag(takes_context=True)
 def files_address(context: template.Context, allocation: Allocation) -> str:
     """Return the address of an allocation's files, or of its results once it has ended."""
-    head: Head = context["head"]
-    return head.files_of(allocation)
+    head: DeploymentHeader = context["head"]
+    return head.build_files_url(allocation)
 
 
 @register.filter
@@ -37,7 +37,7 @@ def bare(text: object, page: DeploymentPage) -> str:
 
 
 @register.simple_tag
-def web_host(head: Head) -> str:
+def web_host(head: DeploymentHeader) -> str:
     """Return the host to which Open leads; empty if there is none for somebody who reaches the site as they do."""
     if (found := head.web_address) is None:
         return ""

@@ -11,7 +11,7 @@ from django.utils.html import escape, format_html, format_html_join
 from django.utils.safestring import SafeString
 
 from capabilities.audit.selectors import load_names_by_did
-from deployments.pages.tabs.head import PATHS
+from deployments.pages.tabs.header import PATHS
 from deployments.placement.consent.behaviors import CONSENT
 from deployments.views import NEW
 from dmsweb.pages.navigation import SECTIONS

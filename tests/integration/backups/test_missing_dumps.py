@@ -7,15 +7,15 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from deployments.access.open.traffic import uses_note
-from deployments.lifecycle.sleep.services import deployment_wake, resume_sleep
+from deployments.access.open.traffic import record_deployment_uses
 from deployments.models import Deployment
-from deployments.placement.quota.services import quota_set
-from deployments.services.stop import stop_ask
+from deployments.operations.sleep.services import resume_sleep, wake_sleeping_deployment
+from deployments.placement.quota.services import set_quota
+from deployments.services.stop import request_deployment_stop
 from deployments.storage.backup.dumps import find_missing_dumps
-from deployments.storage.backup.selectors import volumes_to_save
+from deployments.storage.backup.selectors import list_volumes_to_back_up
 from deployments.storage.backup.services import report_unsavable_volumes
-from deployments.storage.recovery.selectors import newest_backup
+from deployments.storage.recovery.selectors import find_newest_backup
 from node.backup.models import BackupRepository, Snapshot
 from node.backup.snapshots import expire_snapshots, sync_snapshot_rows
 from node.models import Node, Volume
@@ -42,7 +42,7 @@ def run_database(site, backup=DUMP) -> Deployment:
 
 
 def stop(deployment):
-    stop_ask(deployment, "asked for")
+    request_deployment_stop(deployment, "asked for")
     played(deployment)
 
 
@@ -52,11 +52,11 @@ def crash(deployment):
 
 def sleep_without_quota(deployment):
     fall_asleep(deployment)
-    quota_set(deployment.owner, {"cpu_centicores": 1})
+    set_quota(deployment.owner, {"cpu_centicores": 1})
 
 
 def back_up() -> dict[str, Snapshot]:
-    outcomes = list(volumes_save(volumes_to_save(), reason="schedule"))
+    outcomes = list(volumes_save(list_volumes_to_back_up(), reason="schedule"))
     assert not any(outcome.fault for outcome in outcomes)
     return {outcome.volume.name: outcome.snapshot for outcome in outcomes}
 
@@ -92,19 +92,19 @@ def test_owner_can_keep_a_volume_out_and_the_mark_survives_the_database(site):
 
 def test_service_with_pause_needs_no_dump_while_all_its_files_are_saved(site):
     stop(run_database(site, {"command": ["checkpoint"], "pause": True}))
-    assert not find_missing_dumps(volumes_to_save())
+    assert not find_missing_dumps(list_volumes_to_back_up())
     site.ask("backup/choose", Name="data")
     Volume.objects.update(last_allocation="a later one-off")
-    assert list(map(str, find_missing_dumps(volumes_to_save()))) == ["db of shop"]
+    assert list(map(str, find_missing_dumps(list_volumes_to_back_up()))) == ["db of shop"]
 
 
 def test_recovery_takes_left_out_files_only_while_no_dump_is_newer(site):
     stop(run_database(site))
     add_snapshot("dump", days_ago=3)
     files = add_snapshot("data", days_ago=2, incomplete="no dump")
-    assert newest_backup(files.volume) == files
+    assert find_newest_backup(files.volume) == files
     add_snapshot("dump", days_ago=1)
-    assert newest_backup(files.volume) is None
+    assert find_newest_backup(files.volume) is None
 
 
 def test_keep_rules_spare_the_last_complete_backup(site):
@@ -124,8 +124,8 @@ def test_owner_hears_when_the_machine_of_a_sleeper_is_switched_off(site):
 
 def test_deployment_that_was_used_during_its_dump_stays_awake(site):
     deployment, woken_at = fall_asleep(run_database(site)), timezone.now()
-    deployment_wake(deployment.pk, "a backup")
-    uses_note([deployment.pk], timezone.now())
+    wake_sleeping_deployment(deployment.pk, "a backup")
+    record_deployment_uses([deployment.pk], timezone.now())
     played(deployment)
     assert not resume_sleep(deployment.pk, unused_since=woken_at)
     assert resume_sleep(deployment.pk, unused_since=timezone.now())

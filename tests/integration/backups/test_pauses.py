@@ -18,7 +18,7 @@ from docker import APIClient
 from docker.models.containers import Container
 
 from capabilities.config.numbers import NUMBERS
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.rules.browsing import PAUSE
 from tests.integration.docker_rig import Rig
 from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
@@ -91,7 +91,7 @@ def test_a_pause_ends_although_commands_start_all_the_time(rig: Rig) -> None:
             for _ in range(40):  # without the lock, about one pause in fifteen never ends
                 ran.clear()
                 assert ran.wait(60)
-                with closing(rig.docker.open_terminal(name, Command(files=PAUSE))) as pause:
+                with closing(rig.docker.open_terminal(name, ExecCommand(files=PAUSE))) as pause:
                     rig.docker.inspect(name)
                 assert pause.wait() == 0
         finally:

@@ -19,9 +19,9 @@ from django.utils import timezone
 from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Transfer, VolumeBackup
-from deployments.placement.quota.services import quota_set
-from deployments.storage.backup.selectors import volumes_passed_over, volumes_to_save
-from deployments.storage.backup.services import backup_ended
+from deployments.placement.quota.services import set_quota
+from deployments.storage.backup.selectors import describe_skipped_volumes, list_volumes_to_back_up
+from deployments.storage.backup.services import record_backup_outcome
 from deployments.storage.transfer import progress
 from dmsweb.accounts.services import user_create
 from dmsweb.backup.repository import back_up
@@ -187,7 +187,7 @@ def test_a_restore_is_refused_to_others_beyond_the_quota_and_while_the_volume_is
             "volume_mounted", site, "restore", Backup=number, Replace=True, **asked
         )
     Allocation.objects.filter(pk=allocation.pk).update(status="completed")
-    quota_set(site.alice, {"disk_bytes": 10 * MIB})
+    set_quota(site.alice, {"disk_bytes": 10 * MIB})
     assert "quota" in refused("no_room", site, "restore", Backup=number, As="other")
     assert not Transfer.objects.exists()
 
@@ -211,8 +211,8 @@ def test_its_owner_or_all_its_services_leave_a_volume_out(site: Place) -> None:
     deployment_advance(deployment.pk)
     assert site.ask("backup/choose", Name="scratch")["LeftOutBy"] == "its owner"
     Volume.objects.filter(name="lost").update(missing_at=timezone.now())
-    assert [one.name for one in volumes_to_save()] == ["shared"]
-    assert volumes_passed_over() == [f"lost of alice on {site.node.name}: its files are gone"]
+    assert [one.name for one in list_volumes_to_back_up()] == ["shared"]
+    assert describe_skipped_volumes() == [f"lost of alice on {site.node.name}: its files are gone"]
     assert [one["Name"] for one in site.ask("backup/deployment", Deployment="app")["Volumes"]] == ["shared"]
     refused("not_saved", site, "backup", Name="lost")
 
@@ -240,7 +240,9 @@ def test_restic_gets_a_view_in_which_no_link_leads_out_of_the_volume(tmp_path: P
 def test_a_restore_under_a_new_name_goes_on_with_its_half_made_copy(site: Place) -> None:
     site.volume("data", "precious")
     transfer = Transfer.objects.get(pk=site.ask("restore", Backup=saved(site, "data"), As="back")["ID"])
-    progress.copy_open(transfer, progress.request_of(transfer, progress.source_of(transfer)))
+    progress.open_transfer_copy(
+        transfer, progress.build_receive_request(transfer, progress.require_transfer_source(transfer))
+    )
     assert site.worked(transfer.pk).state == "done"
     assert (site.folder("back") / "notes").read_text() == "precious"
 
@@ -251,7 +253,7 @@ def test_a_sparse_file_needs_and_takes_no_more_disk_than_before(site: Place, tmp
         file.write(b"begin")
         file.truncate(64 * MIB)
     number = saved(site, "data")
-    quota_set(site.alice, {"disk_bytes": 16 * MIB})
+    set_quota(site.alice, {"disk_bytes": 16 * MIB})
     assert restored(site, number, As="back") == ("done", "")
     snapshot_restore(site_restic(), Snapshot.objects.get(pk=number), tmp_path / "new")
     for folder in (site.folder("back"), tmp_path / "new"):
@@ -298,7 +300,7 @@ def test_the_owner_is_told_each_cause_once_until_a_backup_works(site: Place) -> 
         (one, "a disk is full"),
     ]
     for volume, fault in ends:
-        backup_ended(volume, answers=None, fault=fault)
+        record_backup_outcome(volume, requested_at=None, error=fault)
     told = Notice.objects.values_list("to", "title", "path")
     assert (
         list(told) == [(site.alice.pk, "The volume one has got no backup", f"/volumes/{one.pk}/backups/")] * 3

@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 
 from capabilities.rules import times
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.query import from_params
+from deployments.access.logs.query import parse_log_query
 from deployments.placement.quota.rules import KINDS
-from deployments.spec.ensemble.units import UnitFault, duration_ns
+from deployments.spec.ensemble.units import InvalidQuantityError, parse_duration_ns
 from dmsweb.api.lists import TimeField
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.rights.cap_give import _expires_ns
@@ -41,7 +41,7 @@ def test_a_moment_is_the_same_in_every_spelling_and_by_every_way_in(at: datetime
     wanted = at.replace(microsecond=0)
     for text in spelled(at):
         assert times.parse_time_or_span("When", text, NOW) == wanted
-        assert from_params({"since": text}, NOW).since == wanted
+        assert parse_log_query({"since": text}, NOW).since == wanted
         assert TimeField().clean(text) == wanted
         for before in (parse_datetime(text), _iso(text)):
             assert before in (None, wanted)
@@ -63,13 +63,13 @@ def _iso(text: str) -> datetime | None:
 def test_a_span_is_as_long_wherever_it_is_written(parts: dict[str, int]) -> None:
     text = "".join(f"{number}{unit}" for unit, number in parts.items())
     exactly = sum(number * times.UNITS_NS[unit] for unit, number in parts.items())
-    assert duration_ns(text) == exactly
+    assert parse_duration_ns(text) == exactly
     span = exactly / 10**9
     assert times.parse_span_seconds(text) == span == Seconds().convert(text, None, None)
     assert times.parse_time_or_span("When", text, NOW) == NOW - timedelta(seconds=span)
     assert times.parse_time_or_span("When", text, NOW, ahead=True) == NOW + timedelta(seconds=span)
     runtime = next(kind for kind in KINDS if kind.field == "running_time_s")
-    assert 0 <= (runtime.read(text) or 0) - span < 1
+    assert 0 <= (runtime.parse_limit(text) or 0) - span < 1
 
 
 @seed(20261220)
@@ -78,8 +78,8 @@ def test_whatever_is_none_is_refused_everywhere(text: str) -> None:
     span, moment = times.parse_span_seconds(text), times.parse_timestamp(text)
     assert span is None or moment is None
     if span is None:
-        with pytest.raises(UnitFault):
-            duration_ns(text)
+        with pytest.raises(InvalidQuantityError):
+            parse_duration_ns(text)
     if span is None and moment is None:
         with pytest.raises(Refusal) as refused:
             times.parse_time_or_span("When", text, NOW)

@@ -12,15 +12,15 @@ from capabilities.models import Identity
 from deployments.engine import provider
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
-from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.remote.messages import AllocateRequest, CommitRequest, CommitResponse, PartRequest
-from deployments.remote.rules.reports import InstanceReport
+from deployments.remote.rules.reports import RemoteInstanceReport
 from deployments.remote.services import jobs
-from deployments.remote.services.received_requests import request_answer
-from deployments.remote.services.reports import report_answered
-from deployments.rules.versions import only
-from deployments.spec.ensemble.document import ensemble_document
-from deployments.spec.ensemble.parts import part_of
+from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.remote.services.reports import respond_with_job_report
+from deployments.rules.versions import extract_allocations
+from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.parts import extract_ensemble_part
 from node.models import Node
 from tests.unit.deployments import world
 
@@ -30,7 +30,7 @@ Tree = dict[str, Any]
 
 def part(tree: Tree) -> Tree:
     ensemble, _ = world.parse_or_refuse(tree)
-    return ensemble_document(part_of(ensemble, list(ensemble.nodes)))
+    return serialize_ensemble(extract_ensemble_part(ensemble, list(ensemble.nodes)))
 
 
 def commit(
@@ -46,12 +46,14 @@ def commit(
     """Commit a whole job, as releases before 0.3 do."""
     usual = {"nonce": epoch, "nodes": dict.fromkeys(tree["nodes"], node.peer_id)}
     asked = CommitRequest(ensemble_id=key, epoch=epoch, ensemble=part(tree), **usual | more)
-    return jobs.committed(provider.job_commit(site, asked, now or timezone.now()))
+    return jobs.build_commit_response(provider.commit_legacy_job(site, asked, now or timezone.now()))
 
 
 def allocate(site: Identity, epoch: int = 1, *, now: datetime | None = None, **more: Any) -> None:
     """Start a whole job."""
-    provider.job_allocate(site, AllocateRequest(ensemble_id=ID, epoch=epoch, **more), now or timezone.now())
+    provider.start_legacy_job(
+        site, AllocateRequest(ensemble_id=ID, epoch=epoch, **more), now or timezone.now()
+    )
 
 
 @dataclass
@@ -68,8 +70,12 @@ class Orchestrator:
 
     def bid(self, number: int, *names: str, **more: Any) -> None:
         whole, _ = world.parse_or_refuse(self.tree)
-        ensemble = replace(only(whole, names), max_runtime_ns=whole.max_runtime_ns)
-        request_answer(self.site, Requested.of(ensemble).document(self.key, number) | more, timezone.now())
+        ensemble = replace(extract_allocations(whole, names), max_runtime_ns=whole.max_runtime_ns)
+        respond_to_bid_request(
+            self.site,
+            RequestedEnsemble.from_ensemble(ensemble).document(self.key, number) | more,
+            timezone.now(),
+        )
 
     def wish(self, desired: str, *names: str, number: int = 1, **more: Any) -> Orchestrator:
         for name in names:
@@ -92,7 +98,7 @@ class Orchestrator:
 
     def send(self, **more: Any) -> None:
         self.sent.append(PartRequest.model_validate(self.message(**more)))
-        provider.part_accept(self.site, self.sent[-1], timezone.now())
+        provider.accept_part_request(self.site, self.sent[-1], timezone.now())
 
     def hold(self, *names: str, number: int = 1, **more: Any) -> None:
         self.bid(number, *names)
@@ -121,5 +127,8 @@ class Orchestrator:
     def job(self) -> Deployment:
         return Deployment.objects.get(pk=self.key)
 
-    def report(self) -> dict[tuple[str, int | None], InstanceReport]:
-        return {(one.name, one.round): one for one in report_answered(self.key, timezone.now()).instances()}
+    def report(self) -> dict[tuple[str, int | None], RemoteInstanceReport]:
+        return {
+            (one.name, one.round): one
+            for one in respond_with_job_report(self.key, timezone.now()).parse_instance_reports()
+        }

@@ -16,13 +16,13 @@ from capabilities.models import Anchor
 from capabilities.rules import gojson
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT
-from deployments.engine import due
+from deployments.engine import sweeps
 from deployments.engine.advance import deployment_advance
 from deployments.models import BidRequest, Deployment, Part
-from deployments.placement.bids.rules.signed import Terms, bid_sign
+from deployments.placement.bids.rules.signed import BidTerms, sign_bid
 from deployments.placement.bids.services import rounds
 from deployments.remote.messages import JobState
-from deployments.remote.services.provider_messages import job_reported
+from deployments.remote.services.provider_messages import receive_job_report
 from deployments.rules import states
 from node.actors.rules.envelope import Envelope
 from node.capability.rules.location import Coordinates
@@ -142,7 +142,7 @@ class Provider:
 
     def bids(self, asked: dict[str, Any]) -> list[dict[str, Any]]:
         price = {"amount": self.price, "currency": "EUR"} if self.price else {}
-        terms = Terms(
+        terms = BidTerms(
             price=price,
             host="there.example",
             valid_until=timezone.now() + timedelta(minutes=5),
@@ -152,7 +152,7 @@ class Provider:
             **self.terms,
         )
         return [
-            bid_sign(
+            sign_bid(
                 self.other.key,
                 ensemble_id=asked["ID"],
                 ensemble_node=item["V1"]["NodeID"],
@@ -257,7 +257,7 @@ def reports(there: Provider, deployment: Deployment, report: dict[str, Any] | No
     """Let the site report; return why its job is not wanted, if it is not."""
     state = JobState.model_validate(report or there.report(deployment.pk))
     gojson.dumps(state.network)  # raises for what a real site could not send
-    return job_reported(there.other.did, state, timezone.now())
+    return receive_job_report(there.other.did, state, timezone.now())
 
 
 def asks(deployment: Deployment) -> None:
@@ -269,7 +269,7 @@ def asks(deployment: Deployment) -> None:
 def silent_for(since: timedelta) -> list[str]:
     """Let the sites not have been heard of for so long, and sweep. Return the deployments that the sweep found."""
     Part.objects.update(heard_at=timezone.now() - since)
-    found = due.with_silent_sites(timezone.now())
+    found = sweeps.list_silent_site_deployments(timezone.now())
     for key in found:
         deployment_advance(key)
     return found

@@ -6,20 +6,20 @@ from datetime import timedelta
 
 from django.utils import timezone
 
-from deployments.lifecycle.sleep.rules import Activity
-from deployments.lifecycle.sleep.services import idle_among, sleep_if_due
 from deployments.models import Deployment
+from deployments.operations.sleep.services import refresh_and_list_idle, sleep_if_due
+from deployments.rules.sleep import InstanceActivity
 from tests.unit.deployments.updating import played
 
-QUIET = Activity(0.5)
+QUIET = InstanceActivity(0.5)
 
 
-def look(row: Deployment, minutes: float, activity: Activity | None = QUIET) -> None:
+def look(row: Deployment, minutes: float, activity: InstanceActivity | None = QUIET) -> None:
     """Take the site's look for idle deployments so many minutes from now, and play what follows."""
     row.refresh_from_db()
     now = timezone.now() + timedelta(minutes=minutes)
     activities = {instance.pk: activity for instance in row.instances.all() if activity}
-    for idle in idle_among([row], activities, now):
+    for idle in refresh_and_list_idle([row], activities, now):
         sleep_if_due(idle, now)
     played(row)
 

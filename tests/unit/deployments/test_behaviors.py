@@ -11,7 +11,8 @@ import pytest
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
-from deployments import behaviors, outside
+from deployments import behaviors
+from deployments.access import worker_interfaces
 from deployments.access.logs.query import LogQuery
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
@@ -173,7 +174,7 @@ class Chatty:
 
 @pytest.mark.timeout(60)  # a copy of the text for each line would take minutes
 def test_a_long_log_is_answered_with_its_newest_part(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outside.OUTSIDE, "logs", Chatty())
+    monkeypatch.setattr(worker_interfaces.WORKER_INTERFACES, "logs", Chatty())
     answer = site.ask(site.alice, "new", Ensemble=world.ensemble({"one": world.allocation()}))
     deployment_advance(answer["EnsembleID"])
     told = site.ask(site.alice, "logs", EnsembleID=answer["EnsembleID"])

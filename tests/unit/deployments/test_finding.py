@@ -9,7 +9,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment
 from deployments.selectors import deployment_get
-from deployments.submit import deployment_submit
+from deployments.submission.services import submit_deployment
 from tests.unit.deployments import world
 
 pytestmark = pytest.mark.django_db
@@ -20,7 +20,7 @@ def test_a_name_means_the_one_that_lives_else_the_newest() -> None:
     text = world.ensemble({"one": world.allocation()}, metadata={"name": "hello"})
 
     def submit(owner: Identity) -> str:
-        return deployment_submit(node=node, owner=owner, ensemble=text, now=timezone.now()).pk
+        return submit_deployment(node=node, owner=owner, ensemble=text, now=timezone.now()).pk
 
     first = submit(alice)
     submit(bob)

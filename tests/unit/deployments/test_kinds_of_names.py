@@ -9,17 +9,17 @@ from django.apps import apps
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.billing.cost.services.sites import peer_named
-from deployments.lifecycle.array.selectors import array_get
+from deployments.billing.cost.services.sites import require_known_site
+from deployments.lifecycle.array_selectors import get_array
 from deployments.lifecycle.chain.predecessors import get_predecessor
-from deployments.lifecycle.container.selectors import find as find_container
-from deployments.lifecycle.schedule.selectors import schedule_get
 from deployments.models import Array
+from deployments.operations.container.selectors import get_running_container
+from deployments.operations.schedule.selectors import get_schedule
 from deployments.selectors import deployment_get
-from deployments.storage.backup.selectors import snapshots_called
+from deployments.storage.backup.selectors import list_snapshots_by_name
 from deployments.storage.dataset.selectors import get_mountable_dataset
 from deployments.storage.image.services import find_disk_image
-from deployments.storage.volume.behaviors import volume_meant
+from deployments.storage.volume.behaviors import resolve_requested_volume
 from deployments.storage.volume.messages import VolumeInfoRequest
 from dmsweb.cli.common import signing
 from node.actors.registry import Call
@@ -28,7 +28,7 @@ from node.peers.behaviors.outgoing import require_known_peer
 from node.peers.services import sending
 from node.peers.services.remote_nodes import resolve_any_site_node
 from tests.unit.deployments import world
-from tests.unit.deployments.lifecycle.change.conftest import scene, service
+from tests.unit.deployments.operations.change.conftest import scene, service
 from tests.unit.deployments.test_references import NAME, Datasets, DiskImages
 
 pytestmark = pytest.mark.slow
@@ -69,14 +69,17 @@ def make_call(person):
 
 # For each kind: how a person gets one, and how a person looks it up.
 OWNED = {
-    "Allocation": (add_deployment, lambda person, key: find_container(make_call(person), key)),
-    "Array": (add_array, array_get),
+    "Allocation": (add_deployment, lambda person, key: get_running_container(make_call(person), key)),
+    "Array": (add_array, get_array),
     "Dataset": (Datasets().add, get_mountable_dataset),
     "Deployment": (add_deployment, deployment_get),
-    "Schedule": (add_schedule, lambda person, key: schedule_get(person, key, "")),
-    "Snapshot": (add_backup, lambda person, key: snapshots_called(person, key).get()),
+    "Schedule": (add_schedule, lambda person, key: get_schedule(person, key, "")),
+    "Snapshot": (add_backup, lambda person, key: list_snapshots_by_name(person, key).get()),
     "VmImage": (DiskImages().add, find_disk_image),
-    "Volume": (add_volume, lambda person, key: volume_meant(make_call(person), VolumeInfoRequest(name=key))),
+    "Volume": (
+        add_volume,
+        lambda person, key: resolve_requested_volume(make_call(person), VolumeInfoRequest(name=key)),
+    ),
     "Wait": (add_predecessor, get_predecessor),
 }
 UNIQUE = ("Context", "Group", "Node", "Organisation", "Role", "WebAddress")
@@ -135,7 +138,7 @@ def test_beginning_of_two_array_ids_is_ambiguous(scene):
     for key in ("12345678a", "12345678b"):
         Array.objects.create(id=key, owner=scene.alice, orchestrator=scene.node, total=1, ensemble={})
     with pytest.raises(Refusal, match="12345678a, 12345678b"):
-        array_get(scene.alice, "12345678")
+        get_array(scene.alice, "12345678")
 
 
 def find_signing_destination(text):
@@ -146,7 +149,8 @@ def find_signing_destination(text):
 
 
 @pytest.mark.parametrize(
-    "find", [require_known_peer, peer_named, sending.resolve_peer_destination, find_signing_destination]
+    "find",
+    [require_known_peer, require_known_site, sending.resolve_peer_destination, find_signing_destination],
 )
 def test_name_of_two_sites_is_ambiguous(scene, find):
     for person in (scene.alice, scene.bob):

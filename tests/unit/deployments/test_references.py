@@ -12,8 +12,7 @@ from django.utils import timezone
 
 from capabilities.models import Organisation, Team, TeamMembership
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.array.feeding import array_feed
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import (
     Allocation,
     Array,
@@ -26,15 +25,16 @@ from deployments.models import (
     VmImage,
     Wait,
 )
+from deployments.needs.secret_users import list_secret_consumers
+from deployments.operations.array.feeder import advance_array
 from deployments.rules.references import NameOwners
-from deployments.secret_users import users_of
-from deployments.storage.dataset.services import versions_withdraw
-from deployments.storage.secret.given import values_to_start
-from deployments.storage.secret.services import secret_set
+from deployments.storage.dataset.services import withdraw_dataset_versions
+from deployments.storage.secret.issued_values import issue_instance_secrets
+from deployments.storage.secret.services import store_secret
 from dmsweb.accounts.roles import role_get
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.chain.test_afterwards import PREPARE, RESULTS, follow, submit
-from tests.unit.deployments.lifecycle.change.conftest import scene, service
+from tests.unit.deployments.operations.change.conftest import scene, service
 
 pytestmark = pytest.mark.slow
 
@@ -47,7 +47,7 @@ def make_content(person):
 
 
 def get_workload(deployment):
-    [spec] = ensemble_in(deployment.version_id).allocations.values()
+    [spec] = load_version_ensemble(deployment.version_id).allocations.values()
     return spec.workload
 
 
@@ -60,7 +60,7 @@ class Datasets:
         return dataset
 
     def remove(self, dataset):
-        versions_withdraw(dataset, dataset.versions.all(), timezone.now())
+        withdraw_dataset_versions(dataset, dataset.versions.all(), timezone.now())
 
     def read(self, scene, deployment):
         return get_workload(deployment).datasets[0].digest
@@ -92,7 +92,7 @@ class Secrets:
             organisation, _ = Organisation.objects.get_or_create(name="lab")
             team = Team.objects.create(organisation=organisation, name=person.name)
             TeamMembership.objects.create(team=team, identity=scene.alice, role=role_get("deployer"))
-        return secret_set(
+        return store_secret(
             NAME, make_content(person).encode(), owner=None if team else person, team=team, by=person
         )[0]
 
@@ -102,7 +102,7 @@ class Secrets:
     def read(self, scene, deployment):
         scene.key = deployment.pk
         scene.work()
-        return values_to_start(Allocation.objects.get(deployment=deployment, current=True))[
+        return issue_instance_secrets(Allocation.objects.get(deployment=deployment, current=True))[
             NAME
         ].data.decode()
 
@@ -136,7 +136,7 @@ def submit_array(scene, kind):
 
 
 def run_array(scene):
-    array_feed(Array.objects.get().pk, lambda allocation: False, timezone.now())
+    advance_array(Array.objects.get().pk, lambda allocation: False, timezone.now())
     return Deployment.objects.first(), Array.objects.get().reason
 
 
@@ -216,7 +216,7 @@ def test_work_counts_as_a_user_of_the_secret_that_it_meant(scene):
     shared = SECRETS.add(scene, scene.bob)
     set_schedule(scene, SECRETS)
     own = SECRETS.add(scene, scene.alice)
-    assert users_of(Secret.objects.all()) == {shared.pk: [Schedule.objects.get()], own.pk: []}
+    assert list_secret_consumers(Secret.objects.all()) == {shared.pk: [Schedule.objects.get()], own.pk: []}
 
 
 def test_operator_who_withdraws_twice_does_not_hit_a_namesake(scene):

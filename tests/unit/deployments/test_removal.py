@@ -15,7 +15,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationTombstone, Deployment, DeploymentEvent, Job, Part
-from deployments.removal import take_away
+from deployments.operations.cleanup.removal import purge_deleted_deployments
 from deployments.selectors import tombstones_visible_to, visible_to
 from tests.unit.deployments import world
 from tests.unit.deployments.test_behaviors import Site, site
@@ -43,7 +43,7 @@ def test_what_is_deleted_is_gone_and_leaves_a_tombstone(site: Site) -> None:
     assert site.ask(site.alice, "delete", ID=ended.pk)["OK"]
     assert not visible_to(site.alice).exists()
     removed: list[str] = []
-    assert take_away(removed.append) == 1
+    assert purge_deleted_deployments(removed.append) == 1
     assert removed == [ended.pk]
     assert not Deployment.objects.exists() and not DeploymentEvent.objects.exists()
     stone = tombstones_visible_to(site.alice).get()
@@ -51,7 +51,7 @@ def test_what_is_deleted_is_gone_and_leaves_a_tombstone(site: Site) -> None:
     assert stone.owner_did == stone.deleted_by == site.alice.did
     assert stone.started_at and stone.ended_at
     assert not tombstones_visible_to(site.bob).exists()
-    assert take_away(removed.append) == 0
+    assert purge_deleted_deployments(removed.append) == 0
 
 
 def test_what_another_site_is_still_to_be_told_to_stop_waits_for_that(site: Site) -> None:
@@ -65,12 +65,12 @@ def test_what_another_site_is_still_to_be_told_to_stop_waits_for_that(site: Site
     )
     site.ask(site.alice, "delete", ID=ended.pk)
     assert not visible_to(site.alice).exists()
-    assert take_away(lambda key: None) == 0
+    assert purge_deleted_deployments(lambda key: None) == 0
     late = timezone.now() - timedelta(seconds=NUMBERS.job_orphaned_s + 1)
     for values in ({"state": "ended"}, {"stop_asked_at": late}):
         with transaction.atomic():
             Part.objects.filter(pk=part.pk).update(**values)
-            assert take_away(lambda key: None) == 1
+            assert purge_deleted_deployments(lambda key: None) == 1
             transaction.set_rollback(True)
 
 
@@ -78,12 +78,12 @@ def test_what_ran_for_another_site_waits_until_that_knows_how_it_has_ended(site:
     ended = finished(site, site.alice)
     job = Job.objects.create(deployment=ended, site="did:key:zThere", epoch=1, confirmed_at=timezone.now())
     site.ask(site.alice, "delete", ID=ended.pk)
-    assert take_away(lambda key: None) == 0
+    assert purge_deleted_deployments(lambda key: None) == 0
     late = timezone.now() - timedelta(seconds=NUMBERS.job_orphaned_s + 1)
     for values in ({"over": True}, {"confirmed_at": late}):
         with transaction.atomic():
             Job.objects.filter(pk=job.pk).update(**values)
-            assert take_away(lambda key: None) == 1
+            assert purge_deleted_deployments(lambda key: None) == 1
             transaction.set_rollback(True)
 
 

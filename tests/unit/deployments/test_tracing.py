@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from deployments.tracing import following
+from deployments.monitoring.tracing import trace_deployment
 from node.actors.actor import get_local_actor
 from node.actors.invocation import receive
 from node.actors.rules.envelope import Envelope
@@ -79,7 +79,7 @@ def test_a_step_that_another_call_causes_is_in_the_deployments_trace_with_a_link
 def test_the_trace_of_an_old_deployment_takes_no_more_work(db: None, apm: Collector) -> None:
     deployment = submitted()
     Deployment.objects.update(created_at=timezone.now() - timedelta(seconds=NUMBERS.trace_follow_s + 1))
-    with following("late", deployment.pk):
+    with trace_deployment("late", deployment.pk):
         keep_current_span()
     assert [span.name for span in sent(apm)] == ["submission"]
 
@@ -101,7 +101,7 @@ def test_a_full_trace_takes_no_more_spans_and_a_call_begins_another(apm: Collect
 def test_without_traces_following_asks_no_query(db: None, django_assert_num_queries) -> None:
     deployment = submitted()
     assert deployment.trace == ""
-    with django_assert_num_queries(0), following("step", deployment.pk):
+    with django_assert_num_queries(0), trace_deployment("step", deployment.pk):
         assert carried() == ""
 
 

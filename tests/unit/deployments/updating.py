@@ -8,9 +8,9 @@ from typing import Any
 from django.db import transaction
 from django.utils import timezone
 
-from deployments.engine.advance import deployment_advance, locked
-from deployments.engine.update.changes import change_to
-from deployments.lifecycle.version.services import next_number, version_create
+from deployments.engine.advance import deployment_advance, lock_deployment
+from deployments.engine.update.changes import start_version_change
+from deployments.lifecycle.version.services import compute_next_version_number, create_version
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED
 from tests.support.reports import allocation_prepared, due
@@ -43,11 +43,13 @@ def tree(**services: dict[str, Any]) -> dict[str, Any]:
 def changed(row: Deployment, given: dict[str, Any], *, canary: int = 0) -> None:
     """Make an ensemble the wanted version."""
     with transaction.atomic():
-        deployment = locked(row.pk)
+        deployment = lock_deployment(row.pk)
         assert deployment is not None
         ensemble = world.parse_or_refuse(given)[0]
-        version = version_create(row.pk, next_number(deployment), ensemble, author=row.owner.did)
-        change_to(deployment, version, name="alice", now=timezone.now(), canary=canary)
+        version = create_version(
+            row.pk, compute_next_version_number(deployment), ensemble, author=row.owner.did
+        )
+        start_version_change(deployment, version, name="alice", now=timezone.now(), canary=canary)
 
 
 def worked(row: Deployment) -> bool:

@@ -13,12 +13,12 @@ from capabilities.key import custody
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from deployments.given import read_given
-from deployments.lifecycle.allocation.rules.assignments import Ending
-from deployments.lifecycle.allocation.services.reports import allocation_ended
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
+from deployments.lifecycle.allocation.services.reports import record_allocation_end
 from deployments.models import Allocation, Deployment
 from deployments.spec.ensemble.model import Ensemble
-from deployments.submit import deployment_submit
+from deployments.submission.services import submit_deployment
+from deployments.submission.submitted_file import parse_submitted_file
 from node.models import Node, Onboarding
 from tests.support.reports import allocation_started
 
@@ -73,7 +73,7 @@ def submit(
     node: Node, owner: Identity, tree: dict[str, Any], deadline_s: float | None = None, **asked: Any
 ) -> Deployment:
     """Submit it and return its row."""
-    return deployment_submit(
+    return submit_deployment(
         owner=owner, node=node, ensemble=tree, now=timezone.now(), deadline_s=deadline_s, **asked
     )
 
@@ -87,10 +87,10 @@ def started(row: Allocation) -> bool:
 def ended(row: Allocation, cause: str, exit_code: int | None = 0) -> bool:
     """Report, as a worker does, how an allocation ended."""
     row = Allocation.objects.select_related("deployment", "owner", "node__identity").get(pk=row.pk)
-    return allocation_ended(row, Ending(cause, "as reported", exit_code))
+    return record_allocation_end(row, ExecutionEnd(cause, "as reported", exit_code))
 
 
 def parse_or_refuse(given: Mapping[str, Any]) -> tuple[Ensemble, str]:
     """Return the parsed ensemble and its text, as submitting reads them."""
-    read = read_given(given)
-    return read.parsed.required(), read.text
+    read = parse_submitted_file(given)
+    return read.parsed.require_ensemble(), read.text

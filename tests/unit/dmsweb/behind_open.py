@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import uvicorn
 
-from deployments.outside import OUTSIDE
+from deployments.access.worker_interfaces import WORKER_INTERFACES
 from dmsweb.asgi import application
 from dmsweb.proxy import front, gate, http
 from node.outside import OUTSIDE as OF_THE_NODE
@@ -47,7 +47,7 @@ class Service:
 async def site_before_a_service(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Service]:
     service = Service()
     monkeypatch.setattr(OF_THE_NODE, "probe", None)
-    monkeypatch.setattr(OUTSIDE, "connections", service)
+    monkeypatch.setattr(WORKER_INTERFACES, "connections", service)
     monkeypatch.setattr(front, "GATE", gate.Gate())
     monkeypatch.setattr(http, "POOL", http.Pool())
     behind = await asyncio.start_server(service.serve, "127.0.0.1", 0)

@@ -20,7 +20,7 @@ from django.utils import timezone
 from capabilities.models import AuditEntry, Token
 from capabilities.rules.refusal import Refusal
 from deployments import models as work
-from deployments import outside as work_outside
+from deployments.access import worker_interfaces as work_outside
 from deployments.access.browse import services as browsing
 from deployments.engine.advance import deployment_advance
 from dmsweb.accounts.token.services import token_create
@@ -115,10 +115,10 @@ def sealed(folder: Path) -> Iterator[None]:
                 network=Nobody(),
                 repository_open=lambda location: "0" * 64,
             ),
-            work_outside: work_outside.Outside(
+            work_outside: work_outside.WorkerInterfaces(
                 logs=Logs(),
                 terminals=Files(),
-                container_name=work_outside.OUTSIDE.container_name,
+                container_name=work_outside.WORKER_INTERFACES.container_name,
                 files=lambda did: Store.of(folder, did),
                 repository=_no_repository,
             ),
@@ -129,7 +129,7 @@ def sealed(folder: Path) -> Iterator[None]:
         # It would start the threads that send log lines and traces.
         patch.setattr(logging_settings, "apply_logger_config", lambda config: None)
         # The thread of a download records its end, and would wait for the transaction of the test.
-        patch.setattr(browsing, "exec_end", lambda *args, **kwargs: None)
+        patch.setattr(browsing, "close_exec_session", lambda *args, **kwargs: None)
         for owner, names in (
             (socket.socket, ("connect", "connect_ex", "sendto")),
             (socket, ("getaddrinfo", "gethostbyname", "gethostbyaddr")),

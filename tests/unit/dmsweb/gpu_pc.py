@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.given import read_given
-from deployments.placement.plan.services import plan
+from deployments.placement.plan.services import plan_placement
+from deployments.submission.submitted_file import parse_submitted_file
 from node.actors.registry import REGISTRY, Call
 from node.machine.services import hardware
 from node.models import Node
@@ -77,7 +77,9 @@ class Pc:
 
     def plan(self, ensemble):
         """Return why the ensemble does not fit; empty if it does."""
-        result = plan(owner=self.people.identity("alice"), node=self.node, ensemble=read_given(ensemble))
+        result = plan_placement(
+            owner=self.people.identity("alice"), node=self.node, ensemble=parse_submitted_file(ensemble)
+        )
         return "" if result.placeable else result.reasons[0]["message"]
 
     def advance(self, deployment):

@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.loss import node_beat, note_lost_nodes
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, record_lost_nodes
 from deployments.models import Allocation, AllocationSample, Deployment
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding
@@ -54,7 +54,7 @@ def move(people: People) -> Moved:
     """Deploy on one of two further machines, and lose that one."""
     Onboarding.objects.filter(node=people.node).update(cpu_centicores=1)
     for _ in range(2):
-        node_beat(world.make_node(), timezone.now(), starting=True)
+        handle_node_heartbeat(world.make_node(), timezone.now(), starting=True)
     volume = {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"}
     node = {
         "allocations": ["web"],
@@ -70,7 +70,7 @@ def move(people: People) -> Moved:
     old = _run(deployment, 1)
     long_ago = timezone.now() - timedelta(seconds=NUMBERS.part_lost_s + NUMBERS.node_lost_after_s)
     Node.objects.filter(pk=old.node_id).update(last_seen_at=long_ago)
-    note_lost_nodes(timezone.now())
+    record_lost_nodes(timezone.now())
     Node.objects.filter(pk=old.node_id).update(lost_at=long_ago)
     new = _run(deployment, 2)
     assert new.node_id != old.node_id

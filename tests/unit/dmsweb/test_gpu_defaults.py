@@ -7,10 +7,10 @@ import pytest
 from deployments.models import Deployment
 from deployments.pages.form import rules
 from deployments.pages.form.cards import list_card_tiles
-from deployments.pages.form.draft import begun, offered
-from deployments.placement.bids.rules.signed import GpuKind, Terms
-from deployments.placement.services.choice import Priced
-from deployments.spec.template.rules import fill, read
+from deployments.pages.form.draft import load_site_templates, start_draft
+from deployments.placement.bids.rules.signed import BidTerms, GpuKind
+from deployments.placement.services.choice import PricedBid
+from deployments.spec.template.rules import extract_template_values, render_template
 from node.capability.rules.money import Rates
 from node.machine.forms import OnboardForm
 from node.models import Node
@@ -52,13 +52,19 @@ def test_onboarding_says_why_cards_are_missing_and_offers_them_later(pc):
 
 def test_every_size_and_template_fits_the_default_offer(pc):
     pc.onboard()
-    templates = offered()
+    templates = load_site_templates()
     # These spread over several machines unless they are told otherwise.
     one_machine = {"machines": "1", "workers": "1"}
-    ensembles = {name: fill(template, template.samples | one_machine) for name, template in templates.items()}
+    ensembles = {
+        name: render_template(template, template.samples | one_machine)
+        for name, template in templates.items()
+    }
     plain = templates["container"]
-    ensembles |= {size.key: fill(plain, rules.completed(plain.samples | size.values)) for size in rules.SIZES}
-    ensembles["container"] = fill(plain, rules.completed(plain.samples))
+    ensembles |= {
+        size.key: render_template(plain, rules.derive_name_and_type(plain.samples | size.values))
+        for size in rules.SIZES
+    }
+    ensembles["container"] = render_template(plain, rules.derive_name_and_type(plain.samples))
     assert {name: reason for name, text in ensembles.items() if (reason := pc.plan(text))} == {}
 
 
@@ -75,11 +81,11 @@ def test_refusal_says_when_only_the_offer_is_too_small(pc):
 def test_template_states_what_its_own_image_needs(pc):
     pc.install(MACHINES["AMD"])
     pc.onboard()
-    template = offered()["pytorch"]
+    template = load_site_templates()["pytorch"]
     values = template.samples | {"gpus": "16GB"}
-    assert "has no CUDA" in pc.plan(fill(template, values))
-    assert read(template, fill(template, values))["gpus"] == "16GB"
-    assert not pc.plan(fill(template, values | {"image": "rocm/pytorch"}))
+    assert "has no CUDA" in pc.plan(render_template(template, values))
+    assert extract_template_values(template, render_template(template, values))["gpus"] == "16GB"
+    assert not pc.plan(render_template(template, values | {"image": "rocm/pytorch"}))
 
 
 def test_form_has_a_tile_for_each_kind_of_card(pc):
@@ -91,7 +97,7 @@ def test_form_has_a_tile_for_each_kind_of_card(pc):
         (8, 0, "No charge"),
         (24, 1, "No charge"),
     ]
-    fields = {f"field-{name}": value for name, value in offered()["workspace"].samples.items()}
+    fields = {f"field-{name}": value for name, value in load_site_templates()["workspace"].samples.items()}
     browser.post(
         "/deployments/new/", {"mode": "form", "template": "workspace", "size": cards[1].size.key, **fields}
     )
@@ -101,11 +107,11 @@ def test_form_has_a_tile_for_each_kind_of_card(pc):
 
 def test_tile_has_the_lowest_price_of_the_lent_cards_that_are_free(people):
     def make_bid(price, free):
-        terms = Terms(
+        terms = BidTerms(
             rates=Rates.parse(f"{price} EUR per GPU").document(), gpus=(GpuKind("L4", 24 * GIB, free, 1),)
         )
-        return Priced("here", Node(peer_id=price, site="did:key:other"), terms)
+        return PricedBid("here", Node(peer_id=price, site="did:key:other"), terms)
 
     bids = [make_bid("0.10", free=0), make_bid("0.40", free=1), make_bid("0.50", free=1)]
-    (tile,) = list_card_tiles(begun(people.identity("bob"), "pytorch"), bids * 2)
+    (tile,) = list_card_tiles(start_draft(people.identity("bob"), "pytorch"), bids * 2)
     assert (tile.free, tile.offered, tile.price) == (2, 3, "from 0.40 EUR/h")

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from django.utils import timezone
 
-from deployments.engine.wishes import deployment_start
-from deployments.lifecycle.allocation.rules.assignments import Ending
+from deployments.engine.desired_state import start_ended_deployment
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
 from deployments.rules.failures import Cause
-from deployments.services.stop import stop_ask
+from deployments.services.stop import request_deployment_stop
 from node.machine.services.gpus import record_gpu_fault
 from node.machine.services.hardware import require_machine_usage
 from node.notice.models import Notice
@@ -64,11 +64,11 @@ def test_running_job_gets_another_card_beside_its_neighbour(pc):
 def test_kept_container_continues_as_the_same_instance(pc, at_a_later_start):
     workspace = run(pc, make_job(1, "service", keep_container=True))
     if at_a_later_start:
-        stop_ask(workspace, "enough")
+        request_deployment_stop(workspace, "enough")
         pc.advance(workspace)
         world.ended(workspace.allocations.get(), Cause.STOPPED)
         pc.advance(workspace)
-        deployment_start(workspace.pk, actor="", name="alice", now=timezone.now())
+        start_ended_deployment(workspace.pk, actor="", name="alice", now=timezone.now())
         pc.advance(workspace)
     fail_card(pc, workspace)
     assert list_cards(workspace) == [1]
@@ -79,7 +79,7 @@ def test_kept_container_continues_as_the_same_instance(pc, at_a_later_start):
 def test_crash_is_blamed_on_the_card_only_if_that_is_lost(pc):
     allocation, crash = (
         run(pc, make_job(1)).allocations.get(),
-        Ending(Cause.EXIT_CODE, "nvidia-container-cli", 1),
+        ExecutionEnd(Cause.EXIT_CODE, "nvidia-container-cli", 1),
     )
     assert examine_gpus_after(allocation, crash) == crash
     pc.install(MACHINES["mismatched driver"])

@@ -9,7 +9,7 @@ import pytest
 from django.utils import timezone
 
 from deployments.models import Deployment
-from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.rules.request import RequestedEnsemble
 from dmsweb.launch.doctor.gpu import toolkit
 from node.status.metrics import collect_machine_metrics
 from tests.support.gpus.machines import DESKTOP, GAME, MACHINES, Process
@@ -99,7 +99,7 @@ def test_cuda_in_the_tag_of_an_image_is_matched_before_the_pull(pc):
 @pytest.mark.parametrize(("wanted", "features"), [("A100:2", set()), ("24GB", {"gpu_minimums"})])
 def test_earlier_releases_are_asked_only_for_what_they_know(wanted, features):
     ensemble, _ = world.parse_or_refuse(make_job(wanted))
-    assert Requested.of(ensemble).later_features == features
+    assert RequestedEnsemble.from_ensemble(ensemble).later_features == features
 
 
 def test_integrated_graphics_in_an_offer_of_0_4_is_used_only_when_named(pc):

@@ -16,8 +16,8 @@ from deployments.models import Deployment, DeploymentEvent
 from deployments.selectors import (
     allocations_visible_to,
     events_visible_to,
-    latest_events,
-    listed_for,
+    list_deployments,
+    list_latest_events,
     visible_to,
 )
 
@@ -86,7 +86,9 @@ def test_counting_filtering_and_sorting_read_an_index_alone(people):
 @pytest.mark.parametrize("person", ["alice", "bob"])
 @pytest.mark.parametrize("status", [{}, {"status": "Failed"}])
 def test_a_page_far_back_needs_no_sorting(people, person, status):
-    rows = listed_for(people.identity(person)).filter(**status).order_by("-created_at", "-pk").values("pk")
+    rows = (
+        list_deployments(people.identity(person)).filter(**status).order_by("-created_at", "-pk").values("pk")
+    )
     assert "TEMP B-TREE" not in rows[5_000:5_050].explain()
 
 
@@ -144,16 +146,16 @@ def test_people_see_what_happened_last_to_their_own(crowd, people):
     alice, bob, charlie = (people.identity(name) for name in ("alice", "bob", "charlie"))
     for person, seen in ((alice, {alice, bob}), (bob, {bob})):
         mine = DeploymentEvent.objects.filter(deployment__owner__in=seen).exclude(kind="progress")
-        assert latest_events(person, 8) == list(mine.order_by("-at", "-id")[:8])
-    assert latest_events(charlie, 8) == []
+        assert list_latest_events(person, 8) == list(mine.order_by("-at", "-id")[:8])
+    assert list_latest_events(charlie, 8) == []
     old = Deployment.objects.filter(owner=bob, status="Running").order_by("created_at")[0]
     said = DeploymentEvent.objects.create(
         deployment=old, kind="health", text="is well again", at=timezone.now()
     )
     DeploymentEvent.objects.exclude(pk=said.pk).filter(at__gt=said.at).delete()
-    assert latest_events(bob, 8)[0] == said
+    assert list_latest_events(bob, 8)[0] == said
     Deployment.objects.filter(pk=old.pk).update(delete_wanted=True)
-    assert said not in latest_events(bob, 8) + latest_events(alice, 8)
+    assert said not in list_latest_events(bob, 8) + list_latest_events(alice, 8)
     assert not allocations_visible_to(alice).filter(deployment=old).exists()
 
 

@@ -9,7 +9,7 @@ import pytest
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment, VmImage
-from deployments.selectors import allocation_get, deployment_get
+from deployments.selectors import deployment_get, get_allocation
 from dmsweb.accounts.services import user_create
 from dmsweb.accounts.token.services import token_create
 from node.actors import invocation
@@ -102,7 +102,7 @@ def test_a_site_does_not_hide_the_account_of_its_name(people, make, meant):
 
 
 def test_a_slash_for_cp_leads_to_an_allocation_or_follows_an_owner(people, make):
-    found = partial(allocation_get, people.identity("bob"), name="", to="")
+    found = partial(get_allocation, people.identity("bob"), name="", to="")
     own, other, single = make("bob", "reports"), make("charlie", "reports"), make("charlie", "single")
     user_create("reports")
     for key, row in {

@@ -9,12 +9,12 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.models import VmImage
-from deployments.outside import OUTSIDE
-from deployments.placement.queue.services.queue import refuse_full
+from deployments.placement.queue.services.queue import require_queue_capacity
 from deployments.spec.formats.repository import Repository
-from deployments.storage.files.services import fetch
-from deployments.storage.image.services import image_add
+from deployments.storage.files.services import fetch_git_repository
+from deployments.storage.image.services import add_disk_image
 from node.models import Image
 from tests.unit.workers.storage.test_downloads import CHECKSUM, CONTENT, server  # noqa: F401
 from workers.images import named
@@ -28,7 +28,7 @@ def size(monkeypatch):
 
 
 def add_disk(people, owner, name, url="https://example.org/disk"):
-    return image_add(owner=people.identity(owner), name=name, url=url, checksum=CHECKSUM, bundle="")
+    return add_disk_image(owner=people.identity(owner), name=name, url=url, checksum=CHECKSUM, bundle="")
 
 
 def test_one_person_does_not_take_all_names_of_disk_images(people, size):
@@ -67,8 +67,8 @@ def test_one_person_does_not_fill_the_queue(people, size):
     for _ in range(2):
         people.deploy("bob", status="Preparing", queue_wanted=True, queued_at=people.node.created_at)
     with pytest.raises(Refusal, match="DMS_QUEUE_MAX"):
-        refuse_full(people.node, people.identity("bob"))
-    refuse_full(people.node, people.identity("charlie"))
+        require_queue_capacity(people.node, people.identity("bob"))
+    require_queue_capacity(people.node, people.identity("charlie"))
 
 
 def test_slow_repositories_of_one_person_leave_a_fetch_for_another(people, size, monkeypatch):
@@ -80,13 +80,13 @@ def test_slow_repositories_of_one_person_leave_a_fetch_for_another(people, size,
         begun.release()
         return did != bob.did or go_on.wait(10)
 
-    monkeypatch.setattr(OUTSIDE, "repository", served)
+    monkeypatch.setattr(WORKER_INTERFACES, "repository", served)
     repository = Repository.parse("https://example.org/slow.git")
     with ThreadPoolExecutor() as pool:
         for _ in range(NUMBERS.git_fetches_at_once // 2):
-            pool.submit(fetch, bob, repository)
+            pool.submit(fetch_git_repository, bob, repository)
             assert begun.acquire(timeout=10)
         with pytest.raises(Refusal, match="DMS_GIT_FETCHES_AT_ONCE"):
-            fetch(bob, repository)
-        assert fetch(charlie, repository)
+            fetch_git_repository(bob, repository)
+        assert fetch_git_repository(charlie, repository)
         go_on.set()

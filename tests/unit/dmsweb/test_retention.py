@@ -29,7 +29,7 @@ from capabilities.retention import (
     iter_retention_rules,
 )
 from capabilities.rules.times import NS
-from deployments.lifecycle.allocation.services.samples import is_kept
+from deployments.lifecycle.allocation.services.samples import is_first_in_step
 from deployments.models import (
     Allocation,
     AllocationAttempt,
@@ -39,7 +39,7 @@ from deployments.models import (
     DeploymentEvent,
     ExecSession,
 )
-from deployments.removal import take_away
+from deployments.operations.cleanup.removal import purge_deleted_deployments
 from deployments.rules import states
 from dmsweb.accounts.models import LoginLink, User
 from node.models import NodeEvent, SeenNonce, UsageSample
@@ -135,7 +135,7 @@ def test_what_has_ended_long_ago_is_deleted_and_its_tombstone_stays(monkeypatch:
     Deployment.objects.filter(pk=running.pk).update(status=states.RUNNING, created_at=long_ago)
     begun = Allocation.objects.filter(deployment=old).count()
     assert apply_retention_rules(now) == {"deployments.Deployment": 1}
-    take_away(lambda key: None)
+    purge_deleted_deployments(lambda key: None)
     assert set(Deployment.objects.values_list("pk", flat=True)) == {young.pk, running.pk}
     assert AllocationTombstone.objects.count() == begun
 
@@ -161,7 +161,9 @@ class Busy:
         )
         samples = []
         for at in moments(begin, 720):
-            samples.append(AllocationSample(allocation=self.allocation, at=at, kept=is_kept(at, self.before)))
+            samples.append(
+                AllocationSample(allocation=self.allocation, at=at, kept=is_first_in_step(at, self.before))
+            )
             self.before = at
         AllocationSample.objects.bulk_create(samples)
         restarts = []

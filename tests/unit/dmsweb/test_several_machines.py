@@ -9,9 +9,9 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Deployment
-from deployments.spec.translate import translate
+from deployments.spec.translate import translate_compose
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
@@ -26,12 +26,12 @@ def two_machines_of_one_core(people, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", None)
     monkeypatch.setenv("DMS_NODE_ID", str(people.node.pk))
     for node in (people.node, world.make_node()):
-        node_beat(node, timezone.now(), starting=True)
+        handle_node_heartbeat(node, timezone.now(), starting=True)
     Onboarding.objects.update(cpu_centicores=100)
 
 
 def project(more: str = "") -> str:
-    text = translate(
+    text = translate_compose(
         f"services: {{proxy: {{image: x, cpus: 0.9}}, app: {{image: x, cpus: 0.9, {more}}}}}"
     ).text
     assert text is not None

@@ -18,10 +18,10 @@ from django.utils import timezone
 
 from capabilities.models import AuditEntry
 from capabilities.services import ensure_peer_identity
-from deployments.access.open.visits import address_of
+from deployments.access.open.visits import ensure_web_address
+from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent, Schedule, Transfer, VmImage
-from deployments.outside import OUTSIDE
 from deployments.rules.sharing import Level
 from dmsweb.accounts.models import User
 from dmsweb.accounts.services import user_switch
@@ -93,7 +93,7 @@ class Things:
             "bid-requests": str(BidRequest.objects.get(deployment=self.deployment).pk),
             "bids": str(Bid.objects.get(request__deployment=self.deployment).pk),
             "versions": str(self.deployment.version_id),
-            "open": address_of(self.allocation, 1).name,
+            "open": ensure_web_address(self.allocation, 1).name,
         }
         self.scene = Scene(self.deployment, "0" * 8 + "-0000" * 3 + "-" + "0" * 12, keys=keys)
         self.ask("bob", "/dms/node/deployment/secret/set", Name=NAME, Secret="value")
@@ -203,7 +203,7 @@ def route_probes(things: Things) -> dict[str, Probe]:
 @pytest.fixture
 def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> Things:
     for name in ("probe", "logs", "terminals"):
-        monkeypatch.setattr(OUTSIDE, name, None, raising=False)
+        monkeypatch.setattr(WORKER_INTERFACES, name, None, raising=False)
     return Things(people)
 
 

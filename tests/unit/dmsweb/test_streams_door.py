@@ -15,11 +15,11 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_peer_identity
-from deployments.access.logs.cursor import SECOND_NS, Cursor, unpack
-from deployments.access.logs.text import Piece
+from deployments.access.logs.cursor import SECOND_NS, Cursor, unpack_log_pieces
+from deployments.access.logs.text import LogPiece
+from deployments.access.worker_interfaces import WORKER_INTERFACES, LogChunk
 from deployments.models import Allocation, AllocationSample, Deployment, ExecSession, Job
-from deployments.outside import OUTSIDE, LogChunk
-from deployments.remote.services.grants import ensemble_grant, ensemble_ungrant
+from deployments.remote.services.grants import grant_ensemble_access, revoke_ensemble_access
 from dmsweb.asgi import application
 from node.actors.invocation import invoke
 from tests.unit.dmsweb.sockets.client import PATIENCE_S, Socket
@@ -43,9 +43,9 @@ class Log:
         self, allocation_id: str, query: Any, cursor: Cursor, *, most_bytes: int, wait_s: float
     ) -> LogChunk:
         self.waits.append(wait_s)
-        cursor.enter(1)
+        cursor.switch_attempt(1)
         begin = cursor.seen_err  # counts pieces there
-        found: list[Piece] = []
+        found: list[LogPiece] = []
         size = 0
         for piece in self.pieces[begin:]:
             if found and size + len(piece[2]) > most_bytes:
@@ -67,7 +67,7 @@ def provided(people) -> tuple[Identity, Allocation]:
     Deployment.objects.filter(pk=row.deployment_id).update(owner=orchestrator, site=orchestrator.did)
     Allocation.objects.filter(pk=row.pk).update(owner=orchestrator)
     Job.objects.create(deployment_id=row.deployment_id, site=orchestrator.did, epoch=2)
-    ensemble_grant(orchestrator.did, row.deployment_id)
+    grant_ensemble_access(orchestrator.did, row.deployment_id)
     return orchestrator, row
 
 
@@ -85,7 +85,7 @@ def refused(who: Identity, row: Allocation, what: str, **payload: Any) -> Refusa
 
 async def test_each_door_is_the_orchestrators_alone(people, source, monkeypatch):
     def check():
-        monkeypatch.setattr(OUTSIDE, "logs", Log(1))
+        monkeypatch.setattr(WORKER_INTERFACES, "logs", Log(1))
         who, row = provided(people)
         other = ensure_peer_identity(encode_did_key(PrivateKey.generate().public))
         for what in ("logs", "restart", "shutdown", "exec"):
@@ -94,10 +94,10 @@ async def test_each_door_is_the_orchestrators_alone(people, source, monkeypatch)
             assert refused(who, row, what, Epoch=1).code == "stale_epoch"
             assert refused(who, row, what, AllocName="here.other").code == "not_found"
         # A right at the ensemble alone makes nobody its orchestrator.
-        ensemble_grant(other.did, row.deployment_id)
+        grant_ensemble_access(other.did, row.deployment_id)
         assert refused(other, row, "logs").code == "not_found"
         assert ask(who, row, "logs")["EOF"] is True
-        ensemble_ungrant(who.did, row.deployment_id)
+        revoke_ensemble_access(who.did, row.deployment_id)
         assert refused(who, row, "logs").code == "not_authorized"
 
     await sync_to_async(check)()
@@ -106,13 +106,13 @@ async def test_each_door_is_the_orchestrators_alone(people, source, monkeypatch)
 async def test_a_part_of_a_log_fits_into_a_message(people, monkeypatch):
     def check():
         log = Log(40)
-        monkeypatch.setattr(OUTSIDE, "logs", log)
+        monkeypatch.setattr(WORKER_INTERFACES, "logs", log)
         who, row = provided(people)
         found, cursor, end, parts = [], "", False, 0
         while not end:
             said = ask(who, row, "logs", Cursor=cursor)
             assert len(said["Data"]) <= NUMBERS.stream_part_bytes
-            found += unpack(said["Data"], 1 << 23)
+            found += unpack_log_pieces(said["Data"], 1 << 23)
             cursor, end, parts = said["Cursor"], said["EOF"], parts + 1
         assert found == log.pieces
         assert parts > 4
@@ -162,7 +162,7 @@ async def test_the_ticket_of_a_site_lets_in_once_and_as_long_as_its_right_holds(
     assert not await socket(said["Path"]).connect()
     source.opened[-1].terminal.output.put(("stdout", b"out"))
     assert await heard(opened) == b"out"
-    await sync_to_async(ensemble_ungrant)(who.did, row.deployment_id)
+    await sync_to_async(revoke_ensemble_access)(who.did, row.deployment_id)
     problem = (await heard(opened))["error"]
     assert problem["type"].endswith("not_authorized")
     assert f"/dms/ensemble/{row.deployment_id}/allocation/exec" in problem["detail"]

@@ -15,7 +15,7 @@ from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, UsageHour
-from deployments.rules.hours import hour_of
+from deployments.rules.hours import truncate_to_hour
 from node.actors.invocation import invoke
 from node.models import Volume
 from node.outside import OUTSIDE
@@ -154,7 +154,7 @@ def test_the_chart_of_usage_has_text_and_is_never_empty(people: Any) -> None:
     client = people.client("bob")
     assert "usage-charts" not in client.get("/usage/?period=week").content.decode()
     UsageHour.objects.create(
-        hour=hour_of(timezone.now() - timedelta(days=2)),
+        hour=truncate_to_hour(timezone.now() - timedelta(days=2)),
         deployment_key="a" * 64,
         deployment_name="training",
         node=people.node,

@@ -22,7 +22,7 @@ from docker.errors import APIError, ImageNotFound
 from docker.types import Mount
 
 from capabilities.config.numbers import NUMBERS
-from deployments.outside import Command, Terminal
+from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.rules.browsing import FOR_SSH
 from node.workers.locks import hold_file_lock
 from workers.executors.base import Cause, ExecutorError
@@ -38,7 +38,7 @@ from workers.storage.browse.here import Files, program_text, request
 PLACE = "/volumes"
 
 
-def inside(engine: Engine, document: Container, command: Command) -> Terminal:
+def inside(engine: Engine, document: Container, command: ExecCommand) -> Terminal:
     """Work on the files of a running container."""
     leader = int((document.get("State") or {}).get("Pid") or 0)
     who = _user_of(document, command) if command.files in FOR_SSH else {}
@@ -65,14 +65,14 @@ def inside(engine: Engine, document: Container, command: Command) -> Terminal:
     )
 
 
-def _user_of(document: Container, command: Command) -> dict[str, str]:
+def _user_of(document: Container, command: ExecCommand) -> dict[str, str]:
     """Return the user and the home folder that a command in the container would have."""
     config = document.get("Config") or {}
     homes = [entry.removeprefix("HOME=") for entry in config.get("Env") or () if entry.startswith("HOME=")]
     return {"user": command.user or str(config.get("User") or ""), "home": homes[-1] if homes else ""}
 
 
-def below(engine: Engine, folder: Path, command: Command) -> Terminal:
+def below(engine: Engine, folder: Path, command: ExecCommand) -> Terminal:
     """Work on the files of a folder of the engine's machine."""
     return Beside(
         engine,
@@ -83,7 +83,7 @@ def below(engine: Engine, folder: Path, command: Command) -> Terminal:
 
 
 class Beside:
-    """The program in a container of its own; implements `deployments.outside.Terminal`."""
+    """The program in a container of its own; implements `deployments.access.worker_interfaces.Terminal`."""
 
     handle = ""
 

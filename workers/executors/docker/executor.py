@@ -17,14 +17,14 @@ from docker.errors import APIError, NotFound
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import record_engine_roots
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import Piece
+from deployments.access.logs.text import LogPiece
 from deployments.access.subnet.rules.wire import Report
-from deployments.lifecycle.allocation.rules.names import Layout
-from deployments.outside import Command, Terminal
+from deployments.access.worker_interfaces import ExecCommand, Terminal
+from deployments.lifecycle.allocation.rules.names import NameLayout
 from deployments.rules.browsing import PAUSE
 from deployments.spec.ensemble.model import AllocationType
-from deployments.spec.ensemble.workload.hooks import Hook, PreStartHook
-from deployments.storage.secret.rules.masking import Covers
+from deployments.spec.ensemble.workload.hooks import LifecycleHook, PreStartHook
+from deployments.storage.secret.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
 from node.machine.rules.engines import LINKS, SUBPATHS
 from node.machine.rules.gpus import get_gpu_root
@@ -280,10 +280,10 @@ class DockerExecutor(Defaults):
     def before_stop(
         self,
         execution_id: str,
-        hooks: Sequence[Hook],
+        hooks: Sequence[LifecycleHook],
         *,
         within_s: float,
-        covers: Covers,
+        covers: SecretMasks,
         cancelled: Callable[[], bool],
     ) -> str:
         """Run hooks inside the container. Return why one has failed or was given up, or ""."""
@@ -313,7 +313,7 @@ class DockerExecutor(Defaults):
         """Return why this machine cannot pass the names of a running container to this one, or ""."""
         return self._names.gap(request)
 
-    def arrange(self, deployment_id: str, layout: Layout) -> None:
+    def arrange(self, deployment_id: str, layout: NameLayout) -> None:
         """Make the load balancers and the names in the deployment's network what the layout says."""
         self._names.arrange(deployment_id, layout)
 
@@ -440,7 +440,7 @@ class DockerExecutor(Defaults):
 
     def pieces(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
-    ) -> Iterator[list[Piece]]:
+    ) -> Iterator[list[LogPiece]]:
         """Yield the log with its times. It begins with the output of the build, if there was one."""
         journal = self._hooks.journal(execution_id)
         rest = partial(self._with_build, execution_id, stopped=stopped)
@@ -448,14 +448,14 @@ class DockerExecutor(Defaults):
 
     def _with_build(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool]
-    ) -> Iterator[list[Piece]]:
+    ) -> Iterator[list[LogPiece]]:
         build = self._built / self._container(execution_id)
         rest = partial(self._pieces, execution_id, stopped=stopped)
         return with_build(build, query, rest, stopped) if build.exists() else rest(query)
 
     def _pieces(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool]
-    ) -> Iterator[list[Piece]]:
+    ) -> Iterator[list[LogPiece]]:
         """Yield the log of the container, from the recording if there is one, else from the engine."""
         recording, container = self._recording(execution_id), self._container(execution_id)
         if not recording.exists:
@@ -474,7 +474,7 @@ class DockerExecutor(Defaults):
             raise ExecutorError(Cause.GONE, "the container no longer exists")
         return archive.packed(self._engine, document, path)
 
-    def open_terminal(self, execution_id: str, command: Command) -> Terminal:
+    def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Run a command inside the container, with the same user, limits and namespaces."""
         document = self._running(execution_id)
         if command.files == PAUSE:

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from docker.errors import APIError
 
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
@@ -19,7 +19,7 @@ READ_BYTES = 4_096
 
 
 class Input:
-    """A session that only sends; implements `deployments.outside.Terminal`.
+    """A session that only sends; implements `deployments.access.worker_interfaces.Terminal`.
 
     With its end, the engine closes the input of the container (`StdinOnce`). The container itself continues.
     """
@@ -73,7 +73,7 @@ class Console(Input):
 
     streams = "stdin=1&stdout=1&stderr=1&logs=1"
 
-    def __init__(self, engine: Engine, document: Container, command: Command) -> None:
+    def __init__(self, engine: Engine, document: Container, command: ExecCommand) -> None:
         if not (document.get("Config") or {}).get("Tty"):
             raise ExecutorError(
                 Cause.START_FAILED, "it has no terminal: an ensemble gives one with `tty: true`"

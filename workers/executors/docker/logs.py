@@ -17,7 +17,7 @@ from docker.errors import NotFound
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import NUMBERS_OF, SECOND_NS, Piece, notice
+from deployments.access.logs.text import SECOND_NS, STREAM_NUMBERS, LogPiece, build_log_notice
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Container
@@ -37,7 +37,7 @@ def read(
     query: LogQuery,
     stopped: Callable[[], bool],
     begins: datetime | None = None,
-) -> Iterator[list[Piece]]:
+) -> Iterator[list[LogPiece]]:
     """Yield the log in pieces; with `follow` until the container ends or `stopped()` is true.
 
     Lines before `begins` belong to earlier attempts. ExecutorError `gone` when the container does not exist.
@@ -64,8 +64,8 @@ def read(
         return
     document = _demand(engine, container)
     if everything and is_full(document, size):
-        # `is_missing` recognises such a notice by the words " not kept: ".
-        yield [notice("perhaps older lines not kept: the engine's log is full")]
+        # `is_gap_notice` recognises such a notice by the words " not kept: ".
+        yield [build_log_notice("perhaps older lines not kept: the engine's log is full")]
 
 
 def is_full(document: Container, size: int) -> bool:
@@ -80,11 +80,11 @@ def is_full(document: Container, size: int) -> bool:
 
 def numbers_of(query: LogQuery) -> tuple[int, ...]:
     """Return the numbers of the requested streams. ExecutorError for a stream that does not exist."""
-    if query.stream not in NUMBERS_OF:
+    if query.stream not in STREAM_NUMBERS:
         raise ExecutorError(
-            Cause.START_FAILED, f"stream {query.stream!r} is not one of {', '.join(NUMBERS_OF)}"
+            Cause.START_FAILED, f"stream {query.stream!r} is not one of {', '.join(STREAM_NUMBERS)}"
         )
-    return NUMBERS_OF[query.stream]
+    return STREAM_NUMBERS[query.stream]
 
 
 def _demand(engine: Engine, container: str) -> Container:
@@ -142,12 +142,12 @@ class Times:
     second: bytes = b""
     at_ns: int = 0
 
-    def pieces(self, entries: Entries, *, apart: bool) -> list[Piece]:
+    def pieces(self, entries: Entries, *, apart: bool) -> list[LogPiece]:
         """Turn entries that begin with their time into pieces.
 
         With `apart` each line becomes a piece, else all lines of a tenth of a second.
         """
-        found: list[Piece] = []
+        found: list[LogPiece] = []
         lines: list[bytes] = []
         of, tenth, at_ns = 0, b"", 0
         for number, entry in entries:

@@ -25,8 +25,8 @@ from urllib.parse import quote
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import Piece
-from deployments.storage.secret.rules.masking import NOTHING, Covers, Replacer
+from deployments.access.logs.text import LogPiece
+from deployments.storage.secret.rules.masking import NO_MASKS, SecretMasks, StreamReplacer
 from node.workers.locks import is_file_locked
 from workers.executors.base import ExecutorError
 from workers.executors.docker import logs
@@ -87,7 +87,7 @@ class Writer:
         connection: socket.socket,
         begun: bytes,
         ended: Callable[[], bool],
-        covers: Covers = NOTHING,
+        covers: SecretMasks = NO_MASKS,
     ) -> None:
         self.recording = Recording(folder)
         shutil.rmtree(folder, ignore_errors=True)
@@ -97,7 +97,7 @@ class Writer:
         limit = 2 * NUMBERS.log_max_bytes
         self._logs = {number: Log(str(folder / f"{name}.log"), limit) for number, name in NAMES.items()}
         self._ended = ended
-        self._hiding = Replacer(covers.pairs) if covers.pairs else None
+        self._hiding = StreamReplacer(covers.pairs) if covers.pairs else None
         self._wrote = 0
         self._rest = bytearray()
         self.connection = connection
@@ -141,7 +141,7 @@ class Writer:
             self._store(number, payload)
             return
         # A few bytes may have to wait for the next frame. Their time is then that of their writing.
-        for _, _, hidden in self._hiding.piece((0, number, payload)):
+        for _, _, hidden in self._hiding.feed((0, number, payload)):
             self._store(number, hidden)
 
     def _store(self, number: int, payload: bytes) -> None:
@@ -156,7 +156,7 @@ class Writer:
         printed something, for a reason that is not known. Readers of an incomplete one use the engine's log as well.
         """
         self.connection.close()
-        for _, number, payload in self._hiding.rest() if self._hiding else ():
+        for _, number, payload in self._hiding.flush() if self._hiding else ():
             self._store(number, payload)
         for log in self._logs.values():
             log.close()
@@ -197,7 +197,7 @@ class Recorder:
 RECORDER = Recorder()
 
 
-def attach(engine: Engine, container: str, folder: Path, covers: Covers = NOTHING) -> Writer | None:
+def attach(engine: Engine, container: str, folder: Path, covers: SecretMasks = NO_MASKS) -> Writer | None:
     """Begin to record the output of the container; None when the engine does not permit it."""
 
     def ended() -> bool:
@@ -235,7 +235,7 @@ def read(
     *,
     runs: Callable[[], bool],
     stopped: Callable[[], bool],
-) -> Iterator[list[Piece]]:
+) -> Iterator[list[LogPiece]]:
     """Yield what the query asks for; with `follow` until the container ends or `stopped()` is true.
 
     ExecutorError `gone` when the container was removed meanwhile.
@@ -255,7 +255,7 @@ def read(
 
 def _joined(
     engine: Engine, container: str, recording: Recording, query: LogQuery, stopped: Callable[[], bool]
-) -> Iterator[list[Piece]]:
+) -> Iterator[list[LogPiece]]:
     """Yield an incomplete recording, and then the rest from the engine's log."""
     if query.tail is not None:
         everything = replace(query, tail=None)
@@ -273,14 +273,14 @@ def _joined(
 
 def _unrecorded(
     engine: Engine, container: str, recording: Recording, query: LogQuery, stopped: Callable[[], bool]
-) -> Iterator[list[Piece]]:
+) -> Iterator[list[LogPiece]]:
     """Yield what the engine's log has beyond a recording that no longer grows."""
     written, last_ns = logfiles.written(recording.folder)
     left = {number: written[number] for number in logs.numbers_of(query)}
     for batch in logs.read(
         engine, container, replace(query, since=None, tail=None), stopped, recording.begins
     ):
-        rest: list[Piece] = []
+        rest: list[LogPiece] = []
         for at_ns, number, payload in batch:
             known = min(left[number], len(payload))
             left[number] -= known

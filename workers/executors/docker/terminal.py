@@ -16,7 +16,7 @@ from typing import cast
 
 from docker.errors import APIError, NotFound
 
-from deployments.outside import Command, Unopened
+from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
 from workers.executors import rules as shell
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
@@ -51,7 +51,7 @@ exit 0
 
 
 class DockerTerminal:
-    """One exec; implements `deployments.outside.Terminal`.
+    """One exec; implements `deployments.access.worker_interfaces.Terminal`.
 
     `lines` are command lines to try in turn: if the container lacks the program of one, the next follows. `handle`
     identifies the command later, by its mark and its user.
@@ -61,7 +61,7 @@ class DockerTerminal:
         self,
         engine: Engine,
         container: str,
-        command: Command,
+        command: ExecCommand,
         lines: list[list[str]],
         document: Container,
         lock: ExecLock,
@@ -117,7 +117,7 @@ class DockerTerminal:
             and self._command.ssh
             and piece[1].startswith(UNKNOWN_USER + f"{self._user}:".encode())
         ):
-            raise Unopened("unknown_user", f"the container has no user {self._user}")
+            raise OpenFailedError("unknown_user", f"the container has no user {self._user}")
         if self._first and piece is not None and piece[1].startswith(NOT_RUN):
             # The engine's own error message takes the place of the command's output.
             if self._lines:
@@ -227,7 +227,7 @@ class DockerTerminal:
             signal_marked(self._engine, self._container, f"{shell.MARK}={self._mark}", name, self._user)
 
 
-def opened(engine: Engine, document: Container, command: Command, lock: ExecLock) -> DockerTerminal:
+def opened(engine: Engine, document: Container, command: ExecCommand, lock: ExecLock) -> DockerTerminal:
     """Run `command` in the container of `document`. ExecutorError with the engine's message when that fails."""
     lines = [shell.argv_of(command)]
     if command.tty and not takes_size(engine):

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS, Numbers
-from deployments.rules.confinement import violations
+from deployments.rules.confinement import list_execution_violations
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.formats.paths import rooted
+from deployments.spec.formats.paths import normalize_from_root
 from node.volume.person_keys import split_keeper_id
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
@@ -41,7 +41,7 @@ _CLOSED: Final = (*SYSTEM_FOLDERS, "/etc", "/proc", "/dev", "/sys", "/var/tmp")
 
 def check(request: ExecutionRequest) -> None:
     """Refuse options that a sandboxed process cannot have. ExecutorError names all of them at once."""
-    forbidden = violations(
+    forbidden = list_execution_violations(
         request.workload.document(), (), request.allowances, path=f"allocations.{request.allocation_id}"
     )
     if forbidden:
@@ -62,7 +62,7 @@ def check(request: ExecutionRequest) -> None:
         faults.append("no command: give `cmd` as a list, such as [sh, -c, 'echo hello']")
     if request.ram_bytes <= 0 or request.cpu_centicores <= 0:
         faults.append("a sandboxed process needs limits for memory and CPU")
-    faults += _mount_faults([rooted(mount.destination) for mount in request.mounts])
+    faults += _mount_faults([normalize_from_root(mount.destination) for mount in request.mounts])
     environment_of(request.workload)
     if faults:
         raise ExecutorError(Cause.START_FAILED, "; ".join(faults))
@@ -150,7 +150,10 @@ def prepare(
         (str(folder.path / "etc"), "/etc", True),
         (str(folder.path / "scripts"), "/run/dms", True),
         (str(folder.path / "work"), "/work", False),
-        *((str(mount.source), rooted(mount.destination), mount.read_only) for mount in request.mounts),
+        *(
+            (str(mount.source), normalize_from_root(mount.destination), mount.read_only)
+            for mount in request.mounts
+        ),
     ]
     stage = (
         [("", "root"), *((source, str(index)) for index, (source, _, _) in enumerate(wanted))] if ids else []

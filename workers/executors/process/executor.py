@@ -17,8 +17,8 @@ from typing import Any
 
 from capabilities.config.numbers import NUMBERS, Numbers
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import Piece
-from deployments.outside import Command, Terminal
+from deployments.access.logs.text import LogPiece
+from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.workload.model import Workload
 from node.workers.stopping import raise_if_stopping
@@ -221,7 +221,7 @@ class ProcessExecutor(Defaults):
 
     def pieces(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
-    ) -> Iterator[list[Piece]]:
+    ) -> Iterator[list[LogPiece]]:
         """Yield the log with its times, and with both streams merged."""
         return logs.read(
             Folder.of(self.root, execution_id).path,
@@ -234,7 +234,7 @@ class ProcessExecutor(Defaults):
         """Return a file or folder below /work as a tar archive, also of an ended sandbox."""
         return archive.packed(Folder.of(self.root, execution_id), path)
 
-    def open_terminal(self, execution_id: str, command: Command) -> Terminal:
+    def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Run a command inside the sandbox, with the same user and limits."""
         if command.attach:
             raise ExecutorError(Cause.START_FAILED, "a sandboxed process has no standard input")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import NUMBERS_OF, Piece, lost
+from deployments.access.logs.text import STREAM_NUMBERS, LogPiece, build_lost_notice
 from workers.executors.base import Cause, ExecutorError
 from workers.streams.log import files
 
@@ -35,7 +35,7 @@ class Tail:
         self.position = self.part.size
         return self.part.inode, self.position
 
-    def more(self) -> Iterator[Piece]:
+    def more(self) -> Iterator[LogPiece]:
         """Yield what was added since the last call, about `PORTION_BYTES` at a time."""
         given = 0
         while given < PORTION_BYTES and self._open():
@@ -45,7 +45,7 @@ class Tail:
             if end > self.position:
                 self.part.more_marks()
             if self.gap:
-                yield lost(f"{self.gap / 1e6:.1f} MB of {files.NAMES[self.number]}")
+                yield build_lost_notice(f"{self.gap / 1e6:.1f} MB of {files.NAMES[self.number]}")
                 self.gap = 0
             for at, data in self.part.slices(self.position, end):
                 yield at, self.number, data
@@ -90,12 +90,12 @@ class Tail:
 
 def read(
     folder: Path, query: LogQuery, *, ended: Callable[[], bool], stopped: Callable[[], bool]
-) -> Iterator[list[Piece]]:
+) -> Iterator[list[LogPiece]]:
     """Yield what the query asks for from an execution's logs; with `follow` until `ended()` or `stopped()` is true.
 
     ExecutorError `gone` when the folder does not exist, or is removed meanwhile.
     """
-    tails = [Tail(folder / f"{files.NAMES[number]}.log", number) for number in NUMBERS_OF[query.stream]]
+    tails = [Tail(folder / f"{files.NAMES[number]}.log", number) for number in STREAM_NUMBERS[query.stream]]
     try:
         ends = dict(tail.to_end() for tail in tails) if query.follow else None
         yield from files.read(
@@ -112,7 +112,7 @@ def read(
 
 def _follow(
     tails: list[Tail], query: LogQuery, ended: Callable[[], bool], stopped: Callable[[], bool]
-) -> Iterator[list[Piece]]:
+) -> Iterator[list[LogPiece]]:
     asked, over = 0.0, False
     while not stopped():
         now = time.monotonic()

@@ -20,7 +20,7 @@ from contextlib import suppress
 from typing import Any
 
 from capabilities.config.numbers import NUMBERS
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from workers.executors import rules as shell
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
@@ -46,9 +46,9 @@ def environment_inside(argv: Sequence[str]) -> tuple[dict[str, str], str]:
 
 
 class ProcessTerminal:
-    """One command in a sandbox; implements `deployments.outside.Terminal`."""
+    """One command in a sandbox; implements `deployments.access.worker_interfaces.Terminal`."""
 
-    def __init__(self, request: Mapping[str, Any], first: int, command: Command) -> None:
+    def __init__(self, request: Mapping[str, Any], first: int, command: ExecCommand) -> None:
         if command.user not in ("", "nobody", str(INNER_ID)):
             detail = "a sandboxed process runs as nobody: leave the user out"
             raise ExecutorError(Cause.START_FAILED, detail)
@@ -80,7 +80,7 @@ class ProcessTerminal:
             self.close()
             raise
 
-    def _begin(self, request: Mapping[str, Any], first: int, command: Command) -> None:
+    def _begin(self, request: Mapping[str, Any], first: int, command: ExecCommand) -> None:
         environment, directory = environment_inside(request["argv"])
         document = {
             "pid": first,

@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from node.workers.locks import hold_file_lock
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
@@ -70,9 +70,9 @@ def not_understood() -> ExecutorError:
 
 
 class AgentCommand:
-    """A command in a guest; implements `deployments.outside.Terminal`."""
+    """A command in a guest; implements `deployments.access.worker_interfaces.Terminal`."""
 
-    def __init__(self, agent: Agent, command: Command) -> None:
+    def __init__(self, agent: Agent, command: ExecCommand) -> None:
         self._agent, argv = agent, command.argv
         if command.ssh:
             detail = (

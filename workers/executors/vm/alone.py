@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS, Numbers
-from deployments.outside import Command, Terminal
-from deployments.spec.ensemble.workload.machine import ALONE, UEFI
+from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.virtual_machine import ALONE, UEFI
 from workers.executors.base import Availability, Cause, Execution, ExecutorError
 from workers.executors.order import ExecutionRequest
 from workers.executors.process.executor import PROBES, ProcessExecutor
@@ -70,7 +70,7 @@ class SandboxedVmExecutor(ProcessExecutor):
         """Start the guest, or adopt it when it exists."""
         return super().start(_in_sandbox(request))
 
-    def open_terminal(self, execution_id: str, command: Command) -> Terminal:
+    def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Run a command through the guest agent."""
         if command.files or command.attach or not command.argv:
             detail = "without Docker on the node, a virtual machine's console can only be read; commands work"
@@ -89,7 +89,7 @@ class SandboxedVmExecutor(ProcessExecutor):
     def _agent(self, execution_id: str) -> Agent:
         def run(words: list[str]) -> bytes:
             argv = ("sh", "-c", image.ASK_AGENT, "ask-agent", *words)
-            asking = ProcessExecutor.open_terminal(self, execution_id, Command(argv=argv))
+            asking = ProcessExecutor.open_terminal(self, execution_id, ExecCommand(argv=argv))
             try:
                 asking.close_input()
                 pieces = iter(asking.read, None)

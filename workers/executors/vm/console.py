@@ -21,7 +21,7 @@ GREETING = (
 
 
 class Console:
-    """A session at the console; implements `deployments.outside.Terminal`.
+    """A session at the console; implements `deployments.access.worker_interfaces.Terminal`.
 
     Several sessions see the same output and may all type. The guest does not notice when one ends.
     """

@@ -7,8 +7,8 @@ from dataclasses import replace
 from functools import cached_property
 
 from capabilities.config.numbers import NUMBERS
-from deployments.outside import Command, Terminal
-from deployments.spec.ensemble.workload.machine import KVM, UEFI
+from deployments.access.worker_interfaces import ExecCommand, Terminal
+from deployments.spec.ensemble.workload.virtual_machine import KVM, UEFI
 from node.workers.locks import hold_file_lock
 from workers.executors.base import Availability, Cause, Execution, ExecutorError, ExternalContainer, State
 from workers.executors.docker.executor import DockerExecutor
@@ -83,7 +83,7 @@ class VmExecutor(DockerExecutor):
         """The group that may use KVM; None where the processor must be emulated."""
         return group_of_kvm()
 
-    def open_terminal(self, execution_id: str, command: Command) -> Terminal:
+    def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Run a command through the guest agent. Without a command, open the console."""
         document = self._document(execution_id)
         if document is None or not (document.get("State") or {}).get("Running"):

@@ -13,8 +13,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from deployments.spec.ensemble.workload.machine import RAM_OVERHEAD_BYTES, first_disk_bytes
 from deployments.spec.ensemble.workload.model import Workload
+from deployments.spec.ensemble.workload.virtual_machine import RAM_OVERHEAD_BYTES, compute_boot_disk_bytes
 from node.allowance.rules import build_device_allowance
 from workers.executors.order import ExecutionRequest
 from workers.executors.vm.firmware import uefi
@@ -74,7 +74,7 @@ def in_container(request: ExecutionRequest, *, kvm_group: int | None = None) -> 
 def disks_of(request: ExecutionRequest) -> Iterator[tuple[str, str, str]]:
     """Yield the guest's disks in the order in which it sees them: file, image and size in bytes."""
     if image := request.workload.image:
-        yield "disk.qcow2", image, str(first_disk_bytes(request.disk_bytes, request.workload.disks))
+        yield "disk.qcow2", image, str(compute_boot_disk_bytes(request.disk_bytes, request.workload.disks))
     for number, disk in enumerate(request.workload.disks, 1):
         yield f"disk{number}.qcow2", disk.image, str(disk.size)
 

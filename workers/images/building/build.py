@@ -18,8 +18,8 @@ from typing import Final
 from capabilities.rules.refusal import Refusal
 from deployments.spec.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.storage.image.rules import ALWAYS, Ran, image_of, sources_of
-from deployments.storage.secret.rules.registries import login_for
+from deployments.storage.image.rules import ALWAYS, PinnedImage, derive_image_name, list_digest_references
+from deployments.storage.secret.rules.registries import find_workload_login
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.dockerfile import Unbuildable
@@ -56,7 +56,7 @@ class Builder:
     def built(self, request: ExecutionRequest, log: BuildLog) -> tuple[ExecutionRequest, Image]:
         """Return the request with its image, and the engine's document of it. ExecutorError says why there is none."""
         owner = {"owner": request.owner_did, "deployment": request.deployment_id}
-        name = image_of(request.workload, node=request.node_did, **owner)
+        name = derive_image_name(request.workload, node=request.node_did, **owner)
         with self._alone(name, request):
             image = look(self._engine, name) or self._build(request, name, log)
         # The name is the owner's alone, so it stands in for a record that was lost.
@@ -94,7 +94,7 @@ class Builder:
         def resolve(image: str, platform: str) -> str:
             found = self._obtain(_base(request, image, platform))
             if "@" not in image:  # only a tag can move
-                bases.update(sources_of(image, found.get("RepoDigests") or ()))
+                bases.update(list_digest_references(image, found.get("RepoDigests") or ()))
             return str(found["Id"])
 
         path = build.dockerfile or DOCKERFILE
@@ -123,7 +123,7 @@ class Builder:
         if found is None:
             raise ExecutorError(Cause.IMAGE_MISSING, "the image vanished after its build", transient=True)
         records.note_built(
-            self._private.folder(str(found["Id"])), Ran(str(found["Id"]), tuple(sorted(bases)))
+            self._private.folder(str(found["Id"])), PinnedImage(str(found["Id"]), tuple(sorted(bases)))
         )
         context.drop()
         forget_unused(self._home)
@@ -147,6 +147,6 @@ def _base(request: ExecutionRequest, image: str, platform: str) -> ExecutionRequ
         image=image,
         platform=platform or built.platform,
         pull_policy=ALWAYS if built.build and built.build.pull else built.pull_policy,
-        registry_login=login_for(built, image),
+        registry_login=find_workload_login(built, image),
     )
     return replace(request, workload=workload)

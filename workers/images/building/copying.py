@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.spec.formats.ignore import Patterns
+from deployments.spec.formats.ignore import IgnorePatterns
 from workers.executors.docker.rules.dockerfile import Unbuildable
 from workers.executors.docker.rules.instructions.copies import Copy, changed, mode_of_parents, owner_in
 from workers.images.building.files import Files
@@ -73,7 +73,7 @@ class _Placing:
     def __init__(self, copy: Copy, target: Tree, layer: Layer) -> None:
         self.owner = _owner(target, copy.owner) if copy.owner else None
         self._copy, self._target, self._layer = copy, target, layer
-        self._excluded = Patterns("\n".join(copy.excluded).encode(), "--exclude")
+        self._excluded = IgnorePatterns("\n".join(copy.excluded).encode(), "--exclude")
         self._made = {"/"}
 
     def mode(self, mode: int, *, folder: bool = False) -> int:

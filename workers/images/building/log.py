@@ -13,7 +13,7 @@ from typing import Self
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import Piece
+from deployments.access.logs.text import LogPiece
 from workers.executors.docker.recording import LOCK, WHOLE, Recording
 from workers.executors.process import logs as files
 from workers.executors.process.shim import Log
@@ -65,9 +65,9 @@ class BuildLog:
 def with_build(
     folder: Path,
     query: LogQuery,
-    rest: Callable[[LogQuery], Iterator[list[Piece]]],
+    rest: Callable[[LogQuery], Iterator[list[LogPiece]]],
     stopped: Callable[[], bool],
-) -> Iterator[list[Piece]]:
+) -> Iterator[list[LogPiece]]:
     """Yield the output of the build in `folder`, and then the log of the container, which `rest` returns."""
     recording = Recording(folder)
     if query.follow and recording.grows:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from deployments.spec.ensemble.secrets import build_values
+from deployments.spec.ensemble.secrets import decode_build_secrets
 from deployments.spec.ensemble.workload.build import DOCKERFILE_MAX_BYTES
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
 from workers.executors.docker.proxies import PROXY_VARIABLES, strip_credentials
@@ -207,7 +207,7 @@ class Steps:
             mounts=[replace(one, stage=self._image_of(state, step, one.stage)) for one in options.mounts],
             script=rules.script_of(step),
             offline=NO_NETWORK in (options.network, self._build.network),
-            secrets=build_values(self._request.workload),
+            secrets=decode_build_secrets(self._request.workload),
             proxies=proxies,
             # Commands get these arguments without an ARG, and the image does not keep them.
             variables={

@@ -16,10 +16,17 @@ from typing import Final, Protocol
 import requests
 from docker.errors import NotFound
 
-from deployments.spec.formats.archives import BUFFER_BYTES, opened
-from deployments.spec.formats.entries import FILE, FOLDER, LINK, Entry, leaves, text_of
-from deployments.spec.formats.ignore import Patterns
-from deployments.spec.formats.paths import rooted
+from deployments.spec.formats.archives import BUFFER_BYTES, open_chunk_stream
+from deployments.spec.formats.entries import (
+    FILE,
+    FOLDER,
+    LINK,
+    BundleEntry,
+    decode_file_name,
+    describe_link_escape,
+)
+from deployments.spec.formats.ignore import IgnorePatterns
+from deployments.spec.formats.paths import normalize_from_root
 from workers.executors.base import Cause
 from workers.executors.docker.dialects.podman import facts_of
 from workers.executors.docker.engine import Engine
@@ -65,8 +72,11 @@ class FolderTree:
         self._context = context
 
     @cached_property
-    def _entries(self) -> list[tuple[str, Entry]]:
-        return [(f"/{text_of(one.path)}" if one.steps else "/", one) for one in self._context.entries()]
+    def _entries(self) -> list[tuple[str, BundleEntry]]:
+        return [
+            (f"/{decode_file_name(one.path)}" if one.path_segments else "/", one)
+            for one in self._context.entries()
+        ]
 
     @cached_property
     def _numbers(self) -> dict[str, int]:
@@ -75,14 +85,17 @@ class FolderTree:
     @cached_property
     def leads_out(self) -> bool:
         """Whether a link leads out of the folder. The engine gets such a link only as a part of a layer."""
-        return any(one.type == LINK and leaves(one.to, len(one.steps) - 1) for _, one in self._entries)
+        return any(
+            one.type == LINK and describe_link_escape(one.to, len(one.path_segments) - 1)
+            for _, one in self._entries
+        )
 
     def look(self, path: str) -> Found | None:
         """Return what lies at a path."""
         if path not in self._numbers:
             return None
         entry = self._entries[self._numbers[path]][1]
-        return Found(entry.type == FOLDER, text_of(entry.to))
+        return Found(entry.type == FOLDER, decode_file_name(entry.to))
 
     def walk(self, path: str) -> Generator[Item]:
         """Yield what lies at a path, and all below it."""
@@ -90,7 +103,7 @@ class FolderTree:
         rest = islice(self._entries, self._numbers[path], None)
         for place, entry in takewhile(lambda pair: f"{pair[0]}/".startswith(top), rest):
             made = new_entry(KINDS[entry.type], 0o777 if entry.type == LINK else entry.mode, size=entry.size)
-            made.linkname = text_of(entry.to)
+            made.linkname = decode_file_name(entry.to)
             yield place[len(top) :], made, self._context.content(entry)
 
 
@@ -126,7 +139,9 @@ class ImageTree:
         with (
             self._engine.errors(f"reading {path}", Cause.BUILD_FAILED),
             self._open("GET", path) as response,
-            tarfile.open(fileobj=opened(response.iter_content(BUFFER_BYTES)), mode="r|") as archive,
+            tarfile.open(
+                fileobj=open_chunk_stream(response.iter_content(BUFFER_BYTES)), mode="r|"
+            ) as archive,
         ):
             while (entry := archive.next()) is not None:
                 self._proceed()
@@ -147,7 +162,7 @@ class ImageTree:
 
 def _below(top: str, name: str) -> str:
     """Return the name of an entry without that of the top, with which the engine begins it."""
-    plain = rooted(name)[1:]
+    plain = normalize_from_root(name)[1:]
     return plain if top == "/" else plain.partition("/")[2]
 
 
@@ -204,7 +219,7 @@ def matching(tree: Tree, pattern: str) -> list[str]:
         return []
     rest = pattern[len(plain) + 1 :]
     # In a source, two stars mean the same as one.
-    patterns = Patterns(f"/{rest.replace('**', '*')}".encode(), "the source")
+    patterns = IgnorePatterns(f"/{rest.replace('**', '*')}".encode(), "the source")
     names = (name for name, _, _ in tree.walk(top) if name and name.count("/") == rest.count("/"))
     return [place_of(name, top) for name in sorted(names) if patterns.matches(name)]
 

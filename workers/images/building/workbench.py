@@ -26,7 +26,7 @@ from deployments.access.logs.query import LogQuery
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK
 from deployments.spec.formats.archives import END
-from deployments.storage.secret.rules.masking import MASK, Covers, stand_ins
+from deployments.storage.secret.rules.masking import MASK, SecretMasks, build_secret_placeholders
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.executors.docker import logs
@@ -332,7 +332,11 @@ class Workbench:
         """Start the container, write its output to the log, and return the engine's document of it after its end."""
         with self._engine.errors("starting a command of the build"):
             self._engine.client().start(container)
-        hidden = Covers(tuple((part, MASK) for value in extras.secrets for part, _ in stand_ins(value, b"")))
+        hidden = SecretMasks(
+            tuple(
+                (part, MASK) for value in extras.secrets for part, _ in build_secret_placeholders(value, b"")
+            )
+        )
         with Watch(self._engine, container, extras.grown) as watch:
             output = logs.read(
                 self._engine,
@@ -340,7 +344,7 @@ class Workbench:
                 LogQuery(follow=True),
                 lambda: self._over(self._written + watch.written),
             )
-            for batch in hidden.hide(output):
+            for batch in hidden.mask_log(output):
                 self._log.write(b"".join(payload for _, _, payload in batch))
         self._demand_more()
         with self._engine.errors("looking for the end of a command"):

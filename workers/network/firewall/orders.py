@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from django.conf import settings
 
-from deployments.access.firewall.selectors import egress_of
+from deployments.access.firewall.selectors import compute_deployment_egress
 from deployments.models import Deployment
 from node.selectors import local_node
 from workers.executors.base import Networking
@@ -13,4 +13,4 @@ from workers.executors.base import Networking
 def guard(executor: Networking, deployment_id: str) -> None:
     """Let the executor make networks with a latch for a deployment that needs the firewall. Raise ExecutorError."""
     if settings.FIREWALL and (deployment := Deployment.objects.filter(pk=deployment_id).first()):
-        executor.guard(deployment_id, egress_of(deployment, local_node()))
+        executor.guard(deployment_id, compute_deployment_egress(deployment, local_node()))

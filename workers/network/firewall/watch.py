@@ -15,7 +15,7 @@ from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
-from deployments.access.firewall.selectors import running_on
+from deployments.access.firewall.selectors import compute_node_egresses
 from node.firewall.rules.egress import FirewallVerification
 from node.firewall.rules.standing import FirewallStatus, State
 from node.firewall.selectors import get_firewall_status
@@ -90,7 +90,7 @@ class FirewallWatch:
     def _looked(self, node: Node) -> FirewallVerification:
         firewall = self._executor.firewall
         try:
-            sight = firewall.look(partial(running_on, node))
+            sight = firewall.look(partial(compute_node_egresses, node))
         except ExecutorError as error:
             self._failures += error.cause is not Cause.ENGINE_UNREACHABLE
             if error.cause is Cause.ENGINE_UNREACHABLE or self._failures < FAILURES_MOST:

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.rules.names import Balancer, Layout, Naming
-from deployments.lifecycle.allocation.rules.readiness import open_ports
+from deployments.lifecycle.allocation.rules.names import Balancer, InstanceNames, NameLayout
+from deployments.lifecycle.allocation.rules.readiness import parse_open_ports
 from deployments.rules.ports import PortBinding
-from deployments.spec.ensemble.workload.networks import Attachment, Network
+from deployments.spec.ensemble.workload.networks import Network, NetworkAttachment
 from deployments.spec.ensemble.workload.options import HOST
 from workers.executors.base import LABEL, ExecutorError
 from workers.executors.docker.engine import Engine
@@ -133,11 +133,13 @@ class Keeper:
             deployment_id, network, guest=guest, planned=place.subnet if place else None
         )
 
-    def _endpoint(self, request: ExecutionRequest, place: Attachment, naming: Naming | None) -> Endpoint:
+    def _endpoint(
+        self, request: ExecutionRequest, place: NetworkAttachment, naming: InstanceNames | None
+    ) -> Endpoint:
         """Return its place in one network. Without a `naming` it has all its names at once."""
         bridge = self._bridge(request, place.network)
         if naming:
-            wish = Endpoint(naming.names_in(place), place.address, naming.key)
+            wish = Endpoint(naming.list_names(place), place.address, naming.key)
         else:
             wish = Endpoint((*names_in(request), *place.aliases), place.address, network=bridge.name)
             # A router must know beforehand which addresses belong to one container.
@@ -167,7 +169,7 @@ class Keeper:
             return ""
         return "its network has no fixed addresses until the deployment has been stopped once"
 
-    def arrange(self, deployment_id: str, layout: Layout) -> None:
+    def arrange(self, deployment_id: str, layout: NameLayout) -> None:
         """Make the load balancers, the names and the former addresses of the names what the layout says."""
         with self._engine.errors("arranging the deployment's names"):
             faults = self._have_balancers(deployment_id, layout)
@@ -206,10 +208,10 @@ class Keeper:
         done.add(container)
 
     def _give_names(
-        self, bridge: Bridge, layout: Layout, running: Mapping[str, ListedContainer]
+        self, bridge: Bridge, layout: NameLayout, running: Mapping[str, ListedContainer]
     ) -> AddressPool:
         """Give the containers in a network the names that were withheld. Return the addresses that still matter."""
-        names = layout.names_in(bridge.key)
+        names = layout.map_network_names(bridge.key)
         for entry in self._endpoints.pool(bridge).entries if running else ():
             if entry.named_at is None and entry.holder in names and entry.holder in running:
                 self._endpoints.name(bridge, entry, running[entry.holder]["Id"], names[entry.holder])
@@ -218,7 +220,7 @@ class Keeper:
             pool.prune({*layout.live, *running}, started, time.time())
         return pool
 
-    def _have_balancers(self, deployment_id: str, layout: Layout) -> list[ExecutorError]:
+    def _have_balancers(self, deployment_id: str, layout: NameLayout) -> list[ExecutorError]:
         """Have the load balancers of the layout and no others. Return the faults of those that do not start."""
         missing, faults = {balancer.id: balancer for balancer in layout.balancers}, []
         for one in (one for one in self._listed(deployment_id) if BALANCER in one["Labels"]):
@@ -303,16 +305,16 @@ class Keeper:
         if is_in(pid, document["Id"]):
             with suppress(OSError):
                 files = (Path(f"/proc/{pid}/net/{name}") for name in SOCKETS)
-                return open_ports("".join(file.read_text() for file in files if file.exists()))
+                return parse_open_ports("".join(file.read_text() for file in files if file.exists()))
         if self._tool.lacking(deployment_id):
             return None
         shown = ("show", [f"/proc/net/{name}" for name in SOCKETS])
-        return open_ports(self._tool.beside(deployment_id, document["Id"], shown))
+        return parse_open_ports(self._tool.beside(deployment_id, document["Id"], shown))
 
     def clear(self, deployment_id: str) -> None:
         """Remove the load balancers and the networks of an ended deployment, and then forget its addresses."""
         with self._engine.errors("removing the deployment's load balancers"):
-            self._have_balancers(deployment_id, Layout())
+            self._have_balancers(deployment_id, NameLayout())
         self._bridges.remove(deployment_id)
         self._endpoints.pools.drop(deployment_id)
         self._redirected.pop(deployment_id, None)

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from deployments.access.subnet.rules.pool import PREFIX
-from deployments.access.subnet.rules.wire import Holding, Member, Name, Plan, Report, Segment
-from deployments.spec.ensemble.workload.networks import USUAL, Network
+from deployments.access.subnet.rules.wire import Holding, Name, NetworkMember, NetworkPlan, Report, Segment
+from deployments.spec.ensemble.workload.networks import DEFAULT_NETWORK, Network
 from node.workers.locks import hold_file_lock
 from workers.executors.base import Cause, ExecutorError, Membership
 from workers.executors.docker.engine import Engine
@@ -174,7 +174,7 @@ class Memberships:
         self, wish: Membership, wanted: Mapping[str, SegmentShare], present: Present
     ) -> tuple[Present, dict[str, SegmentShare]]:
         """Make the bridges that are missing. Return what is there then, and the places that the machine can have."""
-        networks = {one.key: one for one in (USUAL, *wish.networks)}
+        networks = {one.key: one for one in (DEFAULT_NETWORK, *wish.networks)}
         other = [key for key, one in wanted.items() if present.subnets.get(key) != one.subnet]
         free = [key for key in other if self._may_have(wish, networks[key], wanted[key].subnet, present)]
         if free:
@@ -274,20 +274,23 @@ class Memberships:
 
 def _places(wish: Membership) -> dict[str, SegmentShare]:
     """Return the places that the plan gives the machine. It makes no bridge for a network that its work lacks."""
-    member, known = wish.plan.member(wish.member_id), {one.key for one in (USUAL, *wish.networks)}
+    member, known = (
+        wish.plan.find_member(wish.member_id),
+        {one.key for one in (DEFAULT_NETWORK, *wish.networks)},
+    )
     subnets = {one.key: one.subnet for one in wish.plan.segments if one.key in known}
     shares = (one for one in (member.shares if member else ()) if one.segment in subnets)
     return {one.segment: SegmentShare(subnet=subnets[one.segment], share=one) for one in shares}
 
 
-def _alone(member_id: str, places: Mapping[str, SegmentShare]) -> Plan:
+def _alone(member_id: str, places: Mapping[str, SegmentShare]) -> NetworkPlan:
     """Return the plan of a router without peers, which serves only as a name server."""
     segments = tuple(Segment(key=key, subnet=one.subnet) for key, one in places.items())
-    member = Member(id=member_id, shares=tuple(one.share for one in places.values()))
-    return Plan(generation=1, segments=segments, members=(member,))
+    member = NetworkMember(id=member_id, shares=tuple(one.share for one in places.values()))
+    return NetworkPlan(generation=1, segments=segments, members=(member,))
 
 
-def _with_own(plan: Plan, places: Mapping[str, SegmentShare], own: Sequence[Name]) -> Plan:
+def _with_own(plan: NetworkPlan, places: Mapping[str, SegmentShare], own: Sequence[Name]) -> NetworkPlan:
     """Return the plan with the machine's own names as they are now. The plan has them only a moment later."""
 
     def is_own(name: Name) -> bool:

@@ -9,15 +9,15 @@ from pathlib import Path
 
 from pydantic import ValidationError
 
-from deployments.access.subnet.rules.wire import Share, Value
+from deployments.access.subnet.rules.wire import AddressShare, WireValue
 from workers.executors.base import Cause, ExecutorError
 
 
-class SegmentShare(Value):
+class SegmentShare(WireValue):
     """A segment as the plan wants it here: its subnet, and the addresses that this machine may give out."""
 
     subnet: IPv4Network
-    share: Share
+    share: AddressShare
 
     def addresses(self) -> Iterator[str]:
         """Yield the addresses for instances and load balancers."""
@@ -30,7 +30,7 @@ class SegmentShare(Value):
         return parsed != self.share.router and any(parsed in part for part in self.share.ranges)
 
 
-class MachineShare(Value):
+class MachineShare(WireValue):
     """The `places` of a machine by the keys of their segments, and since when it is a member.
 
     `led` says where the lookups of running containers were led after their start, by the ids of the containers.

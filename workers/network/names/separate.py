@@ -116,7 +116,7 @@ class Bridges:
             return
         self._make_room(bridge, network, guest=guest)
         labels[RANGE] = network.ip_range or network.subnet
-        pool = IPAMPool(network.subnet, network.ip_range or None, network.machine_address)
+        pool = IPAMPool(network.subnet, network.ip_range or None, network.gateway_address)
         try:
             self._networks.add(bridge.name, labels, internal=network.internal, pool=pool)
         except APIError as error:

@@ -17,7 +17,7 @@ from ipaddress import IPv4Network
 import psutil
 from docker.errors import APIError, NotFound
 
-from deployments.access.subnet.rules.pool import PREFIX, private_pool
+from deployments.access.subnet.rules.pool import PREFIX, read_private_pool
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.rules.documents import Network
@@ -63,7 +63,7 @@ def own_pool() -> IPv4Network:
 def pool_here() -> IPv4Network:
     """Return the node's private pool. ExecutorError if its owner has named none that can serve."""
     try:
-        return private_pool()
+        return read_private_pool()
     except ValueError as error:
         raise ExecutorError(Cause.START_FAILED, str(error)) from error
 

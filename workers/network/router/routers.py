@@ -11,7 +11,7 @@ from typing import Final
 
 from docker.errors import APIError, DockerException
 
-from deployments.access.subnet.rules.wire import Endpoint, Plan, Report
+from deployments.access.subnet.rules.wire import Endpoint, NetworkPlan, Report
 from node.workers.locks import hold_file_lock
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
@@ -80,7 +80,7 @@ class Routers:
         self,
         deployment_id: str,
         member_id: str,
-        plan: Plan,
+        plan: NetworkPlan,
         bridges: Mapping[str, str],
         hosts: Sequence[IPv4Address],
         *,

@@ -16,7 +16,12 @@ from typing import Any
 
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules import health
-from deployments.spec.ensemble.members.endpoint import Endpoint, EndpointFault, http_endpoint, own_names
+from deployments.spec.ensemble.fields.endpoint import (
+    HealthEndpoint,
+    InvalidEndpointError,
+    list_own_host_names,
+    parse_http_endpoint,
+)
 from deployments.spec.ensemble.model import HealthcheckSpec
 from workers.executors.base import Cause, Executor, ExecutorError, Streams
 from workers.executors.commands import TookTooLong
@@ -61,21 +66,21 @@ def ask(asked: Asked, executor: Executor, address: str, *, timeout_s: float) -> 
 
     try:
         if asked.spec.type == "command":
-            what = f"command {' '.join(asked.spec.exec)[: health.EXCERPT]}"
+            what = f"command {' '.join(asked.spec.exec)[: health.EXCERPT_LENGTH]}"
             return _command(asked, executor, began, timeout_s)
         if asked.spec.type == "http":
-            endpoint = http_endpoint(
-                asked.spec.endpoint, asked.spec.port, own_names(asked.name, asked.dns_name)
+            endpoint = parse_http_endpoint(
+                asked.spec.endpoint, asked.spec.port, list_own_host_names(asked.name, asked.dns_name)
             )
-            what, port = f"GET {endpoint.target[: health.EXCERPT]}", endpoint.port
+            what, port = f"GET {endpoint.target[: health.EXCERPT_LENGTH]}", endpoint.port
             return _http(asked.spec, endpoint, wire_to, began)
         what = f"tcp {asked.spec.port}"
         return _tcp(asked.spec, wire_to, began)
     except (TimeoutError, TookTooLong):
-        return Answer(False, f"{what} -> no answer within {health.milliseconds(timeout_s)}")
+        return Answer(False, f"{what} -> no answer within {health.format_check_duration(timeout_s)}")
     except ExecutorError as error:
         return Answer(None if error.cause in UNTOLD else False, f"{what} -> {error.detail}")
-    except (EndpointFault, NotAnAllocation) as fault:
+    except (InvalidEndpointError, NotAnAllocation) as fault:
         return Answer(False, f"{what} -> not asked: {fault}")
     except OSError as error:
         text = f"{what} -> {error.strerror or error} after {_since(began)}"
@@ -90,7 +95,7 @@ def ask(asked: Asked, executor: Executor, address: str, *, timeout_s: float) -> 
 
 
 def _since(began: float) -> str:
-    return health.milliseconds(time.monotonic() - began)
+    return health.format_check_duration(time.monotonic() - began)
 
 
 def _command(asked: Asked, executor: Streams, began: float, timeout_s: float) -> Answer:
@@ -100,13 +105,13 @@ def _command(asked: Asked, executor: Streams, began: float, timeout_s: float) ->
     )
     text = f"exit code {code} after {_since(began)}"
     if code:
-        return Answer(False, f"{text}: {health.shown(output)}" if output.strip() else text)
-    fault = health.fault_of(asked.spec, output[:limit], cut=len(output) > limit)
+        return Answer(False, f"{text}: {health.format_response_excerpt(output)}" if output.strip() else text)
+    fault = health.describe_response_mismatch(asked.spec, output[:limit], cut=len(output) > limit)
     return Answer(not fault, f"{text}, {fault}" if fault else text)
 
 
 def _http(
-    spec: HealthcheckSpec, endpoint: Endpoint, wire_to: Callable[[int, int], Wire], began: float
+    spec: HealthcheckSpec, endpoint: HealthEndpoint, wire_to: Callable[[int, int], Wire], began: float
 ) -> Answer:
     limit = NUMBERS.health_answer_max_bytes
     with closing(wire_to(endpoint.port, limit + HEAD_BYTES)) as wire, ExitStack() as stack:
@@ -117,15 +122,15 @@ def _http(
         stream: Any = wire  # HTTPResponse needs only the method `makefile` of a socket
         response = stack.enter_context(http.client.HTTPResponse(stream, method="GET"))
         response.begin()
-        what = f"GET {endpoint.target[: health.EXCERPT]} -> {response.status}"
-        if not health.status_is_good(spec.status, response.status):
+        what = f"GET {endpoint.target[: health.EXCERPT_LENGTH]} -> {response.status}"
+        if not health.is_expected_status(spec.status, response.status):
             moved = response.getheader("Location")
-            where = f" to {health.shown(moved.encode())}, not followed" if moved else ""
+            where = f" to {health.format_response_excerpt(moved.encode())}, not followed" if moved else ""
             return Answer(False, f"{what} after {_since(began)}{where}")
         if not spec.response.value and spec.response.type in ("", "string"):
             return Answer(True, f"{what} after {_since(began)}")
         body, cut = _body(spec, response, limit)
-    fault = health.fault_of(spec, body, cut=cut)
+    fault = health.describe_response_mismatch(spec, body, cut=cut)
     text = f"{what} after {_since(began)}"
     return Answer(not fault, f"{text}, {fault}" if fault else text)
 
@@ -133,7 +138,7 @@ def _http(
 def _body(spec: HealthcheckSpec, response: http.client.HTTPResponse, limit: int) -> tuple[bytes, bool]:
     """Return the beginning of the body, and whether there is more."""
     body = bytearray()
-    while len(body) <= limit and not health.decided(spec, bytes(body)):
+    while len(body) <= limit and not health.has_read_enough(spec, bytes(body)):
         try:
             chunk = response.read1(READ_BYTES)
         except http.client.IncompleteRead as broken:
@@ -153,10 +158,10 @@ def _tcp(spec: HealthcheckSpec, wire_to: Callable[[int, int], Wire], began: floa
             return Answer(True, text)
         received = bytearray()
         try:
-            while not health.decided(spec, bytes(received)) and (chunk := wire.read(READ_BYTES)):
+            while not health.has_read_enough(spec, bytes(received)) and (chunk := wire.read(READ_BYTES)):
                 received += chunk
         except TimeoutError:
             if not received:
                 raise
-        fault = health.fault_of(spec, bytes(received), cut=wire.used_up)
+        fault = health.describe_response_mismatch(spec, bytes(received), cut=wire.used_up)
     return Answer(not fault, f"{text}, {fault}" if fault else text)

@@ -22,11 +22,16 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.rules import health
-from deployments.lifecycle.allocation.services.health import Checked, checked_on, health_note, specs_of
+from deployments.lifecycle.allocation.services.health import (
+    MonitoredAttempt,
+    list_monitored_attempts,
+    load_health_check_specs,
+    record_health_result,
+)
 from deployments.rules.states import HealthState
 from deployments.spec.ensemble.model import HealthcheckSpec
-from deployments.storage.secret.rules.masking import Covers
-from deployments.storage.secret.services import covers_on
+from deployments.storage.secret.rules.masking import SecretMasks
+from deployments.storage.secret.services import load_masks_by_allocation
 from workers.executors.base import Cause, Executor, ExecutorError, State
 from workers.executors.docker.hooks.pausing import paused_since
 from workers.runner.health.checks import Answer, Asked, ask
@@ -56,10 +61,10 @@ ALARM = Alarm()
 class Watched:
     """One attempt of an allocation with a health check. While `busy`, only the thread that checks it may change it."""
 
-    row: Checked
+    row: MonitoredAttempt
     asked: Asked
-    plan: health.Plan
-    health: health.Health
+    plan: health.HealthCheckPolicy
+    health: health.HealthProgress
     due_at: float
     busy: bool = False
     address: str = ""
@@ -67,7 +72,7 @@ class Watched:
     good: bool | None = None
     noted: tuple[str, int, bool | None] | None = None
     noted_at: float = 0.0
-    covers: Covers = Covers()
+    covers: SecretMasks = SecretMasks()
 
 
 class Runner:
@@ -136,23 +141,23 @@ class Runner:
 
     def _look(self, now: float) -> None:
         """Read the rows: begin to watch new attempts, and forget those that no longer run."""
-        rows = {(row.allocation_id, row.attempt): row for row in checked_on(self._node_id)}
+        rows = {(row.allocation_id, row.attempt): row for row in list_monitored_attempts(self._node_id)}
         self._watched = {key: watched for key, watched in self._watched.items() if key in rows}
         fresh = [key for key in rows if key not in self._watched]
         if not fresh:
             return
         names = [key[0] for key in fresh]
-        specs, covers = specs_of(names), covers_on(names)
+        specs, covers = load_health_check_specs(names), load_masks_by_allocation(names)
         for key in fresh:
             if (spec := specs.get(key[0])) and rows[key].executor in self._executors:
                 self._watched[key] = self._begin(rows[key], spec, now)
-                self._watched[key].covers = covers.get(key[0], Covers())
+                self._watched[key].covers = covers.get(key[0], SecretMasks())
 
-    def _begin(self, row: Checked, spec: HealthcheckSpec, now: float) -> Watched:
-        plan = health.Plan.of(spec)
+    def _begin(self, row: MonitoredAttempt, spec: HealthcheckSpec, now: float) -> Watched:
+        plan = health.HealthCheckPolicy.from_spec(spec)
         age = max(0.0, (timezone.now() - row.started_at).total_seconds()) if row.started_at else 0.0
-        begun = health.begin(plan, now - age, state=row.health, failures=row.failures)
-        due = health.resumed_at(begun, plan, now=now, name=row.allocation_id)
+        begun = health.build_initial_health(plan, now - age, state=row.health, failures=row.failures)
+        due = health.compute_first_check_at(begun, plan, now=now, name=row.allocation_id)
         return Watched(row, Asked(row.execution_id, row.name, row.dns_name, spec), plan, begun, due)
 
     def _ask(self, key: Key, watched: Watched) -> None:
@@ -166,11 +171,11 @@ class Runner:
             answer = self._answer(watched, executor)
             if not answer.good and paused_since(settings.DMS_HOME.root, watched.row.execution_id, asked_at):
                 answer = Answer(None, "not checked: it is paused for a backup")
-            answer = replace(answer, text=watched.covers.masked(answer.text))
+            answer = replace(answer, text=watched.covers.mask_text(answer.text))
             now = self._clock()
             before = watched.health
             if answer.good is not None:
-                watched.health = health.after(before, watched.plan, good=answer.good, at=now)
+                watched.health = health.apply_check_result(before, watched.plan, good=answer.good, at=now)
             watched.good = answer.good
             goes_on = self._note(watched, answer, now)
             if (
@@ -187,8 +192,8 @@ class Runner:
         except ExecutorError as error:
             logger.warning("ending unhealthy %s: %s; the next check tries again", key[0], error.detail)
         finally:
-            watched.due_at = health.next_at(
-                watched.health, watched.plan, asked_at=began, answered_at=self._clock()
+            watched.due_at = health.compute_next_check_at(
+                watched.health, watched.plan, started_at=began, finished_at=self._clock()
             )
             watched.busy = False
             self._alarm.event.set()
@@ -218,7 +223,7 @@ class Runner:
         if state == watched.noted and now - watched.noted_at < patience:
             return True
         try:
-            goes_on = health_note(
+            goes_on = record_health_result(
                 watched.row, state=watched.health.state, failures=watched.health.failures, detail=answer.text
             )
         except DatabaseError as error:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from workers.storage.browse.tree import CHUNK_BYTES
 
 PIPE_BYTES = 1 << 20
@@ -43,14 +43,14 @@ def program_text(modules: Sequence[str] = MODULES) -> str:
     )
 
 
-def request(command: Command, **where: Any) -> str:
+def request(command: ExecCommand, **where: Any) -> str:
     """Return the argument of the program; its module explains the members."""
     space = {"room": command.room, "space_socket": command.space_socket}
     return json.dumps({"act": command.files, "words": command.argv, **space, **where})
 
 
 class Files:
-    """The work of the program on files of this machine; implements `deployments.outside.Terminal`."""
+    """The work of the program on files of this machine; implements `deployments.access.worker_interfaces.Terminal`."""
 
     handle = ""
 

@@ -11,7 +11,7 @@ import posixpath
 import tarfile
 from collections.abc import Iterator
 
-from deployments.spec.formats.archives import part, stored
+from deployments.spec.formats.archives import extract_subarchive, open_archive_file
 from workers.storage.browse.packer import name_of, read_on
 from workers.storage.browse.program import Output, run
 from workers.storage.browse.tree import FILE, Facts, Fault, Order
@@ -63,8 +63,8 @@ class Kept:
 
     def packed(self, path: str, top: str) -> Iterator[bytes]:
         """Yield an archive of a file or folder, which is called `top` in it."""
-        with stored(self.path) as archive:
-            yield from part(archive, os.fsencode(path), os.fsencode(top))
+        with open_archive_file(self.path) as archive:
+            yield from extract_subarchive(archive, os.fsencode(path), os.fsencode(top))
 
 
 def _plain(name: str) -> str:

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from django.utils import timezone
 
+from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.models import Allocation
-from deployments.outside import Command, Terminal
-from deployments.storage.files.services import results_left
+from deployments.storage.files.services import load_recorded_results
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import browse
 from workers.executors.docker.folders import ENGINE
@@ -18,21 +18,21 @@ from workers.storage.browse.here import KEPT, Files, request
 from workers.storage.files.results import results_of
 
 
-def in_folder(folder: Path, command: Command) -> Terminal:
+def in_folder(folder: Path, command: ExecCommand) -> Terminal:
     """Work on the files of a volume. A site that is not root may need the engine, because their owner is anybody."""
     if os.geteuid() == 0 or not ENGINE.availability().available:
         return Files(request(command, root=str(folder)))
     return browse.below(ENGINE, folder, command)
 
 
-def kept(allocation: Allocation, command: Command, *said: str) -> Terminal:
+def kept(allocation: Allocation, command: ExecCommand, *said: str) -> Terminal:
     """Read the results that were kept at the end of an allocation. `said` tells more about what is missing."""
     if comes(allocation, timezone.now()):
         detail = f"the results of {allocation} are still on their way to this site: try again in a moment"
     elif path := results_of(allocation):
-        missing = results_left(allocation).lost_below(command.argv[0]) if command.argv else []
+        missing = load_recorded_results(allocation).list_losses_below(command.argv[0]) if command.argv else []
         return Files(request(command, archive=str(path), missing=[*missing, *said]), KEPT)
-    elif lost := results_left(allocation).left_out:
+    elif lost := load_recorded_results(allocation).left_out:
         detail = f"the results of {allocation} are missing: {'; '.join(lost)}"
     else:
         detail = f"{allocation} has ended and has left no results: its ensemble names them with `results`"

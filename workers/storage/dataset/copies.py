@@ -12,8 +12,8 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation, DatasetCopy
 from deployments.spec.formats.bundle import COPIES_VOLUME
-from deployments.storage.dataset.selectors import digests_mounted
-from deployments.storage.dataset.services import copies_note
+from deployments.storage.dataset.selectors import list_mounted_digests
+from deployments.storage.dataset.services import record_dataset_copies
 from node.models import Node, Volume
 from node.selectors import host_node, local_node
 from node.workers.rules import is_on_worker_node
@@ -27,7 +27,7 @@ def store_for(allocation: Allocation, digest: str) -> DatasetStore:
     site = allocation.deployment.site
     if not (site or is_on_worker_node()):
         return original_of(digest)
-    copies_note([local_node()], digest, timezone.now(), site)
+    record_dataset_copies([local_node()], digest, timezone.now(), site)
     # By this folder, `copies_clean` also finds a fetch that was stopped half way.
     (store := _store(site)).place(digest).mkdir(mode=0o700, parents=True, exist_ok=True)
     return store
@@ -45,7 +45,7 @@ def copies_clean(node: Node) -> None:
     # A start notes its copy before it looks at it. So it is read in the other order here.
     looked_at = time.time()
     present = [(store, store.digests()) for store in map(DatasetStore, folders)]
-    mounted, rows = digests_mounted(), DatasetCopy.objects.filter(node=node)
+    mounted, rows = list_mounted_digests(), DatasetCopy.objects.filter(node=node)
     unused = rows.exclude(digest__in=mounted)
     unused.filter(used_at__lt=timezone.now() - timedelta(seconds=NUMBERS.files_kept_s)).delete()
     if (oldest := unused.order_by("used_at").first()) and bytes_lacking(node) > 0:

@@ -16,13 +16,17 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.models import Allocation, DatasetVersion, ExecSession
-from deployments.outside import Command, Terminal
 from deployments.rules.browsing import CHANGING
-from deployments.spec.ensemble.document import volumes_of
-from deployments.spec.formats.archives import opened
-from deployments.storage.dataset.selectors import digests_mounted
-from deployments.storage.dataset.services import demand_publishable, room_for, version_set
+from deployments.spec.ensemble.document import deserialize_volumes
+from deployments.spec.formats.archives import open_chunk_stream
+from deployments.storage.dataset.selectors import list_mounted_digests
+from deployments.storage.dataset.services import (
+    compute_dataset_size_limit,
+    require_publishable_volume,
+    update_publishing_version,
+)
 from node.models import Volume
 from node.storage.services import drop_stored_group
 from node.workers.stopping import raise_if_stopping
@@ -43,7 +47,7 @@ def owners_due() -> set[int]:
     """Return the owners whose datasets need work."""
     rows = DatasetVersion.objects.exclude(state=State.READY).select_related("dataset__owner")
     waiting = [version for version in rows if version.state != State.FAILED]
-    mounted = digests_mounted() if waiting else set()
+    mounted = list_mounted_digests() if waiting else set()
     due = [*(version for version in waiting if version.digest not in mounted), *filter(_is_back, rows)]
     return {version.dataset.owner_id for version in due}
 
@@ -51,7 +55,7 @@ def owners_due() -> set[int]:
 def _is_back(version: DatasetVersion) -> bool:
     """Say whether the operator has copied an original that a restore lacked. Other failed versions have no digest."""
     lost = version.state == State.FAILED and bool(version.digest)
-    return lost and DatasetStore.originals(version.dataset.owner.did).has(version.digest)
+    return lost and DatasetStore.originals(version.dataset.owner.did).has_bundle(version.digest)
 
 
 def tend(owner_id: int) -> None:
@@ -67,8 +71,8 @@ def tend(owner_id: int) -> None:
             _publish(version, owner, store)
         except (Refusal, OSError, ExecutorError, ConnectionLost) as fault:
             raise_if_stopping()
-            version_set(version, state=State.FAILED, note=str(fault))
-    versions.filter(state=State.WITHDRAWN).exclude(digest__in=digests_mounted()).delete()
+            update_publishing_version(version, state=State.FAILED, note=str(fault))
+    versions.filter(state=State.WITHDRAWN).exclude(digest__in=list_mounted_digests()).delete()
     if kept := set(versions.exclude(digest="").values_list("digest", flat=True)):
         store.clean(kept, 0)
     else:
@@ -80,14 +84,14 @@ def tend(owner_id: int) -> None:
 
 def _publish(version: DatasetVersion, owner: Identity, store: DatasetStore) -> None:
     volume, began, told_at = _source(version), timezone.now(), time.monotonic()
-    most_bytes, why = room_for(owner)
+    most_bytes, why = compute_dataset_size_limit(owner)
 
     def grown(size: int) -> None:
         nonlocal told_at
         raise_if_stopping()
         if time.monotonic() - told_at > TELL_EVERY_S:
             told_at = time.monotonic()
-            if not version_set(version, size_bytes=size):
+            if not update_publishing_version(version, size_bytes=size):
                 raise Refusal("withdrawn", "it is withdrawn")
             _demand_unwritten(_source(version), began)  # the row of a writer may be deleted before the end
         if size > most_bytes:
@@ -95,7 +99,7 @@ def _publish(version: DatasetVersion, owner: Identity, store: DatasetStore) -> N
 
     packing = Packing(store, grown)
     with closing(
-        AllocationTerminals().open_volume(volume.pk, Command(files="pack", argv=("/.",)))
+        AllocationTerminals().open_volume(volume.pk, ExecCommand(files="pack", argv=("/.",)))
     ) as terminal:
         terminal.close_input()
         packing.add(_archive(terminal, packing.left_out))
@@ -106,7 +110,7 @@ def _publish(version: DatasetVersion, owner: Identity, store: DatasetStore) -> N
     os.sync()  # people delete the volume next
     more = len(packing.left_out) - NOTED_MAX
     note = "; ".join([*packing.left_out[:NOTED_MAX], *([f"{more:,} more"] if more > 0 else [])])
-    version_set(
+    update_publishing_version(
         version,
         state=State.READY,
         digest=bundle.digest,
@@ -120,7 +124,7 @@ def _source(version: DatasetVersion) -> Volume:
         volume := Volume.objects.select_related("node", "owner").filter(pk=version.source_id or 0).first()
     ) is None:
         raise Refusal("gone", "its volume is deleted")
-    demand_publishable(volume)
+    require_publishable_volume(volume)
     return volume
 
 
@@ -130,7 +134,7 @@ def _demand_unwritten(volume: Volume, since: datetime) -> None:
         rows = Allocation.objects.filter(node=volume.node, owner=volume.owner)
         rows = rows.filter(Q(pk=volume.last_allocation) | Q(ended_at__gt=since))
         reads = {
-            key: [item.read_only for item in volumes_of(items) if item.folder == volume.name]
+            key: [item.read_only for item in deserialize_volumes(items) if item.folder == volume.name]
             for key, items in rows.values_list("pk", "spec__volume")
         }
         if not reads.get(volume.last_allocation) or not all(map(all, reads.values())):
@@ -150,7 +154,7 @@ def _archive(terminal: Terminal, left_out: list[str]) -> Iterator[bytes]:
             elif len(left_out) < NUMBERS.files_max_count:
                 left_out.extend(map(plain, piece[1].decode(errors="replace").splitlines()))
 
-    with opened(output()) as file:
+    with open_chunk_stream(output()) as file:
         if not (facts := file.readline(FACTS_MAX_BYTES)).startswith(b'{"name"'):
             raise Refusal(
                 "not_published", f"the volume cannot be read: {plain(facts.decode(errors='replace'))}"

@@ -21,8 +21,8 @@ from django.conf import settings
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.models import DatasetVersion
-from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME, digest_of
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, text_of
+from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME, compute_chunk_digest
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, decode_file_name
 from workers.storage.files.store import INDEX, TREE, Store
 from workers.storage.files.trees import tree_of
 from workers.storage.volume.folders import owner_folder
@@ -54,7 +54,7 @@ class DatasetStore(Store):
                 )
                 rows = (
                     (chunk, entry.path, number * BUNDLE_CHUNK_BYTES)
-                    for entry in self.entries(digest)
+                    for entry in self.read_entries(digest)
                     for number, chunk in enumerate(entry.chunks)
                 )
                 with database:
@@ -65,7 +65,7 @@ class DatasetStore(Store):
 
     def thin_out(self, digest: str) -> None:
         """Delete the chunks that the tree of a bundle has, too."""
-        for entry in self.entries(digest):
+        for entry in self.read_entries(digest):
             for chunk in entry.chunks:
                 self._chunk(chunk).unlink(missing_ok=True)
 
@@ -79,9 +79,9 @@ class DatasetStore(Store):
                 closing(sqlite3.connect(f"{places.as_uri()}?immutable=1", uri=True)) as database,
             ):
                 for path, at in database.execute("SELECT path, at FROM place WHERE chunk = ?", (digest,)):
-                    with (places.with_name(TREE) / text_of(path)).open("rb") as file:
+                    with (places.with_name(TREE) / decode_file_name(path)).open("rb") as file:
                         data = os.pread(file.fileno(), BUNDLE_CHUNK_BYTES, at)
-                    if digest_of(data) == digest:
+                    if compute_chunk_digest(data) == digest:
                         return data
         return None
 
@@ -98,7 +98,7 @@ class DatasetStore(Store):
 def original_of(digest: str) -> DatasetStore:
     """Return the store with the original of a version. Raise Refusal if its files are gone."""
     for did in DatasetVersion.objects.filter(digest=digest).values_list("dataset__owner__did", flat=True):
-        if (store := DatasetStore.originals(did)).has(digest):
+        if (store := DatasetStore.originals(did)).has_bundle(digest):
             return store
     hint = f"its owner can publish it again: {DMS} volume publish NAME"
     raise Refusal(

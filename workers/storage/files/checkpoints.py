@@ -16,8 +16,8 @@ from pathlib import PurePosixPath
 from django.conf import settings
 
 from deployments.models import Allocation
-from deployments.spec.formats.entries import ROOT, Entry, text_of
-from deployments.storage.files.services import results_left
+from deployments.spec.formats.entries import ROOT, BundleEntry, decode_file_name
+from deployments.storage.files.services import load_recorded_results
 from node.workers.stopping import raise_if_stopping
 from workers.executors.order import Archive, ExecutionRequest, Inside
 from workers.storage.files.gathering import add_result, get_complete_archive
@@ -31,12 +31,12 @@ def pack_checkpoint(instance: Allocation) -> tuple[str | None, str]:
 
     Raise Refusal unless this site has all of them.
     """
-    left = results_left(instance)
+    left = load_recorded_results(instance)
     results = get_complete_archive(instance, left)
     if results is None or not any(left.places):
         return None, "; ".join(["it left no results for the next attempt", *left.left_out])
     packing = Packing(Store.of(settings.DMS_HOME.root, instance.owner.did), lambda size: raise_if_stopping())
-    for position, place in enumerate(left.places[: len(instance.declared.results)]):
+    for position, place in enumerate(left.places[: len(instance.parsed_spec.results)]):
         if place:
             add_result(packing, instance, results, place, str(position))
     # Tools leave links to their own logs beside a checkpoint. Those must not cost the training.
@@ -58,10 +58,10 @@ def _build_archive(
 ) -> Iterator[bytes]:
     destination = posixpath.normpath(posixpath.join(inside.working_directory, path))
 
-    def select_entries() -> Iterator[Entry]:
-        for entry in store.entries(digest):
+    def select_entries() -> Iterator[BundleEntry]:
+        for entry in store.read_entries(digest):
             top, _, below = entry.path.partition(b"/")
-            place = PurePosixPath(destination, text_of(below))
+            place = PurePosixPath(destination, decode_file_name(below))
             # A volume has its own files, and those may be newer.
             if top == os.fsencode(str(position)) and not any(map(place.is_relative_to, mounted)):
                 yield replace(entry, path=below or ROOT)

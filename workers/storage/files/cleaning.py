@@ -7,7 +7,7 @@ import time
 from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
-from deployments.storage.files.services import files_in_use, files_kept
+from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
 from node.selectors import local_node
 from node.storage.rules import UPLOADS
 from node.storage.selectors import is_storage_in_use, list_stored_groups
@@ -28,7 +28,7 @@ def clean_if_due() -> None:
     if is_storage_in_use():
         folders.update(map(root_of, list_stored_groups(UPLOADS)))
     if folders:
-        used, kept = files_in_use(), files_kept()
+        used, kept = list_file_digests_in_use(), list_rollback_file_digests()
         for store in map(Store, folders):
             store.clean(used | kept, NUMBERS.files_kept_s)
             if kept - used and _is_short(store):

@@ -9,9 +9,9 @@ from dataclasses import replace
 from functools import cached_property
 
 from deployments.spec.ensemble.workload.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
-from deployments.spec.formats.entries import LINK, Entry, text_of, with_links
-from deployments.spec.formats.ignore import Ignored
-from deployments.storage.files.services import ignored_by_build
+from deployments.spec.formats.entries import LINK, BundleEntry, decode_file_name, include_external_links
+from deployments.spec.formats.ignore import IgnoreRules
+from deployments.storage.files.services import load_build_ignore_rules
 from workers.executors.order import Inside
 from workers.storage.files.store import Store
 from workers.storage.files.trees import archive
@@ -45,19 +45,21 @@ class Folder:
         """Return an archive that belongs to root. A link on the way to what is `wanted` could lead to anything."""
         return self._archive(own, wanted, self._ignored)
 
-    def entries(self) -> Iterator[Entry]:
+    def entries(self) -> Iterator[BundleEntry]:
         """Yield what the ignore files leave, with the links that lead out of the folder. `archive` lacks those."""
-        return self._ignored.kept(with_links(self._store.entries(self._digest)))
+        return self._ignored.filter_entries(include_external_links(self._store.read_entries(self._digest)))
 
-    def content(self, entry: Entry) -> Iterator[bytes]:
+    def content(self, entry: BundleEntry) -> Iterator[bytes]:
         """Yield the content of a file."""
         return self._store.content(entry)
 
     @cached_property
-    def _ignored(self) -> Ignored:
-        return replace(ignored_by_build(self._store, self._digest, self._dockerfile), keep=())
+    def _ignored(self) -> IgnoreRules:
+        return replace(load_build_ignore_rules(self._store, self._digest, self._dockerfile), keep=())
 
-    def _archive(self, own: Mapping[str, bytes], wanted: Sequence[str], ignored: Ignored) -> Iterator[bytes]:
+    def _archive(
+        self, own: Mapping[str, bytes], wanted: Sequence[str], ignored: IgnoreRules
+    ) -> Iterator[bytes]:
         for name, data in own.items():
             info = tarfile.TarInfo(name)
             info.size = len(data)
@@ -66,23 +68,25 @@ class Folder:
         if wanted:
             chosen = self._chosen([tuple(filter(None, os.fsencode(path).split(b"/"))) for path in wanted])
             others = (
-                entry for entry in ignored.kept(chosen) if entry.steps and text_of(entry.path) not in own
+                entry
+                for entry in ignored.filter_entries(chosen)
+                if entry.path_segments and decode_file_name(entry.path) not in own
             )
             yield from archive(self._store, self._digest, ".", Inside((0, 0), lambda path: None), others)
         else:
             yield b"\0" * tarfile.RECORDSIZE
 
-    def _chosen(self, paths: list[tuple[bytes, ...]]) -> Iterator[Entry]:
+    def _chosen(self, paths: list[tuple[bytes, ...]]) -> Iterator[BundleEntry]:
         """Yield the entries at these paths and below them, and the folders on the way."""
 
-        def on_the_way(entry: Entry) -> bool:
-            return any(path[: len(entry.steps)] == entry.steps for path in paths)
+        def on_the_way(entry: BundleEntry) -> bool:
+            return any(path[: len(entry.path_segments)] == entry.path_segments for path in paths)
 
         whole = () in paths or any(
-            entry.type == LINK and on_the_way(entry) for entry in self._store.entries(self._digest)
+            entry.type == LINK and on_the_way(entry) for entry in self._store.read_entries(self._digest)
         )
-        for entry in self._store.entries(self._digest):
-            if whole or on_the_way(entry) or any(entry.steps[: len(path)] == path for path in paths):
+        for entry in self._store.read_entries(self._digest):
+            if whole or on_the_way(entry) or any(entry.path_segments[: len(path)] == path for path in paths):
                 yield entry
 
     def drop(self) -> None:

@@ -9,9 +9,9 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from deployments.outside import Command, Terminal
-from deployments.spec.formats.bundle import digest_of, pieces
-from deployments.spec.formats.entries import FILE, Entry, nanoseconds_of, text_of
+from deployments.access.worker_interfaces import ExecCommand, Terminal
+from deployments.spec.formats.bundle import compute_chunk_digest, split_into_chunks
+from deployments.spec.formats.entries import FILE, BundleEntry, decode_file_name, parse_mtime_ns
 from workers.executors.base import Cause, ExecutorError
 from workers.storage.browse.source import in_folder
 from workers.storage.files.seeds import User
@@ -30,32 +30,37 @@ class Editing:
 
     @cached_property
     def _program(self) -> Terminal:
-        return in_folder(self._volume, Command(files="edit"))
+        return in_folder(self._volume, ExecCommand(files="edit"))
 
     def close(self) -> None:
         """End the program."""
         if "_program" in vars(self):
             self._program.close()
 
-    def look(self, path: bytes, like: Iterable[Entry | None] = ()) -> tuple[Entry, User] | None:
+    def look(self, path: bytes, like: Iterable[BundleEntry | None] = ()) -> tuple[BundleEntry, User] | None:
         """Return what is at a path, and its owner. A file has its chunks only if it has the size of one of `like`."""
         found = self._ask("look", path, sizes=[entry.size for entry in like if entry and entry.type == FILE])
         if not found:
             return None
         to = found.get("to", "").encode(errors="surrogateescape")
-        entry = Entry(path, found["type"], found["mode"], to=to)
+        entry = BundleEntry(path, found["type"], found["mode"], to=to)
         if entry.type == FILE:
-            chunks = tuple(map(digest_of, pieces(self._content(found.get("bytes", 0)))))
+            chunks = tuple(map(compute_chunk_digest, split_into_chunks(self._content(found.get("bytes", 0)))))
             entry = replace(entry, size=found["size"], chunks=chunks)
         return entry, (found["owner"][0], found["owner"][1])
 
-    def put(self, entry: Entry, user: User, content: Iterable[bytes]) -> None:
+    def put(self, entry: BundleEntry, user: User, content: Iterable[bytes]) -> None:
         """Make a file, link or folder, in the place of the file or link that is there."""
-        modified = nanoseconds_of(entry.modified) if entry.modified else 0
-        facts = {"mode": entry.mode, "size": entry.size, "to": text_of(entry.to), "modified": modified}
+        modified = parse_mtime_ns(entry.modified) if entry.modified else 0
+        facts = {
+            "mode": entry.mode,
+            "size": entry.size,
+            "to": decode_file_name(entry.to),
+            "modified": modified,
+        }
         self._ask(entry.type, entry.path, content, user=user, **facts)
 
-    def chmod(self, entry: Entry) -> None:
+    def chmod(self, entry: BundleEntry) -> None:
         """Give a file or folder the mode of the entry."""
         self._ask("chmod", entry.path, mode=entry.mode)
 
@@ -73,11 +78,11 @@ class Editing:
 
     def rename(self, path: bytes, name: bytes) -> None:
         """Give something another name in its folder."""
-        self._ask("rename", path, to=text_of(name))
+        self._ask("rename", path, to=decode_file_name(name))
 
     def _ask(self, do: str, path: bytes, content: Iterable[bytes] = (), **more: object) -> dict[str, Any]:
         self._alive()
-        self._program.write(json.dumps({"do": do, "path": text_of(path)} | more).encode() + b"\n")
+        self._program.write(json.dumps({"do": do, "path": decode_file_name(path)} | more).encode() + b"\n")
         for data in content:
             self._alive()
             self._program.write(data)

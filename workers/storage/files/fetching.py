@@ -20,8 +20,8 @@ from django.conf import settings
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
-from deployments.spec.ensemble.members.volumes import folders_needed
-from deployments.spec.formats.bundle import batches, sized_chunks
+from deployments.spec.ensemble.fields.volumes import iter_required_folders
+from deployments.spec.formats.bundle import batch_chunk_digests, iter_chunk_sizes
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from node.workers.locks import hold_file_lock_if_free
 from node.workers.rules import is_on_worker_node
@@ -61,7 +61,7 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
     volumes = {mount.destination: mount.source for mount in request.mounts}
     folders = [
         partial(folder_made, volumes[place], path, request.cancelled)
-        for place, path in folders_needed(allocation.declared.volumes)
+        for place, path in iter_required_folders(allocation.parsed_spec.volumes)
         if place in volumes
     ]
     return add_volume_claims(replace(request, merges=(*request.merges, *folders)))
@@ -69,7 +69,7 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
 
 def _with_bundles(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:
     items = [item for item in request.workload.files if item.bundle]
-    store = Store.of(settings.DMS_HOME.root, allocation.keeper)
+    store = Store.of(settings.DMS_HOME.root, allocation.storage_owner_key)
     source = source_of(allocation)
     volumes = {mount.destination: mount for mount in request.mounts}
     # A node that can fetch parts again drops them after their use, but not those that the start still has to copy.
@@ -85,7 +85,7 @@ def _with_bundles(request: ExecutionRequest, allocation: Allocation) -> Executio
     mounts, copies, beginnings, merges = list(request.mounts), [], [], []
     for item in items:
         digest, place = item.bundle, item.path
-        store = Store.having(settings.DMS_HOME.root, allocation.keeper, digest, request.node_did)
+        store = Store.having(settings.DMS_HOME.root, allocation.storage_owner_key, digest, request.node_did)
         volume = volumes.get(place)
         if volume is None and item.read_only:
             tree = _obtained(request, store, digest, source, partial(tree_of, store, digest))
@@ -113,10 +113,10 @@ def _with_bundles(request: ExecutionRequest, allocation: Allocation) -> Executio
 
 
 def _add_checkpoint(request: ExecutionRequest, allocation: Allocation, digest: str) -> ExecutionRequest:
-    store = Store.of(settings.DMS_HOME.root, allocation.keeper)
+    store = Store.of(settings.DMS_HOME.root, allocation.storage_owner_key)
     _obtained(request, store, digest, source_of(allocation), partial(store.verify, digest))
     # They come after the uploaded folder, whose files of the same names are older.
-    copies = list_checkpoint_copies(request, store, digest, allocation.declared.results)
+    copies = list_checkpoint_copies(request, store, digest, allocation.parsed_spec.results)
     return replace(request, copies=(*request.copies, *copies))
 
 
@@ -190,8 +190,8 @@ def obtain(
     """
     for _ in range(DAMAGED_MAX):
         try:
-            if not store.has(digest):
-                store.complete(digest)
+            if not store.has_bundle(digest):
+                store.commit_bundle(digest)
             return use()
         except Absent:
             if source is None:
@@ -201,7 +201,7 @@ def obtain(
                     _fetch(store, digest, source, say, stopped)
                     # The tree of another version may have taken shared chunks. The next round finds them there.
                     with suppress(Absent):
-                        store.complete(digest)
+                        store.commit_bundle(digest)
     raise Refusal("files_missing", "too many chunks are damaged: the disk of this node may be faulty")
 
 
@@ -235,23 +235,25 @@ def _fetch(
     get, at_once = partial(_get, store, digest, source, stopped), NUMBERS.files_asks_at_once
     get([[digest]])
     bundle = store.bundle(digest)
-    for some in in_groups(batches((chunk, BUNDLE_CHUNK_BYTES) for chunk in bundle.list), at_once):
+    for some in in_groups(batch_chunk_digests((chunk, BUNDLE_CHUNK_BYTES) for chunk in bundle.list), at_once):
         get(some)
     # A node keeps only the tree of a mounted bundle. Its next version has mostly the same chunks.
     for tree in store.trees()[:TREES_MAX]:
-        lacking = set(store.missing(chunk for chunk, _ in sized_chunks(store.entries(digest))))
-        for data in chunks_in(tree, store.entries(digest), lacking.__contains__):
+        lacking = set(
+            store.list_missing_chunks(chunk for chunk, _ in iter_chunk_sizes(store.read_entries(digest)))
+        )
+        for data in chunks_in(tree, store.read_entries(digest), lacking.__contains__):
             store.add(data, lacking)
     seen = 0
 
     def wanted() -> Iterator[tuple[str, int]]:
         nonlocal seen
-        for chunk, size in sized_chunks(store.entries(digest)):
+        for chunk, size in iter_chunk_sizes(store.read_entries(digest)):
             seen += size
-            if store.missing([chunk]):
+            if store.list_missing_chunks([chunk]):
                 yield chunk, size
 
-    for some in in_groups(batches(wanted()), at_once):
+    for some in in_groups(batch_chunk_digests(wanted()), at_once):
         say(f"fetching files: {seen // MIB} of {bundle.size // MIB} MiB")
         get(some)
 
@@ -261,7 +263,7 @@ def _get(
 ) -> None:
     """Get these chunks. A source that does not answer is asked again for a while."""
     until = time.monotonic() + NUMBERS.files_lost_s
-    while left := [some for group in groups if (some := store.missing(group))]:
+    while left := [some for group in groups if (some := store.list_missing_chunks(group))]:
         if stopped():
             raise Refusal("stopped", "it was stopped before they had arrived")
         refused: Refusal | None = None

@@ -11,11 +11,11 @@ from pathlib import Path
 from django.conf import settings
 
 from capabilities.models import Identity
-from deployments.lifecycle.chain.waits import never
+from deployments.lifecycle.chain.waits import build_never_met_refusal
 from deployments.models import Allocation
-from deployments.spec.formats.archives import Broken, part, stored
-from deployments.spec.formats.results import Left, lost
-from deployments.storage.files.services import results_left
+from deployments.spec.formats.archives import InvalidArchiveError, extract_subarchive, open_archive_file
+from deployments.spec.formats.results import AttemptResults, list_lost_results
+from deployments.storage.files.services import load_recorded_results
 from node.workers.stopping import raise_if_stopping
 from workers.storage.files.packing import Packing
 from workers.storage.files.results import results_of
@@ -30,40 +30,46 @@ def gather(owner: Identity, sources: Sequence[tuple[str, Allocation]]) -> str:
     """
     packing = Packing(Store.of(settings.DMS_HOME.root, owner.did), lambda size: raise_if_stopping())
     for folder, allocation in sources:
-        if not allocation.declared.results:
+        if not allocation.parsed_spec.results:
             continue
-        left = results_left(allocation)
+        left = load_recorded_results(allocation)
         archive = get_complete_archive(allocation, left)
-        for declared, place in zip(allocation.declared.results, left.places, strict=False):
+        for declared, place in zip(allocation.parsed_spec.results, left.places, strict=False):
             if archive is None or not place:
                 continue
             top = posixpath.normpath(f"/{folder}{posixpath.normpath(f'/{declared}')}").strip("/") or "."
             add_result(packing, allocation, archive, place, top)
     if packing.left_out:
-        raise never(f"the results cannot be mounted: {packing.left_out[0]}")
+        raise build_never_met_refusal(f"the results cannot be mounted: {packing.left_out[0]}")
     return packing.finish().digest
 
 
 def add_result(packing: Packing, allocation: Allocation, archive: Path, place: str, name: str) -> None:
     """Add the file or folder at `place` of an allocation's results to a bundle, under another name."""
     try:
-        with stored(archive) as file, suppress(KeyError):
-            packing.add(part(file, os.fsencode(place.strip("/")), os.fsencode(name)))
-    except Broken as fault:
-        raise never(f"the results of {allocation.deployment.name} cannot be read: {fault}") from None
+        with open_archive_file(archive) as file, suppress(KeyError):
+            packing.add(extract_subarchive(file, os.fsencode(place.strip("/")), os.fsencode(name)))
+    except InvalidArchiveError as fault:
+        raise build_never_met_refusal(
+            f"the results of {allocation.deployment.name} cannot be read: {fault}"
+        ) from None
 
 
-def get_complete_archive(allocation: Allocation, left: Left) -> Path | None:
+def get_complete_archive(allocation: Allocation, left: AttemptResults) -> Path | None:
     """Return the results of the last attempt; None if it has left none. Raise Refusal if some are missing."""
     archive = results_of(allocation)
     if archive is not None and archive.parent != attempt_folder(allocation, allocation.attempt):
         archive = None
     if allocation.status == Allocation.Status.COMPLETED:
         wrote_none = bool(left.places) and not any(left.places)
-        incomplete = bool(lost(left.left_out)) or (archive is None and not wrote_none)
+        incomplete = bool(list_lost_results(left.left_out)) or (archive is None and not wrote_none)
     else:  # it may have failed before it could write anything
-        incomplete = bool(left.held or (archive and any(left.places) and lost(left.left_out)))
+        incomplete = bool(
+            left.retained_paths or (archive and any(left.places) and list_lost_results(left.left_out))
+        )
     if incomplete:
         why = "; ".join(left.left_out) or "they have not come, or are no longer kept"
-        raise never(f"this site does not have all results of {allocation.deployment.name}: {why}")
+        raise build_never_met_refusal(
+            f"this site does not have all results of {allocation.deployment.name}: {why}"
+        )
     return archive

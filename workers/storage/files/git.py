@@ -28,13 +28,13 @@ from deployments.spec.formats.entries import (
     FOLDER,
     LINK,
     ROOT,
-    Entry,
-    Unfit,
+    BundleEntry,
+    InvalidBundleError,
+    decode_file_name,
     is_target,
-    text_of,
 )
 from deployments.spec.formats.repository import Repository
-from deployments.storage.files.services import ignored_by_build
+from deployments.storage.files.services import load_build_ignore_rules
 from node.machine.rules.quantities import format_byte_size
 from workers.storage.files.packing import bundle_of
 from workers.storage.files.store import Store
@@ -211,8 +211,8 @@ def _stored(store: Store, git: _Git, repository: Repository, commit: str) -> Fet
     _demand_size(repository, sum(int(facts[3]) for _, facts in rows if facts[1] == "blob"))
     if len(rows) >= NUMBERS.files_max_count:
         raise _failed(repository, f"it has more than {NUMBERS.files_max_count} files")
-    entries, left_out = [Entry(ROOT, FOLDER, 0o755)], []
-    outward: list[Entry] = []
+    entries, left_out = [BundleEntry(ROOT, FOLDER, 0o755)], []
+    outward: list[BundleEntry] = []
     with subprocess.Popen(
         git.words("cat-file", "--batch"),
         stdin=subprocess.PIPE,
@@ -221,40 +221,42 @@ def _stored(store: Store, git: _Git, repository: Repository, commit: str) -> Fet
     ) as objects:
         for path, (mode, kind, name, _) in sorted(rows, key=lambda row: row[0].split(b"/")):
             if kind == "tree":
-                entry = Entry(path, FOLDER, 0o755)
+                entry = BundleEntry(path, FOLDER, 0o755)
             elif kind == "blob" and mode in MODES:
                 size, chunks = 0, []
                 for chunk in _content(objects, name):
                     size += len(chunk)
                     chunks.append(store.add(chunk))
-                entry = Entry(path, FILE, MODES[mode], size, tuple(chunks))
+                entry = BundleEntry(path, FILE, MODES[mode], size, tuple(chunks))
             elif kind == "blob":
-                entry = Entry(path, LINK, to=b"".join(_content(objects, name)))
+                entry = BundleEntry(path, LINK, to=b"".join(_content(objects, name)))
             else:
-                left_out.append(f"{text_of(path)} is a repository of its own")
+                left_out.append(f"{decode_file_name(path)} is a repository of its own")
                 continue
             try:
-                entry.check()
+                entry.validate()
                 entries.append(entry)
-            except Unfit as unfit:
+            except InvalidBundleError as unfit:
                 if repository.dockerfile is not None and is_target(entry.to):
                     outward.append(entry)
                 else:
                     left_out.append(unfit.detail)
     bundle = bundle_of(store, entries, repository)
     if repository.dockerfile is not None:  # a node of an earlier release would put everything into the image
-        ignored = ignored_by_build(store, bundle.digest, repository.dockerfile)
-        kept = ignored.kept(sorted([*entries, *outward], key=lambda entry: entry.steps))
+        ignored = load_build_ignore_rules(store, bundle.digest, repository.dockerfile)
+        kept = ignored.filter_entries(sorted([*entries, *outward], key=lambda entry: entry.path_segments))
         bundle = bundle_of(store, _listed_apart(list(kept), set(outward)), repository)
-    return Fetched(store.complete(bundle.digest), commit, tuple(left_out))
+    return Fetched(store.commit_bundle(bundle.digest), commit, tuple(left_out))
 
 
-def _listed_apart(entries: list[Entry], outward: set[Entry]) -> list[Entry]:
+def _listed_apart(entries: list[BundleEntry], outward: set[BundleEntry]) -> list[BundleEntry]:
     """Return the entries with each link that leads out in the `links` of its folder."""
     links: defaultdict[tuple[bytes, ...], list[tuple[bytes, bytes]]] = defaultdict(list)
     for link in filter(outward.__contains__, entries):
-        links[link.steps[:-1]].append((link.steps[-1], link.to))
-    return [replace(one, links=tuple(links.get(one.steps, ()))) for one in entries if one not in outward]
+        links[link.path_segments[:-1]].append((link.path_segments[-1], link.to))
+    return [
+        replace(one, links=tuple(links.get(one.path_segments, ()))) for one in entries if one not in outward
+    ]
 
 
 def _content(objects: subprocess.Popen[bytes], name: str) -> Iterator[bytes]:

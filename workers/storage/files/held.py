@@ -20,11 +20,20 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.allocation.services.kept import containers_kept, held
+from deployments.lifecycle.allocation.services.kept_containers import (
+    list_kept_containers,
+    list_result_holders,
+)
 from deployments.models import Allocation
-from deployments.spec.formats.archives import END, Broken, Sieve, called, opened
+from deployments.spec.formats.archives import (
+    END,
+    ArchiveFilter,
+    InvalidArchiveError,
+    make_root_renamer,
+    open_chunk_stream,
+)
 from deployments.spec.formats.results import HELD
-from deployments.storage.files.services import results_left, results_note
+from deployments.storage.files.services import load_recorded_results, record_results
 from node.models import Node
 from workers.executors.base import Cause, ExecutorError, Runtime, Streams
 from workers.storage.browse.kept import facts_of
@@ -48,7 +57,7 @@ def held_expire(node: Node, now: datetime) -> None:
 
     Also give up those that may not stay on the node any more, as after offboarding.
     """
-    rows = {Path(row.pk): row for row in held().filter(node=node).order_by("ended_at")}
+    rows = {Path(row.pk): row for row in list_result_holders().filter(node=node).order_by("ended_at")}
     newest = {row.owner_id: row for row in rows.values()}
     kept = [
         Kept(
@@ -62,18 +71,20 @@ def held_expire(node: Node, now: datetime) -> None:
     limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
     over = {rows[one.path] for one in too_much(kept, **limits, most_bytes=NUMBERS.results_kept_max_bytes)}
     if rows:
-        over.update(held().filter(node=node).exclude(pk__in=containers_kept().values("pk")))
+        over.update(
+            list_result_holders().filter(node=node).exclude(pk__in=list_kept_containers().values("pk"))
+        )
     for row in over:
-        left = results_left(row)
+        left = load_recorded_results(row)
         said = [text for text in left.left_out if not HELD.fullmatch(text)]
-        results_note(row, replace(left, left_out=(*said, "the node no longer keeps what is missing")))
+        record_results(row, replace(left, left_out=(*said, "the node no longer keeps what is missing")))
         Allocation.objects.filter(pk=row.pk).update(held_bytes=0)
 
 
 class Packing:
     """Packs a file or folder of an ended execution, which is called `top` in the archive. It needs no disk.
 
-    Implements `deployments.outside.Terminal`, with the output of `workers.storage.browse.program`.
+    Implements `deployments.access.worker_interfaces.Terminal`, with the output of `workers.storage.browse.program`.
     """
 
     handle = ""
@@ -84,18 +95,18 @@ class Packing:
         self._entries = _entries(executor.packed(execution_id, path)[1], os.fsencode(top))
         try:
             first = next(self._entries)
-        except (Broken, StopIteration):
+        except (InvalidArchiveError, StopIteration):
             raise ExecutorError(Cause.GONE, f"{path} cannot be read") from None
         with tarfile.open(fileobj=io.BytesIO(first), mode="r:") as tar:
             facts = json.dumps(facts_of(next(iter(tar)), top))
-        self._output = opened(chain([f"{facts}\n".encode(), first], self._entries, [END]))
+        self._output = open_chunk_stream(chain([f"{facts}\n".encode(), first], self._entries, [END]))
 
     def read(self) -> tuple[str, bytes] | None:
         """Return the next piece of output, None after the last."""
         with self._lock:
             try:
                 chunk = self._output.read(CHUNK_BYTES)
-            except (Broken, ExecutorError) as fault:
+            except (InvalidArchiveError, ExecutorError) as fault:
                 self._code = 1
                 return "stderr", f"{fault}\n".encode(errors="replace")
         return ("stdout", chunk) if chunk else None
@@ -121,11 +132,11 @@ class Packing:
     def close(self) -> None:
         """Stop reading."""
         with self._lock:
-            self._output = opened(())
+            self._output = open_chunk_stream(())
             self._entries.close()
 
 
 def _entries(chunks: Generator[bytes], top: bytes) -> Generator[bytes, None, None]:
-    with closing(chunks), opened(chunks) as archive:
-        yield from Sieve(called(top)).entries(archive)
+    with closing(chunks), open_chunk_stream(chunks) as archive:
+        yield from ArchiveFilter(make_root_renamer(top)).filter_entries(archive)
         archive.read()  # the executor says at the end what it could not read

@@ -21,10 +21,10 @@ from deployments.spec.formats.entries import (
     LINK,
     NAME_MAX,
     ROOT,
-    Entry,
-    Unfit,
-    shown,
-    side_by_side,
+    BundleEntry,
+    InvalidBundleError,
+    align_entries_by_path,
+    quote_file_name,
 )
 from workers.storage.files.editing import Editing
 from workers.storage.files.seeds import User, seed_note, seeds_of
@@ -42,16 +42,16 @@ class Change:
     """A path at which the bundle differs from one that the volume has had. `above`: the bundle's folders on its way."""
 
     path: bytes
-    had: Sequence[Entry | None]
-    new: Entry | None
-    above: Sequence[Entry]
+    had: Sequence[BundleEntry | None]
+    new: BundleEntry | None
+    above: Sequence[BundleEntry]
 
-    def is_untouched(self, there: Entry) -> bool:
+    def is_untouched(self, there: BundleEntry) -> bool:
         """Say whether the volume has what a bundle has brought. A mode is nothing that could be lost."""
         return any(_alike(there, entry) for entry in self.had)
 
 
-def _alike(one: Entry, other: Entry | None) -> bool:
+def _alike(one: BundleEntry, other: BundleEntry | None) -> bool:
     return other is not None and replace(one, mode=0) == replace(other, mode=0)
 
 
@@ -64,9 +64,9 @@ def merge(
         if [seed.digest for seed in seeds] == [digest]:
             return  # another service of the volume was quicker
         try:
-            changes = list(_changes([seed.entries() for seed in seeds], store.entries(digest)))
-        except Unfit:  # the record is damaged
-            seeds, changes = [], list(_changes([], store.entries(digest)))
+            changes = list(_changes([seed.entries() for seed in seeds], store.read_entries(digest)))
+        except InvalidBundleError:  # the record is damaged
+            seeds, changes = [], list(_changes([], store.read_entries(digest)))
         if seeds and changes and digest not in (seed.digest for seed in seeds):
             seed_note(volume, store, digest, user, beside=True)
         Merge(files, store, user, tell).run(changes)
@@ -81,7 +81,7 @@ def folder_made(volume: Path, path: str, alive: Callable[[], object], user: User
     with _locked(volume), closing(Editing(volume, alive)) as files:
         for above in accumulate(path.encode().split(b"/"), lambda up, name: up + b"/" + name):
             if files.look(above) is None:
-                files.put(Entry(above, FOLDER, 0o755), user, ())
+                files.put(BundleEntry(above, FOLDER, 0o755), user, ())
 
 
 @contextmanager
@@ -97,15 +97,15 @@ def _locked(volume: Path) -> Iterator[None]:
         os.close(handle)
 
 
-def _changes(bases: Sequence[Iterable[Entry]], entries: Iterator[Entry]) -> Iterator[Change]:
-    folders: list[Entry] = []
-    for new, *had in side_by_side(entries, *(bases or [()])):
+def _changes(bases: Sequence[Iterable[BundleEntry]], entries: Iterator[BundleEntry]) -> Iterator[Change]:
+    folders: list[BundleEntry] = []
+    for new, *had in align_entries_by_path(entries, *(bases or [()])):
         entry = next(one for one in (new, *had) if one)
-        if new is not None and new.steps:
-            del folders[len(new.steps) - 1 :]
+        if new is not None and new.path_segments:
+            del folders[len(new.path_segments) - 1 :]
         if any(one != new or (new and one and new.owner not in (None, one.owner)) for one in had):
             yield Change(entry.path, had, new, tuple(folders))
-        if new is not None and new.steps and new.type == FOLDER:
+        if new is not None and new.path_segments and new.type == FOLDER:
             folders.append(new)
 
 
@@ -135,7 +135,7 @@ class Merge:
         if self._conflicts > TOLD_MAX:
             self._tell(f"{self._conflicts - TOLD_MAX} more files that the service has written are kept")
 
-    def _hand_over(self, change: Change, new: Entry, owner: User) -> None:
+    def _hand_over(self, change: Change, new: BundleEntry, owner: User) -> None:
         """Bring a new owner, and a new mode of the volume's own folder, unless the service has set others."""
         had = [entry for entry in change.had if entry]
         if not had or not (found := self._files.look(new.path)):
@@ -152,10 +152,10 @@ class Merge:
             self._files.remove(change.path)
         elif there is not None:
             self._conflict(
-                f"{shown(change.path)} is not in this version; it stays, because the service changed it"
+                f"{quote_file_name(change.path)} is not in this version; it stays, because the service changed it"
             )
 
-    def _bring(self, change: Change, new: Entry, *, needed: bool = False) -> None:
+    def _bring(self, change: Change, new: BundleEntry, *, needed: bool = False) -> None:
         there, owner = self._files.look(new.path, [new, *change.had]) or (None, None)
         if new.type == FOLDER:
             self._folders.add(new.path)
@@ -171,7 +171,7 @@ class Merge:
         kept = owner if there is not None and there.type == new.type and owner not in given else None
         self._files.put(new, kept or owner_of(new, self._user), self._store.content(new))
 
-    def _cleared(self, there: Entry, new: Entry) -> bool:
+    def _cleared(self, there: BundleEntry, new: BundleEntry) -> bool:
         """Make way for something new, and say whether that has worked. A folder with files of the service stays."""
         if FOLDER not in (there.type, new.type):
             return True  # a rename replaces it
@@ -184,7 +184,7 @@ class Merge:
         free = next(one for one in names if self._files.look(posixpath.join(folder, one)) is None)
         # First the line: after a crash, nothing would show the conflict any more.
         self._conflict(
-            f"this version and the service both changed {shown(path)}; the service's is now {shown(free)}"
+            f"this version and the service both changed {quote_file_name(path)}; the service's is now {quote_file_name(free)}"
         )
         self._files.rename(path, free)
 

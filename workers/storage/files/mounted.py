@@ -15,8 +15,8 @@ from django.conf import settings
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.rules.states import Desired
-from deployments.services.timeline import node_notice
-from deployments.storage.volume.services import is_named
+from deployments.services.timeline import record_node_notice
+from deployments.storage.volume.services import is_named_volume
 from workers.executors.base import Cause, ExecutorError
 from workers.storage.files.merging import merge
 from workers.storage.files.seeds import User, seed_note, seeds_of
@@ -26,12 +26,12 @@ from workers.storage.volume.folders import owner_folder
 
 def bundles_in(instance: Allocation) -> dict[str, tuple[str, str]]:
     """Return the place and the digest of the bundle that each of an instance's volumes has to hold, by its name."""
-    spec = instance.declared
+    spec = instance.parsed_spec
     digests = {file.path: file.bundle for file in spec.workload.files}
     return {
         volume.folder: (volume.mount_destination, digest)
         for volume in spec.volumes
-        if is_named(volume) and (digest := digests.get(volume.mount_destination))
+        if is_named_volume(volume) and (digest := digests.get(volume.mount_destination))
     }
 
 
@@ -75,7 +75,7 @@ def merge_for(
             seed_note(volume, store, before, user)
 
     def tell(text: str) -> None:
-        node_notice(instance, f"in {place!r}, {text}")
+        record_node_notice(instance, f"in {place!r}, {text}")
 
     try:
         merge(volume, store, digest, user, tell=tell, alive=alive)
@@ -98,8 +98,8 @@ def merge_back(ended: Allocation, alive: Callable[[], object]) -> None:
             and digest not in (own for _, own in holders)
         ):
             row, own = holders[0]
-            store = Store.having(settings.DMS_HOME.root, row.keeper, own, ended.node.identity.did)
+            store = Store.having(settings.DMS_HOME.root, row.storage_owner_key, own, ended.node.identity.did)
             try:
                 merge_for(row, volume, store, alive, seeds[-1].user)
             except ExecutorError as error:
-                node_notice(row, f"{error.detail}; its next start tries again")
+                record_node_notice(row, f"{error.detail}; its next start tries again")

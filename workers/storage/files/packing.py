@@ -10,8 +10,8 @@ from functools import partial
 from typing import IO
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.formats.archives import opened
-from deployments.spec.formats.bundle import Bundle, pieces
+from deployments.spec.formats.archives import open_chunk_stream
+from deployments.spec.formats.bundle import Bundle, split_into_chunks
 from deployments.spec.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
@@ -20,9 +20,9 @@ from deployments.spec.formats.entries import (
     MODE_MAX,
     NS,
     ROOT,
-    Entry,
-    Unfit,
-    time_of,
+    BundleEntry,
+    InvalidBundleError,
+    format_mtime,
 )
 from deployments.spec.formats.repository import Repository
 from workers.storage.browse.tree import Fault
@@ -30,9 +30,9 @@ from workers.storage.browse.unpacker import Header
 from workers.storage.files.store import Store
 
 
-def bundle_of(store: Store, entries: list[Entry], origin: Repository | None = None) -> Bundle:
+def bundle_of(store: Store, entries: list[BundleEntry], origin: Repository | None = None) -> Bundle:
     """Store the list of a folder's entries, which are in order, and return its bundle."""
-    names = tuple(store.add(chunk) for chunk in pieces(entry.line() for entry in entries))
+    names = tuple(store.add(chunk) for chunk in split_into_chunks(entry.to_json_line() for entry in entries))
     bundle = Bundle(FOLDER, len(entries), sum(entry.size for entry in entries), names, origin)
     store.add(bundle.document())
     return bundle
@@ -44,42 +44,45 @@ class Packing:
     def __init__(self, store: Store, grown: Callable[[int], None] = lambda size: None) -> None:
         self.left_out: list[str] = []
         self._store, self._grown, self._size = store, grown, 0
-        self._entries = {ROOT: Entry(ROOT, FOLDER, 0o755)}
+        self._entries = {ROOT: BundleEntry(ROOT, FOLDER, 0o755)}
 
     def add(self, archive: Iterable[bytes]) -> None:
-        """Store what an archive has. Raise Unfit if it is broken, or too large."""
+        """Store what an archive has. Raise InvalidBundleError if it is broken, or too large."""
         try:
-            with opened(archive) as file, tarfile.open(fileobj=file, mode="r|", tarinfo=Header) as tar:
+            with (
+                open_chunk_stream(archive) as file,
+                tarfile.open(fileobj=file, mode="r|", tarinfo=Header) as tar,
+            ):
                 while info := tar.next():
                     self._add(info, tar.extractfile(info) if info.isreg() else None)
                     tar.members.clear()  # type: ignore[attr-defined]
         except (tarfile.TarError, Fault) as fault:
-            raise Unfit(f"the files have not come whole: {fault}") from None
+            raise InvalidBundleError(f"the files have not come whole: {fault}") from None
 
     def _add(self, info: tarfile.TarInfo, content: IO[bytes] | None) -> None:
         path = _path(info.name)
         # The site's own user has to read the files, and whoever mounts them reads them anyway.
-        mode, modified = info.mode & MODE_MAX | 0o400, time_of(int(info.mtime) * NS)
+        mode, modified = info.mode & MODE_MAX | 0o400, format_mtime(int(info.mtime) * NS)
         if content:
             chunks = tuple(map(self._stored, iter(partial(content.read, BUNDLE_CHUNK_BYTES), b"")))
-            entry = Entry(path, FILE, mode, info.size, chunks, modified=modified)
+            entry = BundleEntry(path, FILE, mode, info.size, chunks, modified=modified)
         elif info.isdir():
-            entry = Entry(path, FOLDER, mode | 0o100, modified=modified)
+            entry = BundleEntry(path, FOLDER, mode | 0o100, modified=modified)
         elif info.islnk() and (first := self._entries.get(_path(info.linkname))):
             entry, self._size = replace(first, path=path), self._size + first.size
         else:
-            entry = Entry(path, LINK if info.issym() else "other", to=os.fsencode(info.linkname))
+            entry = BundleEntry(path, LINK if info.issym() else "other", to=os.fsencode(info.linkname))
         try:
-            entry.check()
-        except Unfit as unfit:
+            entry.validate()
+        except InvalidBundleError as unfit:
             self.left_out.append(unfit.detail)
             return
-        for depth in range(1, len(entry.steps)):
-            above = b"/".join(entry.steps[:depth])
-            self._entries.setdefault(above, Entry(above, FOLDER, 0o755))
+        for depth in range(1, len(entry.path_segments)):
+            above = b"/".join(entry.path_segments[:depth])
+            self._entries.setdefault(above, BundleEntry(above, FOLDER, 0o755))
         self._entries.setdefault(path, entry)
         if len(self._entries) > NUMBERS.files_max_count:
-            raise Unfit(f"there are more than {NUMBERS.files_max_count:,} files and folders")
+            raise InvalidBundleError(f"there are more than {NUMBERS.files_max_count:,} files and folders")
 
     def _stored(self, chunk: bytes) -> str:
         self._size += len(chunk)
@@ -87,9 +90,9 @@ class Packing:
         return self._store.add(chunk)
 
     def finish(self) -> Bundle:
-        """Return the complete bundle. Raise Unfit if it breaks a rule."""
-        entries = sorted(self._entries.values(), key=lambda entry: entry.steps)
-        return self._store.complete(bundle_of(self._store, entries).digest)
+        """Return the complete bundle. Raise InvalidBundleError if it breaks a rule."""
+        entries = sorted(self._entries.values(), key=lambda entry: entry.path_segments)
+        return self._store.commit_bundle(bundle_of(self._store, entries).digest)
 
 
 def _path(name: str) -> bytes:

@@ -25,16 +25,16 @@ from deployments.models import Allocation
 from deployments.spec.formats.archives import (
     BUFFER_BYTES,
     END,
-    Broken,
-    Sieve,
-    called,
-    gathered,
-    opened,
-    part,
-    stored,
+    ArchiveFilter,
+    InvalidArchiveError,
+    coalesce_chunks,
+    extract_subarchive,
+    make_root_renamer,
+    open_archive_file,
+    open_chunk_stream,
 )
-from deployments.spec.formats.results import Left, lost, still_held
-from deployments.storage.files.services import results_note
+from deployments.spec.formats.results import AttemptResults, describe_retained_path, list_lost_results
+from deployments.storage.files.services import record_results
 from node.machine.rules.quantities import format_byte_size
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.executors.base import Cause, Executor, ExecutorError, State, Streams
@@ -73,11 +73,11 @@ def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[st
     Return False while the engine does not answer; no other error prevents the end of the attempt. `alive` is called
     about once a second, with the progress.
     """
-    if not allocation.declared.results:
+    if not allocation.parsed_spec.results:
         return True
     ran = allocation.status == Allocation.Status.RUNNING
     directory = allocation.workload.working_directory
-    paths = [posixpath.join(directory, path) for path in allocation.declared.results]
+    paths = [posixpath.join(directory, path) for path in allocation.parsed_spec.results]
     archive = attempt_folder(allocation, allocation.attempt) / RESULTS
     for unfinished in archive.parent.glob(f".{RESULTS}*"):
         unfinished.unlink(missing_ok=True)
@@ -91,12 +91,14 @@ def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[st
     except ExecutorError as fault:
         if ran and fault.transient:
             return False
-        left, lacking = Left(left_out=(f"they could not be stored: {fault}",)), paths
+        left, lacking = AttemptResults(left_out=(f"they could not be stored: {fault}",)), paths
     lacking = lacking if ran else []
     allocation.held_bytes = size_of(allocation, executor) if lacking else 0
     Allocation.objects.filter(pk=allocation.pk).update(held_bytes=allocation.held_bytes)
     # A reader that finds the archive needs its paths from the timeline.
-    results_note(allocation, replace(left, left_out=(*left.left_out, *map(still_held, lacking))))
+    record_results(
+        allocation, replace(left, left_out=(*left.left_out, *map(describe_retained_path, lacking)))
+    )
     if left.places:
         new.replace(archive)
         _drop_oldest(allocation)
@@ -105,7 +107,7 @@ def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[st
 
 def _store(
     execution_id: str, executor: Executor, paths: list[str], target: Path, alive: Callable[[str], None]
-) -> tuple[Left, list[str]]:
+) -> tuple[AttemptResults, list[str]]:
     """Write the archive. Return what it has, and the paths that are not whole in it."""
     lacking = []
     try:
@@ -114,14 +116,14 @@ def _store(
             for path in paths:
                 known = len(archive.left_out)
                 archive.add(executor, execution_id, path)
-                if lost(archive.left_out[known:]):
+                if list_lost_results(archive.left_out[known:]):
                     lacking.append(archive.places[-1] or path)
     except OSError as fault:
         logger.warning("storing the results of %s: %s", execution_id, fault)
         with suppress(OSError):
             target.unlink()
-        return Left(left_out=(f"they could not be stored: {fault}",)), paths
-    return Left(archive.size, tuple(archive.places), tuple(archive.left_out), sifted=True), lacking
+        return AttemptResults(left_out=(f"they could not be stored: {fault}",)), paths
+    return AttemptResults(archive.size, tuple(archive.places), tuple(archive.left_out), sifted=True), lacking
 
 
 def part_of(results: Path, place: str) -> Iterator[bytes]:
@@ -130,8 +132,8 @@ def part_of(results: Path, place: str) -> Iterator[bytes]:
     Its first chunk raises KeyError if the results do not have it.
     """
     wanted = os.fsencode(posixpath.normpath(f"/{place}").strip("/"))
-    with stored(results) as archive:
-        yield from gathered(part(archive, wanted, wanted.rpartition(b"/")[2]))
+    with open_archive_file(results) as archive:
+        yield from coalesce_chunks(extract_subarchive(archive, wanted, wanted.rpartition(b"/")[2]))
 
 
 class TooMuch(Exception):
@@ -139,7 +141,7 @@ class TooMuch(Exception):
 
 
 class Archive:
-    """Writes an archive with the results of one attempt; `places` and `left_out` are those of `Left`."""
+    """Writes an archive with the results of one attempt; `places` and `left_out` are those of `AttemptResults`."""
 
     def __init__(self, path: Path, alive: Callable[[str], None]) -> None:
         self.size = 0
@@ -168,7 +170,7 @@ class Archive:
         for number in range(TRIES):
             try:
                 place, chunks = executor.packed(execution_id, path)
-                with closing(chunks), opened(self._watched(chunks)) as archive:
+                with closing(chunks), open_chunk_stream(self._watched(chunks)) as archive:
                     self._add(place, archive)
                 self.places.append(place)
                 return
@@ -196,9 +198,11 @@ class Archive:
     def _add(self, place: str, archive: io.BufferedReader) -> None:
         self._missing = 0
         try:
-            for data in Sieve(called(os.fsencode(place.lstrip("/"))), fits=self._fits).entries(archive):
+            for data in ArchiveFilter(
+                make_root_renamer(os.fsencode(place.lstrip("/"))), fits=self._fits
+            ).filter_entries(archive):
                 self.size += self._file.write(data)
-        except Broken as fault:
+        except InvalidArchiveError as fault:
             raise ExecutorError(Cause.START_FAILED, f"{place}: {fault}", transient=True) from None
         except TooMuch:
             self.left_out.append(f"the rest of {place} is missing: {self._full}")

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import chain, takewhile
 from pathlib import Path
 
-from deployments.spec.formats.entries import Entry, is_digest
+from deployments.spec.formats.entries import BundleEntry, is_digest
 from workers.storage.files.store import Store, written
 from workers.storage.volume.folders import seed_of
 
@@ -28,11 +28,11 @@ class Seed:
     digest: str
     user: User
 
-    def entries(self) -> Iterator[Entry]:
+    def entries(self) -> Iterator[BundleEntry]:
         """Yield the entries of the bundle; raise Unfit if the record is damaged."""
         with self.record.open("rb") as file:
             file.seek(self.at)
-            yield from map(Entry.parse, takewhile(_is_entry, file))
+            yield from map(BundleEntry.parse, takewhile(_is_entry, file))
 
 
 def _is_entry(line: bytes) -> bool:

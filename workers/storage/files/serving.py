@@ -26,7 +26,9 @@ def chunks_for(
     if any(file.digest == digest for file in allocation.workload.datasets):
         store = store_for(allocation, digest)
     else:
-        store = Store.having(settings.DMS_HOME.root, allocation.keeper, digest, local_node().identity.did)
+        store = Store.having(
+            settings.DMS_HOME.root, allocation.storage_owner_key, digest, local_node().identity.did
+        )
     source = source_of(allocation)
     for chunk in chunks:
         read = partial(store.read, chunk)

@@ -9,7 +9,7 @@ from typing import Protocol
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Job
-from deployments.rules.paths import ensemble_path
+from deployments.rules.paths import build_ensemble_path
 from node.hosts.selectors import get_leader_node
 from node.models import Peer
 from node.peers.services.sending import PeerRequest, ask_many
@@ -33,7 +33,7 @@ class OrchestratorSource:
         site = allocation.deployment.site
         self.name = f"the site {site[:24]}"
         self._peer = Peer.objects.filter(did=site).first()
-        self._behavior = f"{ensemble_path(allocation.deployment_id)}/files"
+        self._behavior = f"{build_ensemble_path(allocation.deployment_id)}/files"
         self._epoch = Job.objects.values_list("epoch", flat=True).get(pk=allocation.deployment_id)
 
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:

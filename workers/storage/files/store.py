@@ -29,8 +29,14 @@ from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.bundle import FILES_VOLUME, Bundle, digest_of, sized_chunks
-from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, FILE, Entry, is_digest, text_of
+from deployments.spec.formats.bundle import FILES_VOLUME, Bundle, compute_chunk_digest, iter_chunk_sizes
+from deployments.spec.formats.entries import (
+    BUNDLE_CHUNK_BYTES,
+    FILE,
+    BundleEntry,
+    decode_file_name,
+    is_digest,
+)
 from node.volume.person_keys import split_keeper_id
 from node.workers.stopping import raise_if_stopping
 from workers.storage.site.chunks import StoredChunks
@@ -96,9 +102,9 @@ class Store:
     def having(cls, home: Path, owner_did: str, digest: str, node_did: str) -> Store:
         """Return the store that has a bundle for an owner: their own, or the one of this node, which all share."""
         own, shared = cls.of(home, owner_did), cls.of(home, node_did)
-        return shared if not own.has(digest) and shared.has(digest) else own
+        return shared if not own.has_bundle(digest) and shared.has_bundle(digest) else own
 
-    def missing(self, digests: Iterable[str]) -> list[str]:
+    def list_missing_chunks(self, digests: Iterable[str]) -> list[str]:
         """Return those chunks that are not here. The others stay for a while, even if nothing refers to them yet."""
         found = []
         for digest in dict.fromkeys(digests):
@@ -111,7 +117,7 @@ class Store:
 
     def add(self, data: bytes, wanted: Collection[str] | None = None) -> str:
         """Store a chunk and return its digest. With `wanted`, other chunks are dropped, and the result is empty."""
-        digest = digest_of(data)
+        digest = compute_chunk_digest(data)
         if wanted is not None and digest not in wanted:
             return ""
         self._keep({digest: data})
@@ -119,7 +125,7 @@ class Store:
 
     def add_all(self, chunks: Sequence[bytes]) -> list[str]:
         """Store chunks and return their digests. If the owner has no room for all, none is stored."""
-        digests = [digest_of(data) for data in chunks]
+        digests = [compute_chunk_digest(data) for data in chunks]
         named = dict(zip(digests, chunks, strict=True))
         self._keep(named)
         if named and (stored := self.stored):
@@ -153,7 +159,7 @@ class Store:
             data = place.read_bytes()
         except FileNotFoundError:
             return None
-        if digest_of(data) != digest:
+        if compute_chunk_digest(data) != digest:
             place.unlink(missing_ok=True)
             return None
         return data
@@ -162,18 +168,18 @@ class Store:
         """Return the first document of a bundle; raise Absent or Unfit."""
         return Bundle.parse(self.read(digest))
 
-    def entries(self, digest: str) -> Iterator[Entry]:
+    def read_entries(self, digest: str) -> Iterator[BundleEntry]:
         """Yield the entries of a bundle; raise Absent or Unfit."""
-        return self.bundle(digest).read(
+        return self.bundle(digest).read_entries(
             self.read, most=NUMBERS.files_max_count, most_bytes=NUMBERS.files_max_bytes
         )
 
-    def complete(self, digest: str) -> Bundle:
+    def commit_bundle(self, digest: str) -> Bundle:
         """Check that a bundle is here with all its chunks, and keep it. Raise Absent or Unfit."""
         bundle, stored = self.bundle(digest), self.stored
         elsewhere: dict[str, int] = {}
         names = {bytes.fromhex(name) for name in (digest, *bundle.list)}
-        for chunk, size in sized_chunks(self.entries(digest)):
+        for chunk, size in iter_chunk_sizes(self.read_entries(digest)):
             names.add(bytes.fromhex(chunk))
             try:
                 status = self._chunk(chunk).stat()
@@ -212,10 +218,10 @@ class Store:
 
     def verify(self, digest: str) -> None:
         """Read all chunks of a bundle; raise Absent for the first that is missing or damaged."""
-        for chunk, _ in sized_chunks(self.entries(digest)):
+        for chunk, _ in iter_chunk_sizes(self.read_entries(digest)):
             self.read(chunk)
 
-    def content(self, entry: Entry) -> Iterator[bytes]:
+    def content(self, entry: BundleEntry) -> Iterator[bytes]:
         """Yield the content of a file; raise Absent if a chunk is missing."""
         if entry.within is None:
             yield from map(self.read, entry.chunks)
@@ -228,12 +234,12 @@ class Store:
     def file(self, digest: str, path: str, most_bytes: int) -> bytes | None:
         """Return the content of a file in a bundle; None if there is none, or it has more than `most_bytes`."""
         wanted = posixpath.normpath(path)
-        for entry in self.entries(digest):
-            if entry.type == FILE and text_of(entry.path) == wanted:
+        for entry in self.read_entries(digest):
+            if entry.type == FILE and decode_file_name(entry.path) == wanted:
                 return None if entry.size > most_bytes else b"".join(self.content(entry))
         return None
 
-    def has(self, digest: str) -> bool:
+    def has_bundle(self, digest: str) -> bool:
         """Say whether a complete bundle is here, and keep it for a while."""
         is_stored = bool((stored := self.stored) and stored.has(_named(digest)))
         try:
@@ -257,7 +263,7 @@ class Store:
             chunks = [self._chunk(name) for name in _names(index)]
         return [*chunks, place] if chunks and all(chunk.exists() for chunk in chunks) else []
 
-    def holds(self, digest: str, chunk: str) -> bool:
+    def is_chunk_in_bundle(self, digest: str, chunk: str) -> bool:
         """Say whether a chunk belongs to a complete bundle."""
         with _index(self.place(digest) / INDEX) as index:
             return _lists(index, chunk)
@@ -281,10 +287,10 @@ class Store:
                 if not any(_lists(other, chunk) for other in others):
                     self._chunk(chunk).unlink(missing_ok=True)
 
-    def take(self, other: Path, digest: str) -> None:
+    def import_bundle(self, other: Path, digest: str) -> None:
         """Get a complete bundle from the store in the folder `other`. Both then share the chunks on the disk."""
         store = Store(other)
-        store.has(digest)  # only the site's storage may have its index
+        store.has_bundle(digest)  # only the site's storage may have its index
         with _index(store.place(digest) / INDEX) as index:
             names = _names(index)
         for chunk in names:
@@ -296,7 +302,7 @@ class Store:
                 place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 with suppress(FileExistsError):
                     place.hardlink_to(store._chunk(chunk))
-        self.complete(digest)
+        self.commit_bundle(digest)
 
     def clean(self, used: Collection[str], older_s: float) -> None:
         """Delete bundles and downloads that are not `used`, and chunks of no bundle, if nobody asked for them lately.

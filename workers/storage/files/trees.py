@@ -13,15 +13,15 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from deployments.spec.formats.archives import dated, gathered
+from deployments.spec.formats.archives import coalesce_chunks, set_entry_mtime
 from deployments.spec.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,
     LINK,
-    Entry,
-    nanoseconds_of,
-    text_of,
+    BundleEntry,
+    decode_file_name,
+    parse_mtime_ns,
 )
 from node.workers.locks import hold_file_lock_if_free
 from node.workers.stopping import sleep_unless_stopping
@@ -57,16 +57,16 @@ def _unpack(store: Store, digest: str, place: Path) -> None:
     top = Path(tempfile.mkdtemp(dir=place.parent, prefix=".new-"))
     new = top / TREE
     try:
-        folders: list[tuple[Path, Entry]] = []
+        folders: list[tuple[Path, BundleEntry]] = []
         single = store.bundle(digest).type == FILE
-        for entry in store.entries(digest):
-            path = new if single or not entry.steps else new / text_of(entry.path)
+        for entry in store.read_entries(digest):
+            path = new if single or not entry.path_segments else new / decode_file_name(entry.path)
             if entry.type == FOLDER:
                 path.mkdir(0o700)
                 folders.append((path, entry))
                 continue
             if entry.type == LINK:
-                path.symlink_to(text_of(entry.to))
+                path.symlink_to(decode_file_name(entry.to))
             else:
                 _write(store, entry, path)
                 path.chmod(_given(path, entry))
@@ -85,7 +85,7 @@ def archive(
     digest: str,
     destination: str,
     inside: Inside,
-    entries: Iterable[Entry] | None = None,
+    entries: Iterable[BundleEntry] | None = None,
     *,
     own: bool = False,
 ) -> Iterator[bytes]:
@@ -93,21 +93,29 @@ def archive(
 
     The files belong to `owner_of`, and with `own` to the container's user.
     """
-    return gathered(_entries(store, digest, destination, inside, entries, own=own))
+    return coalesce_chunks(_entries(store, digest, destination, inside, entries, own=own))
 
 
 def _entries(
-    store: Store, digest: str, destination: str, inside: Inside, entries: Iterable[Entry] | None, *, own: bool
+    store: Store,
+    digest: str,
+    destination: str,
+    inside: Inside,
+    entries: Iterable[BundleEntry] | None,
+    *,
+    own: bool,
 ) -> Iterator[bytes]:
     top = posixpath.normpath(destination).strip("/")
     single, now = store.bundle(digest).type == FILE, str(int(time.time()))
-    for entry in store.entries(digest) if entries is None else entries:
+    for entry in store.read_entries(digest) if entries is None else entries:
         # A single file gets the name of the destination, not its own.
-        info = tarfile.TarInfo(top if single or not entry.steps else f"{top}/{text_of(entry.path)}")
+        info = tarfile.TarInfo(
+            top if single or not entry.path_segments else f"{top}/{decode_file_name(entry.path)}"
+        )
         info.type, info.size = TYPES[entry.type], entry.size
-        dated(info, entry.modified or now)
+        set_entry_mtime(info, entry.modified or now)
         info.mode = 0o777 if entry.type == LINK else entry.mode
-        info.linkname = text_of(entry.to)
+        info.linkname = decode_file_name(entry.to)
         info.uid, info.gid = inside.user if own else owner_of(entry, inside.user)
         yield info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
         yield from store.content(entry)
@@ -115,7 +123,7 @@ def _entries(
     yield b"\0" * tarfile.RECORDSIZE
 
 
-def owner_of(entry: Entry, user: User) -> User:
+def owner_of(entry: BundleEntry, user: User) -> User:
     """Return the owner that an entry names. Without one: root for what everybody may read, and else the `user`."""
     if entry.owner is not None:
         return entry.owner
@@ -128,7 +136,7 @@ def beginning(store: Store, digest: str, volume: Path, inside: Inside) -> Iterat
     seed_note(volume, store, digest, inside.user)
 
 
-def chunks_in(tree: Path, entries: Iterable[Entry], wanted: Callable[[str], bool]) -> Iterator[bytes]:
+def chunks_in(tree: Path, entries: Iterable[BundleEntry], wanted: Callable[[str], bool]) -> Iterator[bytes]:
     """Yield guesses at the `wanted` chunks of these entries, from the same paths in the tree of another bundle."""
     shared, data = "", bytearray()
     for entry in entries:
@@ -143,26 +151,26 @@ def chunks_in(tree: Path, entries: Iterable[Entry], wanted: Callable[[str], bool
     yield bytes(data)
 
 
-def _pieces(tree: Path, entry: Entry) -> Iterator[bytes]:
-    path = tree / text_of(entry.path) if tree.is_dir() else tree
+def _pieces(tree: Path, entry: BundleEntry) -> Iterator[bytes]:
+    path = tree / decode_file_name(entry.path) if tree.is_dir() else tree
     with suppress(OSError):
         if path.stat().st_size == entry.size:
             with path.open("rb") as file:
                 yield from iter(partial(file.read, BUNDLE_CHUNK_BYTES), b"")
 
 
-def _date(path: Path, entry: Entry) -> None:
+def _date(path: Path, entry: BundleEntry) -> None:
     if entry.modified:
-        os.utime(path, ns=(nanoseconds_of(entry.modified),) * 2, follow_symlinks=False)
+        os.utime(path, ns=(parse_mtime_ns(entry.modified),) * 2, follow_symlinks=False)
 
 
-def _write(store: Store, entry: Entry, path: Path) -> None:
+def _write(store: Store, entry: BundleEntry, path: Path) -> None:
     with path.open("xb") as file:
         for data in store.content(entry):
             file.write(data)
 
 
-def _given(path: Path, entry: Entry) -> int:
+def _given(path: Path, entry: BundleEntry) -> int:
     """Give a file or folder to its owner, and return its mode. If the site cannot, everybody may read it."""
     if entry.owner is not None:
         with suppress(OSError):

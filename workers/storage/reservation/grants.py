@@ -8,7 +8,7 @@ from collections.abc import Collection
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from deployments.storage.volume.room import DiskLimit
+from deployments.storage.volume.disk_limits import DiskLimit
 from node.machine.rules.quantities import format_byte_size
 from workers.storage.browse.space import Grant, SpaceRequest
 from workers.storage.reservation.store import Reservation, edit_reservations, find_measured, load_reservations

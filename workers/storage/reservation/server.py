@@ -15,14 +15,16 @@ from django.conf import settings
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
-from deployments.outside import Command, Terminal
+from deployments.access.worker_interfaces import ExecCommand, Terminal
 from workers.runtime.threads import in_thread
 from workers.storage.browse.space import SpaceRequest
 from workers.storage.reservation.grants import Grants
 from workers.storage.reservation.targets import UploadTarget
 
 
-def start_upload(target: UploadTarget, command: Command, start: Callable[[Command], Terminal]) -> Terminal:
+def start_upload(
+    target: UploadTarget, command: ExecCommand, start: Callable[[ExecCommand], Terminal]
+) -> Terminal:
     """Call `start` with a command whose program reserves space in the target before it writes."""
     target.measure_volumes()
     tightest = min(target.read_limits())

@@ -14,7 +14,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import measure_free_bytes
 from deployments.models import Allocation
 from deployments.rules.states import ALLOCATION_TERMINAL
-from deployments.storage.volume.room import DiskLimit, list_owner_limits
+from deployments.storage.volume.disk_limits import DiskLimit, list_owner_limits
 from node.machine.rules.quantities import format_byte_size
 from node.machine.services.ledger import ledger
 from node.models import Node, Volume
@@ -51,7 +51,9 @@ class UploadTarget:
         mounts = {}
         for volume in written_by(allocation):
             paths = [
-                item.mount_destination for item in allocation.declared.volumes if item.folder == volume.name
+                item.mount_destination
+                for item in allocation.parsed_spec.volumes
+                if item.folder == volume.name
             ]
             for path in filter(None, paths or [volume.destination]):
                 mounts[posixpath.normpath(path)] = UploadTarget(self.node, self.allocation_id, volume.pk)

@@ -14,17 +14,17 @@ from capabilities.key.rules.did import decode_did_key
 from capabilities.key.rules.keys import InvalidKeyError
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Job
-from deployments.remote.services.routing import naming
-from deployments.rules.paths import ensemble_path
-from deployments.spec.ensemble.secrets import filled, secrets_of
-from deployments.storage.secret.given import values_to_start
-from deployments.storage.secret.rules.masking import NOTHING
+from deployments.remote.services.routing import build_instance_reference
+from deployments.rules.paths import build_ensemble_path
+from deployments.spec.ensemble.secrets import inject_secrets, list_allocation_secrets
+from deployments.storage.secret.issued_values import issue_instance_secrets
+from deployments.storage.secret.rules.masking import NO_MASKS
 from deployments.storage.secret.services import (
-    Values,
-    opened_values,
-    sealed_values,
-    secrets_given,
-    values_before,
+    SecretValues,
+    find_last_attempt_secrets,
+    record_secrets_for_masking,
+    seal_secret_values,
+    unseal_secret_values,
 )
 from node.hosts.selectors import get_leader_node
 from node.models import Peer
@@ -46,14 +46,14 @@ def with_secrets(request: ExecutionRequest, allocation: Allocation) -> Execution
 
     Raise Awaited if they cannot be had now, and ExecutorError if another try would not help.
     """
-    names, keys = secrets_of(allocation.declared), allocation.declared.keys
+    names, keys = list_allocation_secrets(allocation.parsed_spec), allocation.parsed_spec.keys
     if not names and not keys:
         return request
     try:
         values = _obtained(allocation, names) if names else {}
-        covers = secrets_given(allocation, values) if names else NOTHING
+        covers = record_secrets_for_masking(allocation, values) if names else NO_MASKS
         plain = {name: one.data for name, one in values.items()}
-        workload = filled(request.workload, plain)
+        workload = inject_secrets(request.workload, plain)
     except Refusal as refusal:
         raise ExecutorError(
             Cause.START_FAILED, f"its secrets are not available: {refusal.detail_with_hint}"
@@ -69,45 +69,45 @@ def with_secrets(request: ExecutionRequest, allocation: Allocation) -> Execution
     )
 
 
-def _obtained(allocation: Allocation, names: set[str]) -> Values:
+def _obtained(allocation: Allocation, names: set[str]) -> SecretValues:
     try:
         return values_for(allocation)
     except Refusal as refusal:
         if refusal.status < 500 and refusal.status != 429:
             raise
-        before = values_before(allocation, names)
+        before = find_last_attempt_secrets(allocation, names)
         if before is None:
             raise Awaited(refusal.detail) from None
         return before
 
 
-def values_for(allocation: Allocation) -> Values:
+def values_for(allocation: Allocation) -> SecretValues:
     """Return the secrets of an allocation. Raise Refusal, with a status of 500 or more if another try may help."""
     if is_on_worker_node():
         return _opened(ask_node(get_leader_node(), Secrets(allocation.pk)))
     if allocation.deployment.site:
         return _from_orchestrator(allocation)
-    return values_to_start(allocation)
+    return issue_instance_secrets(allocation)
 
 
-def _from_orchestrator(allocation: Allocation) -> Values:
+def _from_orchestrator(allocation: Allocation) -> SecretValues:
     site = allocation.deployment.site
     peer = Peer.objects.filter(did=site).first()
     if peer is None:
         raise Refusal("not_found", f"the site {site[:24]} is no longer known", status=404)
-    asked = naming(allocation, Job.objects.get(pk=allocation.deployment_id)).wire()
-    path = f"{ensemble_path(allocation.deployment_id)}/secrets"
+    asked = build_instance_reference(allocation, Job.objects.get(pk=allocation.deployment_id)).wire()
+    path = f"{build_ensemble_path(allocation.deployment_id)}/secrets"
     answer = invoke_peer(build_peer_destination(peer), path, asked, timeout_s=NUMBERS.secrets_answer_s)
     return _opened(base64.b64decode((answer.payload or {}).get("Sealed") or ""))
 
 
-def _opened(sealed: bytes) -> Values:
+def _opened(sealed: bytes) -> SecretValues:
     try:
-        return opened_values(sealed)
+        return unseal_secret_values(sealed)
     except (InvalidKeyError, ValueError):
         raise Refusal("bad_answer", "the answer is not sealed for the key of this node", status=502) from None
 
 
 def sealed_for_its_node(allocation: Allocation) -> bytes:
     """Return the secrets of an allocation, sealed for the worker node that runs it."""
-    return sealed_values(values_for(allocation), decode_did_key(allocation.node.identity.did))
+    return seal_secret_values(values_for(allocation), decode_did_key(allocation.node.identity.did))

@@ -17,7 +17,7 @@ from django.db.models import QuerySet, Sum
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.formats.bundle import DATASETS_VOLUME, FILES_VOLUME, digest_of
+from deployments.spec.formats.bundle import DATASETS_VOLUME, FILES_VOLUME, compute_chunk_digest
 from node.models import Peer, StoredFile
 from node.storage.rules import DATASETS, UPLOADS
 from node.storage.selectors import find_current_storage, is_storage_in_use, list_stored_files
@@ -82,7 +82,7 @@ class StoredChunks:
     def read(self, digest: str) -> bytes | None:
         """Return a chunk; None if it is missing. A damaged one is dropped, so that an upload sends it again."""
         data = objects.get(self.group, PARTS + digest)
-        if data is None or digest_of(data) == digest:
+        if data is None or compute_chunk_digest(data) == digest:
             return data
         objects.lose(
             list(list_stored_files(self.group).filter(name=PARTS + digest).values_list("pk", flat=True))

@@ -195,7 +195,7 @@ def _bring_home(rows: list[StoredFile]) -> None:
         for row in rows:
             with suppress(Absent):  # the storage has lost it
                 if row.name.startswith(BUNDLES):
-                    store.has(row.name.removeprefix(BUNDLES))
+                    store.has_bundle(row.name.removeprefix(BUNDLES))
                 else:
                     store.read(row.name.removeprefix(PARTS))
     elif kind == DEPLOYMENTS:

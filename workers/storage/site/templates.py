@@ -21,7 +21,7 @@ from urllib.parse import quote, unquote
 
 from django.conf import settings
 
-from deployments.spec.template.library import OWN
+from deployments.spec.template.library import SITE_TEMPLATES_FOLDER
 from node.storage.rules import TEMPLATES
 from node.storage.selectors import find_current_storage, is_storage_in_use, list_stored_files
 from node.workers.locks import hold_file_lock
@@ -33,7 +33,7 @@ AGREED: Final = ".stored.json"
 
 
 class StoredTemplates:
-    """Implements `deployments.outside.TemplateStore`."""
+    """Implements `deployments.access.worker_interfaces.TemplateStore`."""
 
     def fetch(self) -> None:
         """Give the home what has changed in the storage. Raise Unavailable."""
@@ -72,7 +72,7 @@ class StoredTemplates:
 
 
 def _folder() -> Path:
-    folder: Path = settings.DMS_HOME.path(OWN)
+    folder: Path = settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER)
     return folder
 
 

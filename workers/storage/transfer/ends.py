@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
-from deployments.outside import Terminal
+from deployments.access.worker_interfaces import Terminal
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import ExecutorError
 from workers.storage.transfer.end import End

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from deployments.spec.formats.ignore import Ignored
+from deployments.spec.formats.ignore import IgnoreRules
 from workers.storage.browse.tree import Fault
 from workers.storage.transfer.listing import Entry, named
 from workers.storage.transfer.passes import Pair
@@ -16,8 +16,8 @@ from workers.storage.transfer.passes import Pair
 class Exclusions:
     """The paths that are not copied, and those that are not deleted, which include the former."""
 
-    skipped: Ignored
-    protected: Ignored
+    skipped: IgnoreRules
+    protected: IgnoreRules
 
     def skips(self, path: str) -> bool:
         """Say whether a path of a listing is excluded."""
@@ -77,10 +77,10 @@ class Exclusions:
         yield from reversed(doomed)
 
 
-NO_EXCLUSIONS: Final = Exclusions(Ignored(), Ignored())
+NO_EXCLUSIONS: Final = Exclusions(IgnoreRules(), IgnoreRules())
 
 
-def _matches(patterns: Ignored, path: str) -> bool:
+def _matches(patterns: IgnoreRules, path: str) -> bool:
     return bool(path and patterns.files) and patterns.matches(path.encode("latin-1"))
 
 

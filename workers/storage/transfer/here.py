@@ -11,7 +11,7 @@ from typing import Final
 from django.conf import settings
 from docker.types import Mount
 
-from deployments.outside import Command, Terminal
+from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.rules.browsing import COPYING, SEED
 from node.models import Volume
 from workers.executors.docker import browse
@@ -28,7 +28,7 @@ MODULES: Final = (
 WRITING: Final = ("receive", "upload")
 
 
-def end_in(volume: Volume, command: Command) -> Terminal:
+def end_in(volume: Volume, command: ExecCommand) -> Terminal:
     """Send or receive a volume, or a folder of it."""
     folder = folder_of(settings.DMS_HOME.root, volume.folder, volume.name)
     seed = seed_of(folder)
@@ -47,7 +47,7 @@ def end_in(volume: Volume, command: Command) -> Terminal:
 
 
 def program_on(
-    folders: Mapping[str, Path], command: Command, told: Mapping[str, object], *, as_root: bool = True
+    folders: Mapping[str, Path], command: ExecCommand, told: Mapping[str, object], *, as_root: bool = True
 ) -> Terminal:
     """Start the program on its `root` and `base`. For files of other users, a site without root needs the engine."""
     text, receives = program_text(MODULES), command.files in WRITING

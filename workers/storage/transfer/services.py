@@ -12,12 +12,12 @@ from django.conf import settings
 from redis import RedisError
 
 from capabilities.rules.refusal import Refusal
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.models import Transfer
-from deployments.outside import Command
 from deployments.rules.browsing import SEED
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.storage.transfer import progress
-from deployments.storage.transfer.services import transfer_end, transfer_set
+from deployments.storage.transfer.services import abort_transfer, set_transfer_state
 from node.models import Volume
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import ExecutorError
@@ -60,31 +60,31 @@ def transfer_work(key: int) -> None:
         except (Fault, Refusal) as fault:
             raise_if_stopping()
             if fault.code in LASTING or (transfer.snapshot and fault.code == "volume_mounted"):
-                transfer_end(transfer, TransferState.FAILED, str(fault))
+                abort_transfer(transfer, TransferState.FAILED, str(fault))
             else:
-                progress.transfer_waits(transfer, str(fault))
+                progress.defer_transfer(transfer, str(fault))
         except (OSError, RedisError, ExecutorError) as fault:
-            progress.transfer_waits(transfer, str(fault))
+            progress.defer_transfer(transfer, str(fault))
         return
 
 
 def _file_work(transfer: Transfer) -> None:
     def advanced(sent_bytes: int) -> None:
         _demand_unchanged(transfer)
-        progress.transfer_advanced(transfer, sent_bytes, 0, moved=True)
+        progress.record_transfer_progress(transfer, sent_bytes, 0, moved=True)
 
-    progress.transfer_passed(transfer, total_bytes=file_restore(transfer, advanced), left_out="")
-    transfer_set(transfer, TransferState.DONE)
+    progress.record_transfer_pass(transfer, total_bytes=file_restore(transfer, advanced), left_out="")
+    set_transfer_state(transfer, TransferState.DONE)
 
 
 def _work(transfer: Transfer) -> None:
     if transfer.path:
         _file_work(transfer)
         return
-    source = progress.source_of(transfer)
-    asked = progress.request_of(transfer, source)
+    source = progress.require_transfer_source(transfer)
+    asked = progress.build_receive_request(transfer, source)
     if not (transfer.target.site and opened_there(transfer, asked)):
-        if (copy := progress.copy_open(transfer, asked)) is None:
+        if (copy := progress.open_transfer_copy(transfer, asked)) is None:
             return
         with ExitStack() as stack:
             work = Work(transfer, source, copy, stack)
@@ -94,12 +94,12 @@ def _work(transfer: Transfer) -> None:
             if not work.finish():
                 return
         if transfer.snapshot:  # nothing writes to a backup, so its first pass is its last
-            progress.source_of(transfer)
-            if not transfer_set(transfer, TransferState.FINISHING):
+            progress.require_transfer_source(transfer)
+            if not set_transfer_state(transfer, TransferState.FINISHING):
                 return
         if transfer.target.site:
             kept_there(transfer, asked)
-    progress.transfer_done(transfer, asked)
+    progress.complete_transfer(transfer, asked)
 
 
 class Work:
@@ -127,7 +127,7 @@ class Work:
 
     def _opened(self, what: str) -> AbstractContextManager[list[End]]:
         sender, receiver = (
-            partial(AllocationTerminals().open_volume, volume.pk, Command(files=act, argv=(what,)))
+            partial(AllocationTerminals().open_volume, volume.pk, ExecCommand(files=act, argv=(what,)))
             for volume, act in zip(self._volumes, ("send", "receive"), strict=True)
         )
         source, copy = self._volumes
@@ -148,7 +148,7 @@ class Work:
             if tally.sent_bytes <= little or (before is not None and tally.sent_bytes >= before):
                 break
             before = tally.sent_bytes
-        progress.transfer_caught_up(self._transfer, time.monotonic() - began)
+        progress.mark_transfer_caught_up(self._transfer, time.monotonic() - began)
 
     def finish(self) -> bool:
         """Run the last pass, and return whether the copy is whole. It is not while something writes."""
@@ -159,7 +159,7 @@ class Work:
                 return True
         if steady:
             raise Fault("not_kept", f"the file system of {self._target.name} does not keep all names apart")
-        progress.transfer_disturbed(self._transfer)
+        progress.handle_late_source_write(self._transfer)
         return False
 
     def _pass(self) -> Tally:
@@ -169,7 +169,7 @@ class Work:
         tally = work.run(last=self._last)
         self._store(advanced=True)
         left_out = ", ".join(f"{what} ({count})" for what, count in tally.left_out.items())
-        progress.transfer_passed(self._transfer, total_bytes=tally.total_bytes, left_out=left_out)
+        progress.record_transfer_pass(self._transfer, total_bytes=tally.total_bytes, left_out=left_out)
         return tally
 
     def _advanced(self, sent_bytes: int) -> None:
@@ -180,7 +180,7 @@ class Work:
     def _store(self, *, advanced: bool = False) -> None:
         received = self._source.received + self._target.received
         final = received - self._received if self._last else 0
-        progress.transfer_advanced(
+        progress.record_transfer_progress(
             self._transfer, self._unstored, final, moved=advanced or self._unstored > 0
         )
         self._unstored, self._received, self._stored = 0, received, time.monotonic()

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from deployments.spec.formats.entries import leaves
+from deployments.spec.formats.entries import describe_link_escape
 from workers.storage.browse.space import UNLIMITED
 from workers.storage.browse.tree import Fault
 from workers.storage.transfer.end import End, Hello
@@ -132,5 +132,7 @@ class Sync(Pass):
 
 def _is_barred(entry: Entry) -> bool:
     """Say whether an entry must not come to a person's computer, as with `cp`: a workload has made it."""
-    outward = entry.kind == "link" and leaves(entry.to.encode("latin-1", "replace"), entry.path.count("/"))
+    outward = entry.kind == "link" and describe_link_escape(
+        entry.to.encode("latin-1", "replace"), entry.path.count("/")
+    )
     return entry.kind == "pipe" or bool(outward)

@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from deployments.rules.host_paths import reaches_engine
+from deployments.rules.host_paths import exposes_engine_socket
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine, candidates
 
@@ -34,4 +34,4 @@ def holds_socket(path: Path) -> bool:
     """Say whether a resolved path is an engine's socket or a folder above one, also if the engine is stopped."""
     local = [one.removeprefix(UNIX) for one in candidates(os.environ, os.getuid()) if one.startswith(UNIX)]
     sockets = [Path(one) for one in (*local, os.environ.get(ON_THE_MACHINE)) if one]
-    return reaches_engine(str(path)) or any(one.resolve().is_relative_to(path) for one in sockets)
+    return exposes_engine_socket(str(path)) or any(one.resolve().is_relative_to(path) for one in sockets)

@@ -21,7 +21,7 @@ from typing import Any
 
 import psutil
 
-from deployments.rules.host_paths import means_engine
+from deployments.rules.host_paths import is_engine_socket
 from deployments.spec.formats.bundle import FILES_VOLUME, MANAGED_VOLUMES
 from node.allowance.rules import DOCKER_SOCKET, HOST_PATHS, AllowanceHint, build_path_allowance, has_allowance
 from node.storage.rules import UPLOADS
@@ -289,7 +289,7 @@ def _source(
     path = Path(source)
     if path.parent == folder:
         return named_folder(home, owner_did, path.name, make=make)
-    if means_engine(source):
+    if is_engine_socket(source):
         _demand_socket(source, allowances)
         return engine_socket()
     needed = build_path_allowance(source, read_only=read_only)

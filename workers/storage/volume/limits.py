@@ -10,9 +10,9 @@ from typing import Final
 
 from deployments.models import Allocation
 from deployments.rules.events import EventKind, News
-from deployments.rules.failures import disk_hint
-from deployments.rules.limits import ceiling
-from deployments.services.timeline import announce, record
+from deployments.rules.failures import format_disk_hint
+from deployments.rules.limits import compute_resource_limits
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble.model import LIMIT
 from node.machine.rules.quantities import format_byte_size
 from node.machine.rules.resources import Resources
@@ -26,10 +26,10 @@ WARNED_AT: Final = (80, 95)
 
 def most_of(allocation: Allocation) -> Resources:
     """Return what the allocation may use. Only limits need the node's offer, so others cost no query."""
-    details, granted = allocation.declared.resources.details, allocation.resources
+    details, granted = allocation.parsed_spec.resources.details, allocation.resources
     if not any(LIMIT in part for part in details.values()):
         return granted
-    return ceiling(details, granted, find_onboarded_resources(allocation.node) or granted)
+    return compute_resource_limits(details, granted, find_onboarded_resources(allocation.node) or granted)
 
 
 def disk_warn(allocation: Allocation, used: int, granted: int, place: Callable[[], str]) -> None:
@@ -41,8 +41,8 @@ def disk_warn(allocation: Allocation, used: int, granted: int, place: Callable[[
     if notices.filter(data__disk_percent__gte=reached[-1]).exists():
         return
     text = f"{allocation} has used {format_byte_size(used)} of the {format_byte_size(granted)} of disk that it may write"
-    advice = disk_hint(allocation.name)
-    record(
+    advice = format_disk_hint(allocation.name)
+    record_timeline_event(
         allocation.deployment,
         EventKind.NOTICE,
         f"{text}, most of it in {place()}; at the limit it ends. {advice[0].upper()}{advice[1:]}",
@@ -50,7 +50,7 @@ def disk_warn(allocation: Allocation, used: int, granted: int, place: Callable[[
         news=News.LIMIT,
         disk_percent=reached[-1],
     )
-    announce(allocation.deployment, [allocation.node_id])
+    broadcast_deployment_change(allocation.deployment, [allocation.node_id])
 
 
 def fullest_place(allocation: Allocation, executor: Runtime, own_bytes: int) -> str:
@@ -70,4 +70,4 @@ def fullest_place(allocation: Allocation, executor: Runtime, own_bytes: int) -> 
 
 def _destinations(allocation: Allocation) -> Mapping[str, str]:
     """Return where the allocation mounts its volumes, by their names."""
-    return {item.folder: item.mount_destination for item in allocation.declared.volumes}
+    return {item.folder: item.mount_destination for item in allocation.parsed_spec.volumes}

@@ -23,7 +23,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.models import Allocation
 from deployments.rules import states
-from deployments.storage.volume.unnamed import VolumeBusy
+from deployments.storage.volume.unnamed import VolumeBusyError
 from node.models import Node, Volume
 from node.volume.person_keys import split_person_key
 from node.volume.services import (
@@ -123,7 +123,7 @@ class Sizes:
                 now=now,
             )
             if row.incoming_at:  # the copying has begun since `copy_awaited`
-                raise VolumeBusy(f"the volume {split_person_key(row.name)[0]} is copied")
+                raise VolumeBusyError(f"the volume {split_person_key(row.name)[0]} is copied")
             if not mount.read_only:
                 if not row.charges and row.pk in find_unmeasured_volumes():
                     # The bytes that an upload has written so far are not the allocation's growth.
@@ -137,7 +137,7 @@ class Sizes:
 
     def end(self, allocation: Allocation) -> None:
         """Measure what an allocation has written before its resources become free. A slow measurement follows later."""
-        for row in written_by(allocation) if allocation.declared.volumes else ():
+        for row in written_by(allocation) if allocation.parsed_spec.volumes else ():
             if row.pk in self._slow or not self.measure(row, within_s=NUMBERS.volume_walk_s):
                 # The next allocation that mounts the volume must not be charged for this growth.
                 Volume.objects.filter(pk=row.pk).update(measured_at=None)
@@ -176,7 +176,7 @@ def may_meet_volumes(allocation: Allocation) -> bool:
     left = Volume.objects.filter(
         node=allocation.node_id, owner=allocation.owner_id, deployment_name=allocation.deployment.name
     )
-    return bool(allocation.declared.volumes) or left.exists()
+    return bool(allocation.parsed_spec.volumes) or left.exists()
 
 
 def volume_awaited(allocation: Allocation) -> str:
@@ -197,7 +197,7 @@ def copy_awaited(allocation: Allocation) -> str:
 
 def _needed(allocation: Allocation, *, incoming: bool) -> Iterator[tuple[Volume, str]]:
     """Yield the volumes or the half-made copies that an allocation would mount, with the names that people know."""
-    names = [one.src for one in allocation.declared.volumes]
+    names = [one.src for one in allocation.parsed_spec.volumes]
     unnamed = Q(deployment_name=allocation.deployment.name, allocation_name=allocation.name)
     rows = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id, delete_wanted=False)
     for row in rows.filter(Q(name__in=names) | unnamed, incoming_at__isnull=not incoming):

@@ -10,8 +10,8 @@ from django.conf import settings
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.rules.events import EventKind
-from deployments.services.timeline import record
-from deployments.storage.volume.unnamed import unnamed_take
+from deployments.services.timeline import record_timeline_event
+from deployments.storage.volume.unnamed import claim_unnamed_volumes
 from workers.executors.base import Cause, ExecutorError, NotRescued, Runtime
 from workers.executors.order import Mount
 from workers.storage.volume.folders import mounts, named_folder
@@ -30,12 +30,12 @@ class UnnamedVolumes:
         self.new: list[Mount] = []
 
     def __call__(self, paths: Sequence[str]) -> tuple[Mount, ...]:
-        """Return a mount for each path. Raise VolumeBusy if the allocation has to wait."""
+        """Return a mount for each path. Raise VolumeBusyError if the allocation has to wait."""
         allocation, home = self._allocation, settings.DMS_HOME.root
         did = allocation.owner.did
         SIZES.make_way(allocation)
         try:
-            names = unnamed_take(
+            names = claim_unnamed_volumes(
                 allocation,
                 paths,
                 lambda name: named_folder(home, did, name).parent.name,
@@ -61,7 +61,9 @@ def volumes_rescued(allocation: Allocation, executor: Runtime, alive: Callable[[
     try:
         executor.rescue_volumes(allocation.execution_id, UnnamedVolumes(allocation, inherit=False), goes_on)
     except NotRescued as fault:
-        record(allocation.deployment, EventKind.NOTICE, f"{allocation}: {fault}", allocation=allocation)
+        record_timeline_event(
+            allocation.deployment, EventKind.NOTICE, f"{allocation}: {fault}", allocation=allocation
+        )
     except ExecutorError as error:
         return not error.transient
     return True

@@ -19,11 +19,11 @@ from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.open.routes import Copy, Route, route_of
+from deployments.access.open.routes import RouteReplica, ServiceRoute, resolve_service_route
 from deployments.access.open.rules import SLEEPING, WAKING
-from deployments.lifecycle.sleep.selectors import progress_of
-from deployments.lifecycle.sleep.services import deployment_wake
-from deployments.outside import OUTSIDE, Unopened
+from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedError
+from deployments.operations.sleep.selectors import describe_wake_progress
+from deployments.operations.sleep.services import wake_sleeping_deployment
 from workers.streams.connection.source import Connected, Factory
 from workers.streams.connection.threads import in_thread
 
@@ -55,23 +55,23 @@ class ServicePort:
     # After a wake, they queue here for a replica that has less than its share.
     backlog: asyncio.Lock = field(default_factory=asyncio.Lock)
     request_ended: asyncio.Event = field(default_factory=asyncio.Event)
-    latest: Route = Route()
+    latest: ServiceRoute = ServiceRoute()
     _read_at: float = float("-inf")
     _reading: asyncio.Lock = field(default_factory=asyncio.Lock)
 
-    async def route(self, *, age_s: float = 0.0) -> Route:
+    async def route(self, *, age_s: float = 0.0) -> ServiceRoute:
         """Return the route as it was at most so long ago. One reading serves all who wait for it."""
         since = time.monotonic() - age_s
         if self._read_at < since:
             async with self._reading:
                 if self._read_at < since:
                     began = time.monotonic()
-                    self.latest = await in_thread(lambda: route_of(self.deployment, self.name))
+                    self.latest = await in_thread(lambda: resolve_service_route(self.deployment, self.name))
                     self._read_at = began
                     self.failed_at = {key: at for key, at in self.failed_at.items() if began - at < AVOIDED_S}
         return self.latest
 
-    def find_replicas_below_share(self) -> list[Copy]:
+    def find_replicas_below_share(self) -> list[RouteReplica]:
         """Return the replicas that have less than an equal share of the open and the waiting requests."""
         route, retry_before = self.latest, time.monotonic() - CLOSED_AGAIN_S
         requests = self.waiting + sum(self.in_flight[replica.key] for replica in route.copies)
@@ -123,15 +123,15 @@ class Way:
         self._wake_s = NUMBERS.visit_wake_s if wake_s is None else wake_s
         self._lot = visit or secrets.token_hex(4)
         self._counted = ""
-        self.route = Route()
-        self.copy: Copy | None = None
+        self.route = ServiceRoute()
+        self.copy: RouteReplica | None = None
         self._tried: set[str] = set()
-        self._fault: Unopened | None = None
+        self._fault: OpenFailedError | None = None
         self._repeated = False
         self._began = time.monotonic()
 
-    async def open(self, connect: Callable[[Copy], Awaitable[T]], left: Left | None = None) -> T:
-        """Return what `connect` makes of the first copy that answers. Raise Unopened or Refusal if none does.
+    async def open(self, connect: Callable[[RouteReplica], Awaitable[T]], left: Left | None = None) -> T:
+        """Return what `connect` makes of the first copy that answers. Raise OpenFailedError or Refusal if none does.
 
         `left` returns when the visitor has gone, who then is held no longer.
         """
@@ -146,7 +146,7 @@ class Way:
                 age_s = 0.0
                 continue
             if not self.route.changing:
-                raise self._fault or self.route.refusal()
+                raise self._fault or self.route.build_refusal()
             waking = self.route.waking
             if (made := await self._hold(connect, failed_at, left)) is not None:
                 break
@@ -162,12 +162,12 @@ class Way:
             self.port.request_ended.set()
 
     async def _hold(
-        self, connect: Callable[[Copy], Awaitable[T]], since: float, left: Left | None
+        self, connect: Callable[[RouteReplica], Awaitable[T]], since: float, left: Left | None
     ) -> T | None:
-        """Wait as `_awaited` does. Raise Unopened when the time for that is over, or too many wait."""
+        """Wait as `_awaited` does. Raise OpenFailedError when the time for that is over, or too many wait."""
         port, route = self.port, self.route
         if route.asleep and not self._waker:
-            raise Unopened(SLEEPING, f"{port.name} sleeps, and opening it wakes it")
+            raise OpenFailedError(SLEEPING, f"{port.name} sleeps, and opening it wakes it")
         wait_s = self._wake_s if route.waking else NUMBERS.visit_wait_s + route.drain_s
         left_s = self._began + wait_s - time.monotonic()
         if left_s > 0 and not (route.waking and port.waiting >= NUMBERS.visit_held_max):
@@ -179,10 +179,10 @@ class Way:
             finally:
                 port.waiting -= 1
         if route.waking:
-            raise Unopened(WAKING, await in_thread(lambda: progress_of(port.deployment)))
-        raise Unopened(UPDATING, f"{port.name} is being updated, and does not answer yet")
+            raise OpenFailedError(WAKING, await in_thread(lambda: describe_wake_progress(port.deployment)))
+        raise OpenFailedError(UPDATING, f"{port.name} is being updated, and does not answer yet")
 
-    async def _spread(self, connect: Callable[[Copy], Awaitable[T]], left: Left | None) -> T | None:
+    async def _spread(self, connect: Callable[[RouteReplica], Awaitable[T]], left: Left | None) -> T | None:
         """Connect to a replica that has less than its share. Return None if any replica will have to do."""
         if self._visit or self.preferred:
             return None  # a session stays with its replica
@@ -192,12 +192,12 @@ class Way:
                     if (made := await self._connect(connect, replica)) is not None:
                         return made
         except TimeoutError:
-            raise Unopened(WAKING, f"the client left while {self.port.name} was waking") from None
+            raise OpenFailedError(WAKING, f"the client left while {self.port.name} was waking") from None
         finally:
             self._tried.clear()
         return None
 
-    async def _wait_for_share(self) -> Copy | None:
+    async def _wait_for_share(self) -> RouteReplica | None:
         """Return a replica below its share; None if the time is over, or if waiting would bring no other replica."""
         port, left_s = self.port, self._began + self._wake_s - time.monotonic()
         if left_s <= 0:
@@ -235,13 +235,13 @@ class Way:
             self._repeated = True
         return route.changing or any(copy.key not in self._tried for copy in route.copies)
 
-    async def _awaited(self, connect: Callable[[Copy], Awaitable[T]], since: float) -> T | None:
+    async def _awaited(self, connect: Callable[[RouteReplica], Awaitable[T]], since: float) -> T | None:
         """Try until a copy answers. Return None if one has answered somebody else, or if the change is over."""
         self._tried.clear()
         self._fault = None
         while self.port.answered_at < since and (await self.port.route(age_s=AGAIN_S)).changing:
             if self.port.latest.asleep and self._waker:
-                await in_thread(lambda: deployment_wake(self.port.deployment, self._waker))
+                await in_thread(lambda: wake_sleeping_deployment(self.port.deployment, self._waker))
             await asyncio.sleep(QUEUED_AGAIN_S if self.port.latest.queued else AGAIN_S)
             if (made := await self._any(connect, AGAIN_S)) is not None:
                 return made
@@ -249,7 +249,7 @@ class Way:
             self._fault = None
         return None
 
-    async def _any(self, connect: Callable[[Copy], Awaitable[T]], age_s: float) -> T | None:
+    async def _any(self, connect: Callable[[RouteReplica], Awaitable[T]], age_s: float) -> T | None:
         """Try the copies that have not been tried, in the visitor's order."""
         self.route = await self.port.route(age_s=age_s)
         for copy in sorted(self.route.copies, key=self._rank):
@@ -257,7 +257,7 @@ class Way:
                 return made
         return None
 
-    async def _connect(self, connect: Callable[[Copy], Awaitable[T]], copy: Copy) -> T | None:
+    async def _connect(self, connect: Callable[[RouteReplica], Awaitable[T]], copy: RouteReplica) -> T | None:
         """Try one copy, and note the outcome."""
         # It counts before it is connected, or requests that come at once would all choose the same copy.
         self.close()
@@ -265,7 +265,7 @@ class Way:
         self.port.in_flight[copy.key] += 1
         try:
             made = await connect(copy)
-        except Unopened as fault:
+        except OpenFailedError as fault:
             self.close()
             self._tried.add(copy.key)
             self._fault, self.port.failed_at[copy.key] = fault, time.monotonic()
@@ -274,7 +274,7 @@ class Way:
         self.port.failed_at.pop(copy.key, None)
         return made
 
-    def _rank(self, copy: Copy) -> tuple[bool, bool, int, bytes]:
+    def _rank(self, copy: RouteReplica) -> tuple[bool, bool, int, bytes]:
         drawn = hashlib.blake2s(f"{self._lot} {copy.name}".encode()).digest()
         load = 0 if self._visit else self.port.in_flight[copy.key]
         return copy.key in self.port.failed_at, copy.name != self.preferred, load, drawn
@@ -282,9 +282,9 @@ class Way:
 
 async def connect_to(instance: str, port: int, factory: Factory, host: str = "") -> Connected:
     """Connect a protocol to a port of one instance, or from it to `host`; Unopened says why that is not possible."""
-    if OUTSIDE.connections is None:
-        raise Unopened("open_unavailable", "this process cannot connect to allocations")
-    return await OUTSIDE.connections.open(instance, port, factory, host)
+    if WORKER_INTERFACES.connections is None:
+        raise OpenFailedError("open_unavailable", "this process cannot connect to allocations")
+    return await WORKER_INTERFACES.connections.open(instance, port, factory, host)
 
 
 @asynccontextmanager

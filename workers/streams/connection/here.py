@@ -7,8 +7,8 @@ import socket
 from collections.abc import Callable
 
 from capabilities.config.numbers import NUMBERS
+from deployments.access.worker_interfaces import OpenFailedError
 from deployments.models import Allocation
-from deployments.outside import Unopened
 from workers.executors.base import Execution, Executor, ExecutorError
 from workers.runner.health.connection import NotAnAllocation, bridge_to, socket_on
 from workers.runner.health.listeners import loopback_advice
@@ -38,14 +38,18 @@ async def _dialled(
     allocation: Allocation, executor: Executor, execution: Execution, host: str, port: int
 ) -> socket.socket:
     if allocation.executor != "docker":
-        raise Unopened("no_network", f"{allocation} is no container, so nothing can connect from inside it")
+        raise OpenFailedError(
+            "no_network", f"{allocation} is no container, so nothing can connect from inside it"
+        )
     try:
         return await asyncio.to_thread(
             executor.dial, execution.execution_id, host, port, NUMBERS.open_timeout_s
         )
     except (ExecutorError, OSError) as fault:
         why = fault.detail if isinstance(fault, ExecutorError) else fault.strerror
-        raise Unopened("no_answer", f"{allocation} cannot reach port {port} of {host}: {why}") from None
+        raise OpenFailedError(
+            "no_answer", f"{allocation} cannot reach port {port} of {host}: {why}"
+        ) from None
 
 
 async def _reached(
@@ -55,18 +59,18 @@ async def _reached(
         return await _connected(executor, execution, port)
     except NotAnAllocation:
         text = f"{allocation} has no network of its own on this node, so its ports cannot be reached"
-        raise Unopened("no_network", text) from None
+        raise OpenFailedError("no_network", text) from None
     except ConnectionRefusedError:
         if advice := await asyncio.to_thread(loopback_advice, executor, execution.execution_id, port):
-            raise Unopened("only_loopback", f"port {port} of {allocation} {advice}") from None
-        raise Unopened("port_closed", f"nothing listens on port {port} of {allocation}") from None
+            raise OpenFailedError("only_loopback", f"port {port} of {allocation} {advice}") from None
+        raise OpenFailedError("port_closed", f"nothing listens on port {port} of {allocation}") from None
     except ExecutorError as fault:
-        raise Unopened(
+        raise OpenFailedError(
             "no_answer", f"port {port} of {allocation} cannot be reached: {fault.detail}"
         ) from None
     except OSError as fault:  # also TimeoutError
         why = fault.strerror or f"no answer within {NUMBERS.open_timeout_s:g} s"
-        raise Unopened("no_answer", f"port {port} of {allocation} does not answer: {why}") from None
+        raise OpenFailedError("no_answer", f"port {port} of {allocation} does not answer: {why}") from None
 
 
 async def _connected(executor: Executor, execution: Execution, port: int) -> socket.socket:

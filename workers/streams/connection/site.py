@@ -14,8 +14,8 @@ from weakref import WeakValueDictionary
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import OPEN_SINCE, PIECE_BYTES
+from deployments.access.worker_interfaces import OpenFailedError
 from deployments.models import Allocation
-from deployments.outside import Unopened
 from deployments.remote.services.routing import route_to_allocation
 from deployments.rules.browsing import SSH_SINCE
 from workers.streams.connection.socket import SocketCarrier
@@ -51,7 +51,7 @@ async def connect_at_site(
     if kept is not None and kept.until > time.monotonic():
         try:
             return await _connected(kept, factory)
-        except Unopened as fault:
+        except OpenFailedError as fault:
             # The other site may have restarted the job, or have another address meanwhile.
             if fault.code not in ("ticket_spent", "unreachable"):
                 raise
@@ -66,7 +66,7 @@ async def _way_anew(allocation: Allocation, port: int, host: str) -> Way:
     try:
         await asyncio.wait_for(turn.acquire(), NUMBERS.open_timeout_s)
     except TimeoutError:
-        raise Unopened("unreachable", "the other site has not answered earlier requests yet") from None
+        raise OpenFailedError("unreachable", "the other site has not answered earlier requests yet") from None
     try:
         if key in _ways:
             return _ways[key]
@@ -85,7 +85,7 @@ def _ask(allocation: Allocation, port: int, host: str) -> Way:
     try:
         answer = route_to_allocation(allocation, "open", {"Port": port} | ({"Host": host} if host else {}))
     except Refusal as refusal:
-        raise Unopened.of(refusal) from refusal
+        raise OpenFailedError.from_refusal(refusal) from refusal
     lifetime_s = float(answer.payload.get("LifetimeS") or 0)
     return Way(str(answer.payload.get("Ticket", "")), answer.places, time.monotonic() + 0.8 * lifetime_s)
 

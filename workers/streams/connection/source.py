@@ -8,9 +8,9 @@ from functools import partial
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.single_flight import SingleFlight
+from deployments.access.worker_interfaces import OpenFailedError
 from deployments.models import Allocation
-from deployments.outside import Unopened
-from deployments.remote.services.routing import site_of
+from deployments.remote.services.routing import load_allocation_site
 from workers.executors.base import ExecutorError, State
 from workers.streams.channel import AsyncChannel
 from workers.streams.connection.here import connect_here
@@ -32,7 +32,7 @@ class AllocationConnections:
     """The `ConnectionSource` of this site."""
 
     async def open(self, allocation_id: str, port: int, factory: Factory, host: str = "") -> Connected:
-        """Connect to a port of the allocation; see `deployments.outside.ConnectionSource`."""
+        """Connect to a port of the allocation; see `deployments.access.worker_interfaces.ConnectionSource`."""
         connect = await _lookups.run(allocation_id, lambda: in_thread(lambda: _way(allocation_id)))
         return await connect(port, host, factory)
 
@@ -44,20 +44,22 @@ def _way(allocation_id: str) -> Connect:
     """
     allocation = allocation_row(allocation_id)
     if allocation.status != Allocation.Status.RUNNING:
-        raise Unopened("allocation_not_running", f"allocation {allocation} is {allocation.status}")
-    if site_of(allocation):
+        raise OpenFailedError("allocation_not_running", f"allocation {allocation} is {allocation.status}")
+    if load_allocation_site(allocation):
         return partial(connect_at_site, allocation)
     if allocation.executor not in ("docker", "vm"):
-        raise Unopened("no_network", f"{allocation} runs in a sandbox, which has no network")
+        raise OpenFailedError("no_network", f"{allocation} runs in a sandbox, which has no network")
     if on_other_node(allocation.node):
         return partial(_connect_at_node, allocation)
     try:
         executor, execution_id = execution_here(allocation)
         found = executor.inspect(execution_id)
     except ExecutorError as fault:
-        raise Unopened("allocation_not_running", f"{allocation} does not run: {fault.detail}") from None
+        raise OpenFailedError(
+            "allocation_not_running", f"{allocation} does not run: {fault.detail}"
+        ) from None
     if found.state is not State.RUNNING:
-        raise Unopened("allocation_not_running", f"{allocation} does not run at the moment")
+        raise OpenFailedError("allocation_not_running", f"{allocation} does not run at the moment")
     return partial(connect_here, allocation, executor, found)
 
 
@@ -65,6 +67,6 @@ async def _connect_at_node(allocation: Allocation, port: int, host: str, factory
     try:
         channel = await in_thread(lambda: open_stream(allocation.node, Port(allocation.pk, port, host)))
     except Refusal as refusal:
-        raise Unopened.of(refusal) from None
+        raise OpenFailedError.from_refusal(refusal) from None
     protocol = factory()
     return await carried(AsyncChannel(channel), protocol), protocol

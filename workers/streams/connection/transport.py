@@ -17,7 +17,7 @@ from typing import Any, Protocol
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import PIECE_BYTES
-from deployments.outside import Unopened
+from deployments.access.worker_interfaces import OpenFailedError
 
 
 class Carrier(Protocol):
@@ -223,10 +223,12 @@ async def carried(carrier: Carrier, protocol: asyncio.Protocol, *, held_s: float
             document = json.loads(await carrier.receive() or "")
     except (OSError, ValueError) as fault:  # also TimeoutError
         await carrier.close()
-        raise Unopened("unreachable", f"the connection was not opened: {str(fault) or 'no answer'}") from None
+        raise OpenFailedError(
+            "unreachable", f"the connection was not opened: {str(fault) or 'no answer'}"
+        ) from None
     if "opened" not in document:
         await carrier.close()
-        raise Unopened.of(
+        raise OpenFailedError.from_refusal(
             Refusal.from_problem(document.get("error"), "unreachable", "the connection was refused")
         )
     return CarriedTransport(carrier, protocol, int(document["opened"]["window"]))

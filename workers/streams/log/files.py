@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain
 from pathlib import Path
 
-from deployments.access.logs.text import NOTICE, NUMBERS_OF, Piece, lost, notice
+from deployments.access.logs.text import NOTICE, STREAM_NUMBERS, LogPiece, build_log_notice, build_lost_notice
 from workers.executors.process.shim import times_of
 
 CHUNK_BYTES = 65_536
@@ -156,7 +156,7 @@ def written(folder: Path) -> tuple[dict[int, int], int]:
     return sizes, last_ns
 
 
-def lined(slices: Iterable[tuple[int, bytes]], stream: int) -> Iterator[Piece]:
+def lined(slices: Iterable[tuple[int, bytes]], stream: int) -> Iterator[LogPiece]:
     """Yield pieces that end with a line, or within one that is longer than a chunk.
 
     Each piece has the time of its first byte.
@@ -189,12 +189,12 @@ def read(
     since_ns: int | None = None,
     until_ns: int | None = None,
     ends: Mapping[int, int] | None = None,
-) -> Iterator[list[Piece]]:
+) -> Iterator[list[LogPiece]]:
     """Yield the text of the folder's files, with both streams merged by time.
 
     `ends` limits the newest file of each stream, by its inode. Files that are newer than those in `ends` are not read.
     """
-    numbers = NUMBERS_OF[stream]
+    numbers = STREAM_NUMBERS[stream]
     streams = {number: parts_of(folder / f"{NAMES[number]}.log") for number in numbers}
     for found in streams.values():
         for part in found if ends is not None else ():
@@ -204,7 +204,7 @@ def read(
         if tail is None and since_ns is None and (gaps := _gaps(folder, streams)):
             yield gaps
         if (since_ns or until_ns) and any(part.size and not part.offsets for part in parts):
-            yield [notice("this log was stored without times, so since and until have no effect")]
+            yield [build_log_notice("this log was stored without times, so since and until have no effect")]
         yield from batched(_pieces(streams, tail, since_ns, until_ns))
     finally:
         for found in streams.values():
@@ -212,10 +212,10 @@ def read(
                 part.close()
 
 
-def _gaps(folder: Path, streams: Mapping[int, list[OpenLog]]) -> list[Piece]:
+def _gaps(folder: Path, streams: Mapping[int, list[OpenLog]]) -> list[LogPiece]:
     """Return the notices for the beginning of a log whose older lines have been deleted."""
     found = [
-        lost(f"{parts[0].before / 1e6:.1f} MB of {NAMES[number]}")
+        build_lost_notice(f"{parts[0].before / 1e6:.1f} MB of {NAMES[number]}")
         for number, parts in streams.items()
         if parts and parts[0].before
     ]
@@ -226,7 +226,7 @@ def _gaps(folder: Path, streams: Mapping[int, list[OpenLog]]) -> list[Piece]:
 
 def _pieces(
     streams: dict[int, list[OpenLog]], tail: int | None, since_ns: int | None, until_ns: int | None
-) -> Iterator[Piece]:
+) -> Iterator[LogPiece]:
     sources, total = [], 0
     for number, parts in streams.items():
         starts, lines = _starts(parts, tail, since_ns)
@@ -235,7 +235,9 @@ def _pieces(
             part.slices(start, part.size) for part, start in zip(parts, starts, strict=True)
         )
         sources.append(lined(slices, number))
-    pieces: Iterator[Piece] = sources[0] if len(sources) == 1 else heapq.merge(*sources, key=lambda p: p[:2])
+    pieces: Iterator[LogPiece] = (
+        sources[0] if len(sources) == 1 else heapq.merge(*sources, key=lambda p: p[:2])
+    )
     if tail is not None and len(sources) > 1:
         pieces = without_first(pieces, total - tail)
     for piece in pieces:
@@ -268,7 +270,7 @@ def _starts(parts: list[OpenLog], tail: int | None, since_ns: int | None) -> tup
     return starts, tail - max(missing, 0)
 
 
-def without_first(pieces: Iterable[Piece], lines: int) -> Iterator[Piece]:
+def without_first(pieces: Iterable[LogPiece], lines: int) -> Iterator[LogPiece]:
     """Yield the pieces without their first `lines` lines."""
     for piece in pieces:
         if lines <= 0:
@@ -286,9 +288,9 @@ def without_first(pieces: Iterable[Piece], lines: int) -> Iterator[Piece]:
         yield at, stream, payload[position:]
 
 
-def batched(pieces: Iterable[Piece]) -> Iterator[list[Piece]]:
+def batched(pieces: Iterable[LogPiece]) -> Iterator[list[LogPiece]]:
     """Yield the pieces in lists of about `CHUNK_BYTES`."""
-    batch: list[Piece] = []
+    batch: list[LogPiece] = []
     size = 0
     for piece in pieces:
         batch.append(piece)

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.logs.cursor import MARK_NS, SECOND_NS, Cursor, Unread, place_of_tail
+from deployments.access.logs.cursor import MARK_NS, SECOND_NS, Cursor, UnreadFilter, find_tail_position
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import Piece, notice, skipped
+from deployments.access.logs.text import LogPiece, build_log_notice, build_skipped_notice
 from node.network.buckets import TokenBucket
 from workers.executors.base import Cause, ExecutorError
 
@@ -25,10 +25,10 @@ AFTER_GAP_LINES = 100
 class Source(Protocol):
     """The log of one attempt, which is first with its execution and later in files."""
 
-    def live(self, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
+    def live(self, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
         """Yield the log from the execution. ExecutorError `gone` when there is none, or it is removed meanwhile."""
 
-    def kept(self, query: LogQuery) -> Iterator[list[Piece]]:
+    def kept(self, query: LogQuery) -> Iterator[list[LogPiece]]:
         """Yield the log from the stored files, if there are any."""
 
     def runs(self) -> bool:
@@ -64,7 +64,7 @@ def begin(source: Source, query: LogQuery, place: Cursor) -> None:
     if (query.tail is None and query.since is None) or not source.runs():
         return  # the log of an ended attempt no longer changes
     if query.tail is not None:
-        found = place_of_tail(lambda lines: _now(source, replace(query, tail=lines)), query.tail)
+        found = find_tail_position(lambda lines: _now(source, replace(query, tail=lines)), query.tail)
         if found is not None:
             place.anchor(*found)
     elif query.since_ns is not None:
@@ -81,7 +81,7 @@ def begin(source: Source, query: LogQuery, place: Cursor) -> None:
 
 def read(
     source: Source, query: LogQuery, place: Cursor, stopped: Callable[[], bool]
-) -> Iterator[list[Piece]]:
+) -> Iterator[list[LogPiece]]:
     """Yield what the query asks for after the cursor `place`, and move the cursor.
 
     With `follow`, continue until the attempt ends or `stopped()` is true.
@@ -96,10 +96,10 @@ def read(
             if fault.cause == Cause.GONE or not fault.transient or not source.runs():
                 break
             if not query.follow:
-                yield [notice(f"the log cannot be read now: {fault.detail}")]
+                yield [build_log_notice(f"the log cannot be read now: {fault.detail}")]
                 break
             if not waited:
-                yield [notice(f"{fault.detail}: trying again")]
+                yield [build_log_notice(f"{fault.detail}: trying again")]
                 waited = True
             time.sleep(PAUSE_S)
     if not stopped():
@@ -115,7 +115,7 @@ def resumed(query: LogQuery, place: Cursor) -> LogQuery:
     return query
 
 
-def _now(source: Source, query: LogQuery) -> Iterator[list[Piece]]:
+def _now(source: Source, query: LogQuery) -> Iterator[list[LogPiece]]:
     """Yield the current log, from the execution or else from the stored files."""
     asked = replace(query, follow=False)
     try:
@@ -124,22 +124,22 @@ def _now(source: Source, query: LogQuery) -> Iterator[list[Piece]]:
         yield from source.kept(asked)
 
 
-def _behind(place: Cursor, batches: Iterator[list[Piece]]) -> Iterator[list[Piece]]:
-    rest = Unread(place)
+def _behind(place: Cursor, batches: Iterator[list[LogPiece]]) -> Iterator[list[LogPiece]]:
+    rest = UnreadFilter(place)
     begun = bool(place.since_ns or place.seen_out or place.seen_err)
     for batch in batches:
         if begun and not any(stream for _, stream, _ in batch):
             continue  # the first request has already received the notices before the first line
         begun = False
-        if left := rest.of(batch):
+        if left := rest.drop_seen(batch):
             for piece in left:
-                place.passed(piece)
+                place.advance(piece)
             yield left
 
 
 def _live(
     source: Source, query: LogQuery, place: Cursor, stopped: Callable[[], bool]
-) -> Iterator[list[Piece]]:
+) -> Iterator[list[LogPiece]]:
     """Yield the log from the execution. A live view that is too far behind skips to near the end."""
     while True:
         behind = Behind(NUMBERS.log_behind_max_s)
@@ -169,4 +169,4 @@ def _live(
         # A busy machine also delays a slow log. Nothing lies between the reader and its end then.
         if near_end.since_ns > left_ns:
             place.anchor(near_end.since_ns, near_end.seen_out, near_end.seen_err)
-            yield [skipped(f"{(near_end.since_ns - left_ns) / SECOND_NS:.1f} s of it")]
+            yield [build_skipped_notice(f"{(near_end.since_ns - left_ns) / SECOND_NS:.1f} s of it")]

@@ -14,19 +14,19 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.cursor import Cursor, unpack
+from deployments.access.logs.cursor import Cursor, unpack_log_pieces
 from deployments.access.logs.query import PREVIOUS, LogQuery
-from deployments.access.logs.text import Piece, broken, notice, rendered
-from deployments.lifecycle.allocation.instances import earlier_instances, log_holder
-from deployments.lifecycle.allocation.services.recovery import upcoming
+from deployments.access.logs.text import LogPiece, build_broken_notice, build_log_notice, render_log
+from deployments.access.worker_interfaces import LogChunk
+from deployments.lifecycle.allocation.instances import list_earlier_instances, resolve_log_instance
+from deployments.lifecycle.allocation.services.recovery import preview_next_attempt
 from deployments.models import Allocation
-from deployments.outside import LogChunk
-from deployments.remote.services.routing import site_of
+from deployments.remote.services.routing import load_allocation_site
 from deployments.rules import states
 from deployments.spec.ensemble.model import AllocationType
-from deployments.spec.ensemble.secrets import secrets_of
-from deployments.storage.secret.rules.masking import shown
-from deployments.storage.secret.services import covers_of
+from deployments.spec.ensemble.secrets import list_allocation_secrets
+from deployments.storage.secret.rules.masking import render_placeholders
+from deployments.storage.secret.services import load_secret_masks
 from node.workers.selectors import list_absence_reasons
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.remote import logs
@@ -40,7 +40,7 @@ from workers.streams.node import NodeAway, ask_node, never, on_other_node, read_
 __all__ = ["AllocationLogs", "folder_of", "keep_logs"]
 FOLLOW_PAUSE_S = 0.5
 LOOKED_AT = ("status", "execution_id", "attempt", "progress")
-Tagged = tuple[int, list[Piece]]
+Tagged = tuple[int, list[LogPiece]]
 Tell = Callable[[bytes], None]
 
 
@@ -55,20 +55,20 @@ class AllocationLogs:
         stopped: Callable[[], bool] = never,
         tell: Tell | None = None,
     ) -> Iterator[bytes]:
-        """Yield chunks; see `deployments.outside.LogSource`."""
+        """Yield chunks; see `deployments.access.worker_interfaces.LogSource`."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
-        allocation, query = log_holder(allocation, query)
+        allocation, query = resolve_log_instance(allocation, query)
         if _only_on_its_node(allocation, query):
             asked = questions.LogText(allocation.pk, query, notices_apart=tell is not None)
             return _until_lost(read_stream(allocation.node, asked, stopped, tell), tell)
         _fetch(allocation, query)
-        if site_of(allocation):
+        if load_allocation_site(allocation):
             batches = self._of_site(allocation, query, stopped)
         else:
             batches = _batches(self._pieces(allocation, self._resolved(allocation, query), stopped))
-        if secrets_of(allocation.declared):
-            batches = shown(batches, partial(covers_of, allocation), exact=query.exact)
-        return rendered(
+        if list_allocation_secrets(allocation.parsed_spec):
+            batches = render_placeholders(batches, partial(load_secret_masks, allocation), exact=query.exact)
+        return render_log(
             batches,
             query,
             matches_max=NUMBERS.log_search_matches_max,
@@ -79,14 +79,14 @@ class AllocationLogs:
     def part(
         self, allocation_id: str, query: LogQuery, cursor: Cursor, *, most_bytes: int, wait_s: float
     ) -> LogChunk:
-        """Return the next pieces; see `deployments.outside.LogSource`."""
+        """Return the next pieces; see `deployments.access.worker_interfaces.LogSource`."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
-        allocation, query = log_holder(allocation, query)
+        allocation, query = resolve_log_instance(allocation, query)
         if _only_on_its_node(allocation, query):
             asked = questions.LogPart(allocation.pk, query, str(cursor), most_bytes, wait_s)
             part = questions.PartOfLog(**json.loads(ask_node(allocation.node, asked)))
-            cursor.go_to(Cursor.parse(part.cursor))
-            return LogChunk(unpack(part.data, 4 * NUMBERS.stream_part_text_bytes), part.end)
+            cursor.copy_from(Cursor.parse(part.cursor))
+            return LogChunk(unpack_log_pieces(part.data, 4 * NUMBERS.stream_part_text_bytes), part.end)
         _fetch(allocation, query)
         if not query.attempt or not cursor.attempt:
             query = self._resolved(allocation, query)
@@ -98,15 +98,15 @@ class AllocationLogs:
             return query.follow and time.monotonic() >= ends_at
 
         query = replace(query, whole=True)  # a slow reader asks for more later, so nothing may be skipped
-        pieces: list[Piece] = []
+        pieces: list[LogPiece] = []
         if not cursor.attempt and (attempt := query.attempt or self._written(allocation)):
-            cursor.enter(attempt)
+            cursor.switch_attempt(attempt)
             begin(Attempt(allocation, attempt), query, cursor)
             if not query.attempt:
                 pieces += _named(allocation, attempt)
         size = 0
         for attempt, batch in self._pieces(allocation, query, stopped, replace(cursor)):
-            cursor.enter(attempt)
+            cursor.switch_attempt(attempt)
             if not size:
                 # After the first piece, wait only a moment for more, so that they travel together.
                 ends_at = min(ends_at, time.monotonic() + NUMBERS.stream_gather_s)
@@ -115,7 +115,7 @@ class AllocationLogs:
                     return LogChunk(pieces, end=False)
                 pieces.append(piece)
                 size += len(piece[2])
-                cursor.passed(piece)
+                cursor.advance(piece)
         return LogChunk(pieces, end=not stopped())
 
     def attempts(self, allocation_id: str) -> list[int]:
@@ -125,7 +125,7 @@ class AllocationLogs:
             numbers: list[int] = json.loads(ask_node(allocation.node, questions.LogAttempts(allocation.pk)))
             return numbers
         # Another machine may have the logs of earlier instances. It keeps the last attempt of each.
-        earlier = earlier_instances(allocation).values_list("attempt", flat=True)
+        earlier = list_earlier_instances(allocation).values_list("attempt", flat=True)
         kept = (
             number
             for number in (*kept_attempts(allocation), *stored(allocation, LOG))
@@ -140,7 +140,7 @@ class AllocationLogs:
             return str(json.loads(ask_node(allocation.node, questions.LogFolder(allocation.pk))))
         _fetch(allocation, LogQuery())
         over = allocation.status in states.ALLOCATION_TERMINAL
-        if site_of(allocation) and not (over and logs.whole(allocation)):
+        if load_allocation_site(allocation) and not (over and logs.whole(allocation)):
             logs.keep(allocation)
         elif not over:
             keep_logs(allocation)
@@ -148,7 +148,7 @@ class AllocationLogs:
 
     def _of_site(
         self, allocation: Allocation, query: LogQuery, stopped: Callable[[], bool]
-    ) -> Iterator[list[Piece]]:
+    ) -> Iterator[list[LogPiece]]:
         """Return the log of an allocation on another site, from here if it is complete here, else from there."""
         kept = set(kept_attempts(allocation))
         over = allocation.status in states.ALLOCATION_TERMINAL
@@ -161,7 +161,7 @@ class AllocationLogs:
         except Refusal as refusal:
             if not kept:
                 raise
-            told = [notice(f"{refusal.detail}: this is the part that was stored here before")]
+            told = [build_log_notice(f"{refusal.detail}: this is the part that was stored here before")]
             wanted = replace(query, follow=False, attempt=query.attempt or max(kept))
             here = _batches(self._pieces(allocation, self._resolved(allocation, wanted), stopped))
             return itertools.chain([told], here)
@@ -192,7 +192,9 @@ class AllocationLogs:
         newest = allocation.attempt or int(_built(allocation))
         if newest < 2 or Attempt(allocation, newest).wrote():
             return newest
-        former = () if allocation.current else earlier_instances(allocation).values_list("attempt", flat=True)
+        former = (
+            () if allocation.current else list_earlier_instances(allocation).values_list("attempt", flat=True)
+        )
         first = max(former, default=0)
         earlier = (number for number in reversed(kept_attempts(allocation)) if first < number < newest)
         return next((number for number in earlier if Attempt(allocation, number).wrote()), newest)
@@ -220,7 +222,7 @@ class AllocationLogs:
             yield from _while_prepared(allocation, query, place, stopped)
         while True:
             if wanted and (not following or wanted < allocation.attempt or _begun(allocation)):
-                place.enter(wanted)
+                place.switch_attempt(wanted)
                 asked = replace(query, attempt=wanted, follow=following and wanted == allocation.attempt)
                 for batch in read(Attempt(allocation, wanted), asked, place, stopped):
                     yield wanted, batch
@@ -236,7 +238,7 @@ class AllocationLogs:
                 return
             wanted = allocation.attempt
             if done:
-                yield wanted, [notice(f"attempt {wanted} begins")]
+                yield wanted, [build_log_notice(f"attempt {wanted} begins")]
 
 
 def _only_on_its_node(allocation: Allocation, query: LogQuery) -> bool:
@@ -268,7 +270,7 @@ def _until_lost(chunks: Iterator[bytes], tell: Tell | None) -> Iterator[bytes]:
     try:
         yield from chunks
     except NodeAway:
-        lost = broken("the connection to its node was lost")[2]
+        lost = build_broken_notice("the connection to its node was lost")[2]
         if tell:
             tell(lost)
         yield b"" if tell else b"\n" + lost
@@ -280,7 +282,7 @@ def _while_prepared(
     """Follow a build that comes before the first attempt. The log of that attempt continues after the cursor."""
     while not allocation.attempt and not stopped():
         if _built(allocation):
-            place.enter(1)
+            place.switch_attempt(1)
             for batch in read(Attempt(allocation, 1), replace(query, attempt=1), place, stopped):
                 yield 1, batch
             return
@@ -295,12 +297,12 @@ def _built(allocation: Allocation) -> bool:
     return allocation.progress.startswith(BUILDING) or wrote(allocation, 1)
 
 
-def _named(allocation: Allocation, attempt: int) -> list[Piece]:
+def _named(allocation: Allocation, attempt: int) -> list[LogPiece]:
     """Return a notice when the log is not that of the newest attempt."""
     if attempt >= allocation.attempt or not allocation.current:
         return []
     text = f"this is the log of attempt {attempt}: attempt {allocation.attempt} has written nothing yet"
-    return [notice(text)]
+    return [build_log_notice(text)]
 
 
 def _begun(allocation: Allocation) -> bool:
@@ -317,17 +319,17 @@ class Attempt:
     """The log of one attempt; implements `workers.streams.log.reader.Source`."""
 
     def __init__(self, allocation: Allocation, number: int) -> None:
-        self.allocation = upcoming(allocation) if number > allocation.attempt else allocation
+        self.allocation = preview_next_attempt(allocation) if number > allocation.attempt else allocation
         self.number = number
 
-    def live(self, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
+    def live(self, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
         """Yield the log from the execution."""
         row = self.allocation
         if self.number != row.attempt or row.status in states.ALLOCATION_TERMINAL:
             raise ExecutorError(Cause.GONE, "the attempt has ended")
         yield from live(row, query, stopped)
 
-    def kept(self, query: LogQuery) -> Iterator[list[Piece]]:
+    def kept(self, query: LogQuery) -> Iterator[list[LogPiece]]:
         """Yield the log that was stored when the attempt ended."""
         return files.read(
             attempt_folder(self.allocation, self.number),
@@ -350,6 +352,6 @@ class Attempt:
         return wrote(self.allocation, self.number)
 
 
-def _batches(tagged: Iterator[Tagged]) -> Iterator[list[Piece]]:
+def _batches(tagged: Iterator[Tagged]) -> Iterator[list[LogPiece]]:
     for _, batch in tagged:
         yield batch

@@ -18,9 +18,9 @@ from django.conf import settings
 from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import NOTICE, Piece, is_missing
+from deployments.access.logs.text import NOTICE, LogPiece, is_gap_notice
 from deployments.models import Allocation
-from deployments.storage.secret.services import covers_of
+from deployments.storage.secret.services import load_secret_masks
 from node.workers.locks import hold_file_lock
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import Cause, ExecutorError
@@ -75,7 +75,7 @@ def wrote(allocation: Allocation, attempt: int) -> bool:
 
 def live(
     allocation: Allocation, query: LogQuery, stopped: Callable[[], bool] = lambda: False
-) -> Iterator[list[Piece]]:
+) -> Iterator[list[LogPiece]]:
     """Yield the log from the executor, without the values of secrets.
 
     ExecutorError when this fails, with the cause `gone` without an execution.
@@ -83,10 +83,10 @@ def live(
     executor = executors(allocation.node.identity.did).get(allocation.executor)
     if executor is None or not allocation.execution_id:
         raise ExecutorError(Cause.GONE, "the allocation has not started yet")
-    covers = covers_of(allocation)
+    covers = load_secret_masks(allocation)
     if query.follow:
         close_database_connection()
-    yield from covers.hide(executor.pieces(allocation.execution_id, query, stopped))
+    yield from covers.mask_log(executor.pieces(allocation.execution_id, query, stopped))
 
 
 def keep_logs(allocation: Allocation) -> None:
@@ -114,7 +114,7 @@ def _locked(folder: Path) -> Iterator[Path]:
         yield folder
 
 
-def keep_pieces(allocation: Allocation, attempt: int, batches: Iterable[list[Piece]]) -> None:
+def keep_pieces(allocation: Allocation, attempt: int, batches: Iterable[list[LogPiece]]) -> None:
     """Store a log from another site. OSError, or an exception of `batches`, leaves the stored log unchanged."""
     with _locked(folder_of(allocation)) as folder:
         target = folder / f"{PREFIX}{attempt}"
@@ -176,7 +176,7 @@ def _copy(allocation: Allocation, folder: Path) -> ExecutorError | None:
     return None
 
 
-def _write(batches: Iterable[list[Piece]], folder: Path) -> None:
+def _write(batches: Iterable[list[LogPiece]], folder: Path) -> None:
     logs = {
         number: Log(str(folder / f"{name}.log"), 2 * NUMBERS.log_max_bytes) for number, name in NAMES.items()
     }
@@ -186,7 +186,7 @@ def _write(batches: Iterable[list[Piece]], folder: Path) -> None:
         for batch in batches:
             raise_if_stopping()
             for at_ns, number, payload in batch:
-                if number == NOTICE and is_missing(payload):
+                if number == NOTICE and is_gap_notice(payload):
                     missing.append(payload)
                 if number in logs:
                     logs[number].write(payload, at_ns, switched=number != wrote)

@@ -7,12 +7,16 @@ from pydantic import Field
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.behaviors import PortNamed
-from deployments.access.open.routes import allocation_meant
+from deployments.access.open.routes import resolve_route_target
 from deployments.access.open.rules import TOKEN_HEADER
 from deployments.access.open.services import OPEN
-from deployments.access.open.token.services import token_create, tokens_revoke, tokens_shown
-from deployments.access.open.visits import address_of
-from deployments.access.sharing.checks import capability_refused
+from deployments.access.open.token.services import (
+    create_service_token,
+    list_visible_service_tokens,
+    revoke_service_tokens,
+)
+from deployments.access.open.visits import ensure_web_address
+from deployments.access.sharing.checks import find_capability_refusal
 from deployments.models import ServiceToken
 from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
@@ -80,16 +84,16 @@ def service_token_new(call: Call, request: ServiceTokenNewRequest) -> ServiceTok
     """Create a token with which a program reaches one port of a private service. It acts with the caller's right."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
     # The token must not open more than the API token that asks for it.
-    if refusal := capability_refused(call.invoker, OPEN):
+    if refusal := find_capability_refusal(call.invoker, OPEN):
         raise refusal
     if call.invoker.user_id is None:
         raise Refusal("open_needs_login", "only accounts of this site create service tokens", status=409)
-    address = address_of(allocation_meant(deployment, request.allocation_name)[0], request.port)
-    row, text = token_create(
+    address = ensure_web_address(resolve_route_target(deployment, request.allocation_name)[0], request.port)
+    row, text = create_service_token(
         address, deployment, by=call.invoker, name=request.name, for_s=request.for_s, now=call.now
     )
     return ServiceTokenNewResponse(
-        **dict(_entry(row)),
+        **dict(_build_token_entry(row)),
         token=text,
         header=TOKEN_HEADER,
         web_name=address.name,
@@ -101,7 +105,11 @@ def service_token_new(call: Call, request: ServiceTokenNewRequest) -> ServiceTok
 def service_token_list(call: Call, request: ServiceTokenListRequest) -> ServiceTokens:
     """List the caller's service tokens of a deployment. People who manage it see those of everybody."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
-    return ServiceTokens(tokens=[_entry(row) for row in tokens_shown(call.invoker, deployment, call.now)])
+    return ServiceTokens(
+        tokens=[
+            _build_token_entry(row) for row in list_visible_service_tokens(call.invoker, deployment, call.now)
+        ]
+    )
 
 
 @behavior(
@@ -115,7 +123,7 @@ def service_token_list(call: Call, request: ServiceTokenListRequest) -> ServiceT
 def service_token_revoke(call: Call, request: ServiceTokenRevokeRequest) -> ServiceTokens:
     """Revoke a service token and close its connections. The response lists the tokens that are left."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
-    rows = tokens_shown(call.invoker, deployment, call.now)
+    rows = list_visible_service_tokens(call.invoker, deployment, call.now)
     if not rows.filter(key=request.key).exists():
         raise Refusal(
             "no_such_token",
@@ -123,11 +131,11 @@ def service_token_revoke(call: Call, request: ServiceTokenRevokeRequest) -> Serv
             status=409,
             hint=f"{DMS} service-token list {deployment.pk[:8]} shows the keys",
         )
-    tokens_revoke(rows.filter(key=request.key))
-    return ServiceTokens(tokens=[_entry(row) for row in rows])
+    revoke_service_tokens(rows.filter(key=request.key))
+    return ServiceTokens(tokens=[_build_token_entry(row) for row in rows])
 
 
-def _entry(row: ServiceToken) -> ServiceTokenEntry:
+def _build_token_entry(row: ServiceToken) -> ServiceTokenEntry:
     return ServiceTokenEntry(
         key=row.key,
         name=row.name,

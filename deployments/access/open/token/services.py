@@ -12,16 +12,16 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import get_api_scope
-from deployments.access.open.rules import PUBLISH, TOKEN_KEY_LENGTH, TOKEN_PREFIX, secret_digest
-from deployments.access.sharing.teams import rights_changed
+from deployments.access.open.rules import PUBLISH, TOKEN_KEY_LENGTH, TOKEN_PREFIX, hash_access_secret
+from deployments.access.sharing.teams import broadcast_rights_change
 from deployments.models import Deployment, ServiceToken, WebAddress
-from deployments.selectors import lacks_on
+from deployments.selectors import describe_access_denial
 
 # For one person and one deployment.
 TOKENS_MAX = 100
 
 
-def token_create(
+def create_service_token(
     address: WebAddress,
     deployment: Deployment,
     *,
@@ -32,8 +32,8 @@ def token_create(
 ) -> tuple[ServiceToken, str]:
     """Create a token, and return it with its text, which is not stored. It cannot outlast the API token of `by`."""
     if for_s is not None and for_s > NUMBERS.api_token_lifetime_max_s:
-        most = timedelta(seconds=NUMBERS.api_token_lifetime_max_s).days
-        raise Refusal("invalid_request", f"a token lasts at most {most} days", status=422)
+        max_days = timedelta(seconds=NUMBERS.api_token_lifetime_max_s).days
+        raise Refusal("invalid_request", f"a token lasts at most {max_days} days", status=422)
     ends_at = now + timedelta(seconds=for_s or NUMBERS.api_token_lifetime_s)
     scope = get_api_scope(by)
     if scope is not None and scope.until is not None and ends_at > scope.until:
@@ -58,33 +58,35 @@ def token_create(
         identity=by,
         name=name,
         key=text[:TOKEN_KEY_LENGTH],
-        digest=secret_digest(text),
+        digest=hash_access_secret(text),
         created_at=now,
         expires_at=ends_at,
     )
     return row, text
 
 
-def token_of(text: str, now: datetime) -> ServiceToken | None:
+def find_service_token(text: str, now: datetime) -> ServiceToken | None:
     """Return the token with this text; None if it has ended, or if the account of its creator is disabled."""
     rows = ServiceToken.objects.select_related("address", "identity").filter(identity__user__is_active=True)
-    return rows.filter(digest=secret_digest(text), expires_at__gt=now).first()
+    return rows.filter(digest=hash_access_secret(text), expires_at__gt=now).first()
 
 
-def tokens_shown(identity: Identity, deployment: Deployment, now: datetime) -> QuerySet[ServiceToken]:
+def list_visible_service_tokens(
+    identity: Identity, deployment: Deployment, now: datetime
+) -> QuerySet[ServiceToken]:
     """Return the valid tokens that a person may list and revoke: their own, or all if they manage the deployment."""
     rows = ServiceToken.objects.select_related("address", "identity")
     rows = rows.filter(deployment=deployment, expires_at__gt=now)
-    return rows.filter(identity=identity) if lacks_on(identity, deployment, PUBLISH) else rows
+    return rows.filter(identity=identity) if describe_access_denial(identity, deployment, PUBLISH) else rows
 
 
-def tokens_revoke(rows: QuerySet[ServiceToken]) -> None:
+def revoke_service_tokens(rows: QuerySet[ServiceToken]) -> None:
     """Delete tokens. Their open connections end."""
     if people := list(rows.values_list("identity", flat=True)):
         rows.delete()
-        rights_changed(Identity.objects.filter(pk__in=people))
+        broadcast_rights_change(Identity.objects.filter(pk__in=people))
 
 
-def tokens_forget(now: datetime) -> int:
+def prune_service_tokens(now: datetime) -> int:
     """Delete the tokens that have expired."""
     return ServiceToken.objects.filter(expires_at__lt=now).delete()[0]

@@ -10,10 +10,16 @@ from pydantic import Field
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.services import OPEN
-from deployments.access.sharing.checks import capability_refused
-from deployments.access.subnet.clients.rules import CLIENT, Tunnel, configuration, public_key_of, tunnel_of
-from deployments.access.subnet.clients.selectors import clients_shown
-from deployments.access.subnet.clients.services import client_create, client_end
+from deployments.access.sharing.checks import find_capability_refusal
+from deployments.access.subnet.clients.rules import (
+    CLIENT,
+    Tunnel,
+    find_client_tunnel,
+    parse_wireguard_key,
+    render_wireguard_config,
+)
+from deployments.access.subnet.clients.selectors import list_visible_subnet_clients
+from deployments.access.subnet.clients.services import create_subnet_client, disconnect_subnet_client
 from deployments.access.subnet.rules.wire import Way
 from deployments.models import Deployment, Subnet, SubnetClient
 from deployments.rules.sharing import Level
@@ -89,22 +95,24 @@ def client_new(call: Call, request: ClientNewRequest) -> ClientEntry:
     """Let a computer join the private network with WireGuard, for as long as the caller may use the deployment."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     # The computer must not reach more than the API token that asks for it.
-    if refusal := capability_refused(call.invoker, OPEN):
+    if refusal := find_capability_refusal(call.invoker, OPEN):
         raise refusal
     if call.source == "peer":
         raise Refusal("open_needs_login", "only accounts of this site connect computers", status=409)
-    key = public_key_of(request.public_key)
-    row = client_create(
+    key = parse_wireguard_key(request.public_key)
+    row = create_subnet_client(
         deployment, by=call.invoker, public_key=key, name=request.name, for_s=request.for_s, now=call.now
     )
-    return entries_of(deployment, [row])[0]
+    return build_client_entries(deployment, [row])[0]
 
 
 @behavior(f"{CLIENT}/list", request=ClientsRequest, response=Clients, share=Level.USE)
 def client_list(call: Call, request: ClientsRequest) -> Clients:
     """List the caller's computers in a deployment's network. People who manage it see those of everybody."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    return Clients(clients=entries_of(deployment, clients_shown(call.invoker, deployment)))
+    return Clients(
+        clients=build_client_entries(deployment, list_visible_subnet_clients(call.invoker, deployment))
+    )
 
 
 @behavior(
@@ -118,27 +126,27 @@ def client_list(call: Call, request: ClientsRequest) -> Clients:
 def client_ended(call: Call, request: ClientEndRequest) -> Clients:
     """Take a computer out of a deployment's network. The response lists those that are left."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    rows = list(clients_shown(call.invoker, deployment))
-    meant = [row for row in rows if row.pk == request.client]
-    meant = meant or [row for row in rows if row.name == request.client]
-    if not meant:
+    rows = list(list_visible_subnet_clients(call.invoker, deployment))
+    matches = [row for row in rows if row.pk == request.client]
+    matches = matches or [row for row in rows if row.name == request.client]
+    if not matches:
         text = f"{deployment.name} has no computer of this id or name that you may disconnect"
         raise Refusal("no_such_client", text, status=409, hint=f"{DMS} subnet {deployment.pk[:8]} lists them")
-    if len(meant) > 1:
-        hint = f"give the id: {', '.join(f'{row.pk} ({row.identity})' for row in meant)}"
-        raise Refusal("ambiguous", f"{len(meant)} computers have this name", status=409, hint=hint)
-    client_end(meant[0], why=f"{call.invoker} asked for it", actor=call.invoker.did)
-    return Clients(clients=entries_of(deployment, [row for row in rows if row is not meant[0]]))
+    if len(matches) > 1:
+        hint = f"give the id: {', '.join(f'{row.pk} ({row.identity})' for row in matches)}"
+        raise Refusal("ambiguous", f"{len(matches)} computers have this name", status=409, hint=hint)
+    disconnect_subnet_client(matches[0], reason=f"{call.invoker} asked for it", actor=call.invoker.did)
+    return Clients(clients=build_client_entries(deployment, [row for row in rows if row is not matches[0]]))
 
 
-def entries_of(deployment: Deployment, rows: Iterable[SubnetClient]) -> list[ClientEntry]:
+def build_client_entries(deployment: Deployment, rows: Iterable[SubnetClient]) -> list[ClientEntry]:
     """Describe clients of a deployment, each with its tunnel."""
     subnet = Subnet.objects.filter(pk=deployment.pk).first()
     via = deployment.orchestrator.peer_id
-    plan, report = (subnet.planned, subnet.reported.get(via)) if subnet else (None, None)
-    heard = {link.to for link in report.links if link.way is not Way.NONE} if report else set()
+    plan, report = (subnet.parsed_plan, subnet.parsed_reports.get(via)) if subnet else (None, None)
+    connected = {link.to for link in report.links if link.way is not Way.NONE} if report else set()
     problem = (subnet.troubles.get(via, "") if subnet else "") or (report.problem if report else "")
-    tunnels = ((row, tunnel_of(plan, row.member_id) if plan else None) for row in rows)
+    tunnels = ((row, find_client_tunnel(plan, row.member_id) if plan else None) for row in rows)
     return [
         ClientEntry(
             id=row.pk,
@@ -147,9 +155,9 @@ def entries_of(deployment: Deployment, rows: Iterable[SubnetClient]) -> list[Cli
             created_by=str(row.identity),
             created_at=row.created_at.isoformat(),
             expires_at=row.expires_at.isoformat() if row.expires_at else "",
-            connected=row.member_id in heard,
+            connected=row.member_id in connected,
             tunnel=tunnel,
-            configuration=configuration(tunnel) if tunnel else "",
+            configuration=render_wireguard_config(tunnel) if tunnel else "",
             problem="" if tunnel else problem,
         )
         for row, tunnel in tunnels

@@ -13,7 +13,7 @@ from nacl.public import PrivateKey
 from pydantic import Field
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.subnet.rules.wire import DOMAIN, MTU, Plan, Port, PublicKey
+from deployments.access.subnet.rules.wire import DOMAIN, MTU, NetworkPlan, Port, PublicKey
 from node.actors.rules.message import Message
 
 CLIENT: Final = "/dms/node/deployment/open/client"
@@ -36,31 +36,34 @@ class Tunnel(Message):
     port: Port = Field(alias="Port", description="A UDP port.")
 
 
-def tunnel_of(plan: Plan, member_id: str) -> Tunnel | None:
+def find_client_tunnel(plan: NetworkPlan, member_id: str) -> Tunnel | None:
     """Return the tunnel of a client; None until the plan has its addresses and a router that it can dial."""
-    client = plan.member(member_id)
-    via = plan.member(client.via) if client and client.via else None
+    client = plan.find_member(member_id)
+    via = plan.find_member(client.via) if client and client.via else None
     if not (client and via and via.public_key and via.endpoints):
         return None
     own = {share.segment: share.router for share in client.shares}
     routers = {share.segment: share.router for share in via.shares}
     # The usual network has the empty key, so it comes first.
     segments = sorted(
-        (one for one in plan.segments if one.key in own and one.key in routers), key=lambda one: one.key
+        (segment for segment in plan.segments if segment.key in own and segment.key in routers),
+        key=lambda segment: segment.key,
     )
     if not segments:
         return None
     return Tunnel(
-        addresses=[own[one.key] for one in segments],
+        addresses=[own[segment.key] for segment in segments],
         dns=routers[segments[0].key],
-        subnets=[one.subnet for one in segments],
+        subnets=[segment.subnet for segment in segments],
         peer_key=via.public_key,
         host=via.endpoints[0].host,
         port=via.endpoints[0].port,
     )
 
 
-def configuration(tunnel: Tunnel, *, private_key: str = "", host: str = "", dns: bool = True) -> str:
+def render_wireguard_config(
+    tunnel: Tunnel, *, private_key: str = "", host: str = "", dns: bool = True
+) -> str:
     """Return the file for `wg-quick` and the WireGuard apps.
 
     `wg-quick` runs commands of such a file as root, so the file takes no free text from the site.
@@ -83,13 +86,13 @@ def configuration(tunnel: Tunnel, *, private_key: str = "", host: str = "", dns:
     return "\n".join(lines) + "\n"
 
 
-def key_pair() -> tuple[str, str]:
+def generate_wireguard_keys() -> tuple[str, str]:
     """Return a new private key and its public key, as `wg genkey` and `wg pubkey` print them."""
     key = PrivateKey.generate()
     return base64.b64encode(bytes(key)).decode(), base64.b64encode(bytes(key.public_key)).decode()
 
 
-def public_key_of(text: str) -> str:
+def parse_wireguard_key(text: str) -> str:
     """Return a public key in its one spelling. Raise Refusal if no handshake could succeed with it."""
     try:
         raw = base64.b64decode(text.strip(), validate=True)

@@ -9,13 +9,13 @@ from django.db.models import QuerySet
 
 from capabilities.models import Identity
 from deployments.access.open.rules import PUBLISH
-from deployments.lifecycle.version.selectors import readable
+from deployments.lifecycle.version.selectors import find_readable_ensemble
 from deployments.models import Deployment, SubnetClient
-from deployments.selectors import lacks_on
+from deployments.selectors import describe_access_denial
 
 
 @dataclass(frozen=True, slots=True)
-class Joiners:
+class ExtraMembers:
     """The further members of a network. With any of them, the orchestrator's node is a member, too."""
 
     # The orchestrator's machine itself reaches the allocations: `subnet.join`.
@@ -27,16 +27,16 @@ class Joiners:
         return self.host or bool(self.clients)
 
 
-def joiners_of(deployment: Deployment) -> Joiners:
+def load_extra_members(deployment: Deployment) -> ExtraMembers:
     """Return the further members of a deployment's network. A job of another site has none here."""
     if deployment.site:
-        return Joiners(host=False, clients={})
-    ensemble = readable(deployment.version_id)
+        return ExtraMembers(host=False, clients={})
+    ensemble = find_readable_ensemble(deployment.version_id)
     clients = {row.member_id: row.public_key for row in SubnetClient.objects.filter(deployment=deployment)}
-    return Joiners(host=bool(ensemble and ensemble.subnet_join), clients=clients)
+    return ExtraMembers(host=bool(ensemble and ensemble.subnet_join), clients=clients)
 
 
-def clients_shown(identity: Identity, deployment: Deployment) -> QuerySet[SubnetClient]:
+def list_visible_subnet_clients(identity: Identity, deployment: Deployment) -> QuerySet[SubnetClient]:
     """Return the clients that a person may list and end: their own, or all if they manage the deployment."""
     rows = SubnetClient.objects.select_related("identity").filter(deployment=deployment)
-    return rows.filter(identity=identity) if lacks_on(identity, deployment, PUBLISH) else rows
+    return rows.filter(identity=identity) if describe_access_denial(identity, deployment, PUBLISH) else rows

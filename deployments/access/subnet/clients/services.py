@@ -12,30 +12,34 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import get_api_scope
 from deployments.access.open.services import OPEN
-from deployments.access.sharing.checks import capability_refused
+from deployments.access.sharing.checks import find_capability_refusal
 from deployments.access.subnet.clients.rules import CLIENT
-from deployments.access.subnet.services import replan
+from deployments.access.subnet.services import request_subnet_replan
 from deployments.models import Deployment, Subnet, SubnetClient
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.selectors import lacks_on, visible_to
-from deployments.services.timeline import announce, begun_at, record
+from deployments.selectors import describe_access_denial, visible_to
+from deployments.services.timeline import (
+    broadcast_deployment_change,
+    load_last_start_time,
+    record_timeline_event,
+)
 
 # Each client takes an address in every network, and a place in the plan that all machines get.
-OF_A_PERSON_MAX: Final = 8
-OF_A_DEPLOYMENT_MAX: Final = 64
+PER_PERSON_MAX: Final = 8
+PER_DEPLOYMENT_MAX: Final = 64
 
 
-def client_create(
+def create_subnet_client(
     deployment: Deployment, *, by: Identity, public_key: str, name: str, for_s: float | None, now: datetime
 ) -> SubnetClient:
     """Add a computer to the network. It cannot outlast the API token of `by`."""
-    expires_at = _end_of(by, for_s, now)
+    expires_at = _compute_expiry(by, for_s, now)
     with transaction.atomic():
-        deployment = _locked(deployment.pk) or deployment
-        if refusal := network_refused(deployment):
+        deployment = _lock_deployment(deployment.pk) or deployment
+        if refusal := find_network_refusal(deployment):
             raise refusal
-        _demand_room(deployment, by, public_key)
+        _require_client_slot(deployment, by, public_key)
         row = SubnetClient.objects.create(
             deployment=deployment,
             identity=by,
@@ -44,52 +48,54 @@ def client_create(
             created_at=now,
             expires_at=expires_at,
         )
-        _changed(deployment, f"{by} connected the computer {row} to the private network", by.did)
+        _record_and_replan(deployment, f"{by} connected the computer {row} to the private network", by.did)
     return row
 
 
-def client_end(row: SubnetClient, *, why: str, actor: str = "") -> None:
+def disconnect_subnet_client(row: SubnetClient, *, reason: str, actor: str = "") -> None:
     """Take a computer out of the network. Its router then forgets the key."""
     with transaction.atomic():
-        deployment = _locked(row.deployment_id)
+        deployment = _lock_deployment(row.deployment_id)
         if deployment and SubnetClient.objects.filter(pk=row.pk).delete()[0]:
-            _changed(deployment, f"the computer {row} of {row.identity} is disconnected: {why}", actor)
+            _record_and_replan(
+                deployment, f"the computer {row} of {row.identity} is disconnected: {reason}", actor
+            )
 
 
-def clients_review(now: datetime) -> None:
+def disconnect_stale_clients(now: datetime) -> None:
     """Disconnect the computers that may not stay. A right can end without any write, so this runs periodically."""
     lacking: dict[tuple[int, str], bool] = {}
     for row in SubnetClient.objects.select_related("identity__user", "deployment__owner"):
         person, deployment = row.identity, row.deployment
         if (person.pk, deployment.pk) not in lacking:
             lacking[person.pk, deployment.pk] = not _may_use(person, deployment)
-        if deployment.status in states.TERMINAL or row.created_at < begun_at(deployment):
-            client_end(row, why="the deployment has ended")
+        if deployment.status in states.TERMINAL or row.created_at < load_last_start_time(deployment):
+            disconnect_subnet_client(row, reason="the deployment has ended")
         elif row.expires_at and row.expires_at <= now:
-            client_end(row, why="its time is over")
+            disconnect_subnet_client(row, reason="its time is over")
         elif lacking[person.pk, deployment.pk]:
-            client_end(row, why=f"{person} may no longer use the deployment")
+            disconnect_subnet_client(row, reason=f"{person} may no longer use the deployment")
 
 
 def _may_use(person: Identity, deployment: Deployment) -> bool:
     if person.user is not None and not person.user.is_active:
         return False
-    if capability_refused(person, OPEN) or not visible_to(person).filter(pk=deployment.pk).exists():
+    if find_capability_refusal(person, OPEN) or not visible_to(person).filter(pk=deployment.pk).exists():
         return False
-    return not lacks_on(person, deployment, f"{CLIENT}/new")
+    return not describe_access_denial(person, deployment, f"{CLIENT}/new")
 
 
-def _locked(deployment_id: str) -> Deployment | None:
+def _lock_deployment(deployment_id: str) -> Deployment | None:
     return Deployment.objects.select_for_update(of=("self",), no_key=True).filter(pk=deployment_id).first()
 
 
-def _changed(deployment: Deployment, text: str, actor: str) -> None:
-    record(deployment, EventKind.NOTICE, text, actor=actor)
-    replan(deployment)
-    announce(deployment)
+def _record_and_replan(deployment: Deployment, text: str, actor: str) -> None:
+    record_timeline_event(deployment, EventKind.NOTICE, text, actor=actor)
+    request_subnet_replan(deployment)
+    broadcast_deployment_change(deployment)
 
 
-def _end_of(person: Identity, for_s: float | None, now: datetime) -> datetime | None:
+def _compute_expiry(person: Identity, for_s: float | None, now: datetime) -> datetime | None:
     scope = get_api_scope(person)
     latest = scope.until if scope else None
     if for_s is None:
@@ -101,7 +107,7 @@ def _end_of(person: Identity, for_s: float | None, now: datetime) -> datetime | 
     return wanted
 
 
-def network_refused(deployment: Deployment) -> Refusal | None:
+def find_network_refusal(deployment: Deployment) -> Refusal | None:
     """Return why no router could let a computer in, or None."""
     if deployment.site:
         text = f"{deployment.name} is a job of another site, which decides who joins its network"
@@ -117,19 +123,19 @@ def network_refused(deployment: Deployment) -> Refusal | None:
     return None
 
 
-def _demand_room(deployment: Deployment, person: Identity, public_key: str) -> None:
+def _require_client_slot(deployment: Deployment, person: Identity, public_key: str) -> None:
     """Raise Refusal if the key is in use, or if there are too many computers."""
     rows = SubnetClient.objects.filter(deployment=deployment)
     subnet = Subnet.objects.filter(pk=deployment.pk).first()
     # WireGuard tells its peers apart only by their keys. A second peer with a router's key would cut that router off.
-    routers = {report.public_key for report in subnet.reported.values()} if subnet else set()
+    routers = {report.public_key for report in subnet.parsed_reports.values()} if subnet else set()
     if public_key in routers or rows.filter(public_key=public_key).exists():
         text = f"PublicKey: this key is in the network of {deployment.name} already"
         raise Refusal("key_in_use", text, status=409, hint="make a new key for each computer")
     hint = f"{DMS} subnet {deployment.pk[:8]} lists them; disconnect one"
-    if rows.filter(identity=person).count() >= OF_A_PERSON_MAX:
-        text = f"you have {OF_A_PERSON_MAX} computers in the network of {deployment.name}"
+    if rows.filter(identity=person).count() >= PER_PERSON_MAX:
+        text = f"you have {PER_PERSON_MAX} computers in the network of {deployment.name}"
         raise Refusal("too_many_clients", text, status=409, hint=hint)
-    if rows.count() >= OF_A_DEPLOYMENT_MAX:
-        text = f"the network of {deployment.name} has {OF_A_DEPLOYMENT_MAX} computers"
+    if rows.count() >= PER_DEPLOYMENT_MAX:
+        text = f"the network of {deployment.name} has {PER_DEPLOYMENT_MAX} computers"
         raise Refusal("too_many_clients", text, status=409, hint=hint)

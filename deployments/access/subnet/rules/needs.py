@@ -6,16 +6,16 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from deployments.access.subnet.rules.parties import Need
+from deployments.access.subnet.rules.parties import SegmentNeed
 from deployments.access.subnet.rules.wire import MEMBERS_MAX
-from deployments.lifecycle.allocation.rules.names import naming_of
+from deployments.lifecycle.allocation.rules.names import build_instance_names
 from deployments.spec.ensemble.model import AllocationSpec
 
 WITH_ADDRESSES = ("docker", "vm")
 
 
 @dataclass(frozen=True, slots=True)
-class Candidate:
+class MemberCandidate:
     """A machine that should be a member. `engine` is `Node.router_engine`."""
 
     id: str
@@ -23,13 +23,13 @@ class Candidate:
     engine: str
 
 
-def needs_of(spec: AllocationSpec, dns_name: str) -> Iterator[Need]:
+def iter_segment_needs(spec: AllocationSpec, dns_name: str) -> Iterator[SegmentNeed]:
     """Yield what an instance needs in each of its networks; nothing if it has no address of its own."""
-    naming = naming_of(spec, dns_name) if spec.executor in WITH_ADDRESSES else None
+    naming = build_instance_names(spec, dns_name) if spec.executor in WITH_ADDRESSES else None
     if naming is None:
         return
     for place in naming.places:
-        yield Need(
+        yield SegmentNeed(
             network=place.network,
             instances=1,
             balancers=frozenset([spec.service] if naming.balanced else ()),
@@ -38,35 +38,41 @@ def needs_of(spec: AllocationSpec, dns_name: str) -> Iterator[Need]:
         )
 
 
-def summed(needs: Iterable[Need]) -> dict[str, Need]:
+def merge_segment_needs(needs: Iterable[SegmentNeed]) -> dict[str, SegmentNeed]:
     """Return the needs of one machine, by segment. Every router is in the usual one, where it probes its links."""
-    found = {"": Need()}
-    for one in needs:
-        so_far = found.get(one.network.key, Need())
-        found[one.network.key] = Need(
-            one.network,
-            so_far.instances + one.instances,
-            so_far.balancers | one.balancers,
-            so_far.names | one.names,
-            so_far.fixed | one.fixed,
+    merged = {"": SegmentNeed()}
+    for need in needs:
+        so_far = merged.get(need.network.key, SegmentNeed())
+        merged[need.network.key] = SegmentNeed(
+            need.network,
+            so_far.instances + need.instances,
+            so_far.balancers | need.balancers,
+            so_far.names | need.names,
+            so_far.fixed | need.fixed,
         )
-    return found
+    return merged
 
 
-def left_out(
-    candidates: Iterable[Candidate], members: Collection[str], room: int = MEMBERS_MAX
+def explain_excluded_machines(
+    candidates: Iterable[MemberCandidate], members: Collection[str], max_members: int = MEMBERS_MAX
 ) -> Mapping[str, str]:
     """Return why machines cannot be members, by their ids. The present `members` stay, and then the order decides."""
     engines: dict[str, str] = {}
     reasons, admitted = {}, 0
-    for one in sorted(candidates, key=lambda one: one.id not in members):
-        if one.id not in members and not one.engine:
-            reasons[one.id] = f"{one.name} runs an earlier release, or lacks the programs for a router"
-        elif one.id not in members and one.engine in engines:
-            reasons[one.id] = f"{one.name} shares its container engine with {engines[one.engine]}"
-        elif admitted >= room:
-            reasons[one.id] = f"the network has no room for {one.name}: {MEMBERS_MAX} members are the most"
+    for candidate in sorted(candidates, key=lambda candidate: candidate.id not in members):
+        if candidate.id not in members and not candidate.engine:
+            reasons[candidate.id] = (
+                f"{candidate.name} runs an earlier release, or lacks the programs for a router"
+            )
+        elif candidate.id not in members and candidate.engine in engines:
+            reasons[candidate.id] = (
+                f"{candidate.name} shares its container engine with {engines[candidate.engine]}"
+            )
+        elif admitted >= max_members:
+            reasons[candidate.id] = (
+                f"the network has no room for {candidate.name}: {MEMBERS_MAX} members are the most"
+            )
         else:
-            engines[one.engine] = one.name
+            engines[candidate.engine] = candidate.name
             admitted += 1
     return reasons

@@ -9,17 +9,17 @@ from ipaddress import IPv4Address, IPv4Network
 
 from pydantic import Field
 
-from deployments.access.subnet.rules.wire import Name, Report, Value
-from deployments.spec.ensemble.workload.networks import USUAL, Network
+from deployments.access.subnet.rules.wire import Name, Report, WireValue
+from deployments.spec.ensemble.workload.networks import DEFAULT_NETWORK, Network
 
 Reports = Mapping[str, Report]
 
 
 @dataclass(frozen=True, slots=True)
-class Need:
+class SegmentNeed:
     """The wishes of one party in one segment."""
 
-    network: Network = USUAL
+    network: Network = DEFAULT_NETWORK
     instances: int = 0
     # The services that have a load balancer there.
     balancers: frozenset[str] = frozenset()
@@ -35,12 +35,12 @@ class Need:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Party:
+class NetworkParty:
     """A machine or a client. `needs` is by the key of the segment."""
 
     id: str
     name: str = ""
-    needs: Mapping[str, Need] = field(default_factory=dict)
+    needs: Mapping[str, SegmentNeed] = field(default_factory=dict)
     begun: bool = False  # it may have made its networks already
     idle: bool = False  # its instances have ended: it keeps its addresses, and has no router
     away: bool = False  # its node or its site is lost
@@ -52,12 +52,12 @@ class Party:
     via: str | None = None
 
     @property
-    def routes(self) -> bool:
+    def has_router(self) -> bool:
         """Whether it has a router."""
         return not self.idle and self.via is None
 
 
-class Outage(Value):
+class Outage(WireValue):
     """Two members without a way to each other. `left` has the lower id."""
 
     left: str
@@ -65,12 +65,12 @@ class Outage(Value):
     since: datetime
     told: bool = False  # the timeline has it
 
-    def lasts(self, seconds: float, now: datetime) -> bool:
+    def has_lasted(self, seconds: float, now: datetime) -> bool:
         """Say whether it began at least so long ago."""
         return (now - self.since).total_seconds() >= seconds
 
 
-class Memory(Value):
+class PlannerState(WireValue):
     """The facts of earlier plans that the next one needs."""
 
     # The last generation that has changed segments, shares or keys.

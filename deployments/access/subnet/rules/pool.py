@@ -13,7 +13,7 @@ DEFAULT: Final = "10.216.0.0/13"
 PREFIX: Final = 22  # a bridge takes 1,023 containers
 
 
-def private_pool() -> IPv4Network:
+def read_private_pool() -> IPv4Network:
     """Return the range that the node's owner has set aside. ValueError if the variable names none."""
     text = os.environ.get(VARIABLE) or DEFAULT
     try:

@@ -7,7 +7,7 @@ from ipaddress import IPv4Network
 from random import Random
 from typing import Final
 
-from deployments.access.subnet.rules.parties import Party, Reports
+from deployments.access.subnet.rules.parties import NetworkParty, Reports
 from deployments.access.subnet.rules.wire import SEGMENTS_MAX, Segment
 from deployments.spec.ensemble.workload.networks import PRIVATE, Network
 
@@ -18,19 +18,19 @@ PREFIX_MAX: Final = 24
 REFUSED_MAX: Final = 32
 
 
-def is_usual(subnet: IPv4Network) -> bool:
+def is_auto_assignable(subnet: IPv4Network) -> bool:
     """Say whether a node could have chosen a subnet by itself."""
     return PREFIX <= subnet.prefixlen <= PREFIX_MAX and any(map(subnet.subnet_of, PRIVATE))
 
 
-def networks_of(parties: Iterable[Party]) -> dict[str, Network]:
+def collect_party_networks(parties: Iterable[NetworkParty]) -> dict[str, Network]:
     """Return the networks that become segments, by key. The usual one comes first."""
-    found = {key: need.network for party in parties for key, need in party.needs.items()}
-    return {key: found[key] for key in sorted(found)[:SEGMENTS_MAX]}
+    networks = {key: need.network for party in parties for key, need in party.needs.items()}
+    return {key: networks[key] for key in sorted(networks)[:SEGMENTS_MAX]}
 
 
-def segments_for(
-    parties: Sequence[Party],
+def choose_segments(
+    parties: Sequence[NetworkParty],
     reports: Reports,
     before: Sequence[Segment],
     refused: Sequence[IPv4Network],
@@ -41,27 +41,36 @@ def segments_for(
 
     A segment is missing until each machine that may have its network already has said which subnet that has.
     """
-    planned = {one.key: one.subnet for one in before}
-    networks, refusals = networks_of(parties), list(refused)
+    planned = {segment.key: segment.subnet for segment in before}
+    networks, refusals = collect_party_networks(parties), list(refused)
     chosen: dict[str, IPv4Network] = {}
     # The ensemble's own choices come first, then what has a subnet, so that a new segment avoids both.
     for key in sorted(networks, key=lambda key: (not networks[key].subnet, key not in planned)):
-        inside = [one for one in parties if key in one.needs and one.via is None]
-        now, others = planned.get(key), list(chosen.values())
-        held = [one for one in _held(key, inside, reports) if not any(map(one.overlaps, others))]
+        inside = [party for party in parties if key in party.needs and party.via is None]
+        current, others = planned.get(key), list(chosen.values())
+        held = [
+            subnet
+            for subnet in _list_used_subnets(key, inside, reports)
+            if not any(map(subnet.overlaps, others))
+        ]
         if networks[key].subnet:
             wanted: IPv4Network | None = IPv4Network(networks[key].subnet)
         elif held:
-            wanted = now if now in held else held[0]
-        elif now and not any(map(now.overlaps, others)) and not _must_change(now, inside, reports, refusals):
-            wanted = now
-        elif not now and any(
-            one.begun and one.routes and not one.away and one.id not in reports for one in inside
+            wanted = current if current in held else held[0]
+        elif (
+            current
+            and not any(map(current.overlaps, others))
+            and not _must_change(current, inside, reports, refusals)
+        ):
+            wanted = current
+        elif not current and any(
+            party.begun and party.has_router and not party.away and party.id not in reports
+            for party in inside
         ):
             wanted = None
         else:
-            refusals += [now] if now else []
-            wanted = _free(pool, [*others, *planned.values(), *refusals], random) or now
+            refusals += [current] if current else []
+            wanted = _find_free_subnet(pool, [*others, *planned.values(), *refusals], random) or current
         # While an update changes a network, both of its versions may name the same subnet.
         if wanted and not any(map(wanted.overlaps, others)):
             chosen[key] = wanted
@@ -69,25 +78,29 @@ def segments_for(
     return segments, tuple(dict.fromkeys(refusals))[:REFUSED_MAX]
 
 
-def _held(key: str, parties: Iterable[Party], reports: Reports) -> list[IPv4Network]:
+def _list_used_subnets(key: str, parties: Iterable[NetworkParty], reports: Reports) -> list[IPv4Network]:
     """Return the subnets in which machines have containers of a segment."""
-    told = (reports[one.id] for one in parties if one.begun and one.id in reports)
-    found = (one.segment for report in told for one in report.holdings if one.addresses)
-    return [one.subnet for one in found if one.key == key and is_usual(one.subnet)]
+    party_reports = (reports[party.id] for party in parties if party.begun and party.id in reports)
+    segments = (
+        holding.segment for report in party_reports for holding in report.holdings if holding.addresses
+    )
+    return [
+        segment.subnet for segment in segments if segment.key == key and is_auto_assignable(segment.subnet)
+    ]
 
 
 def _must_change(
-    subnet: IPv4Network, parties: Sequence[Party], reports: Reports, refused: Sequence[IPv4Network]
+    subnet: IPv4Network, parties: Sequence[NetworkParty], reports: Reports, refused: Sequence[IPv4Network]
 ) -> bool:
     """Say whether a machine cannot have a subnet, and no other one may be using it."""
-    refusing = {one.id for one in parties if one.id in reports and subnet in reports[one.id].taken}
-    used = any(one.begun and one.routes and one.id not in refusing for one in parties)
+    refusing = {party.id for party in parties if party.id in reports and subnet in reports[party.id].taken}
+    used = any(party.begun and party.has_router and party.id not in refusing for party in parties)
     return bool(refusing) and not used and len(refused) < REFUSED_MAX
 
 
-def _free(pool: IPv4Network, taken: Sequence[IPv4Network], random: Random) -> IPv4Network | None:
+def _find_free_subnet(pool: IPv4Network, taken: Sequence[IPv4Network], random: Random) -> IPv4Network | None:
     prefix = max(PREFIX, pool.prefixlen)
     count, size = 1 << (prefix - pool.prefixlen), 1 << (pool.max_prefixlen - prefix)
-    begin = random.randrange(count)
-    subnets = (IPv4Network((int(pool[0]) + (begin + step) % count * size, prefix)) for step in range(count))
-    return next((one for one in subnets if not any(map(one.overlaps, taken))), None)
+    offset = random.randrange(count)
+    subnets = (IPv4Network((int(pool[0]) + (offset + step) % count * size, prefix)) for step in range(count))
+    return next((subnet for subnet in subnets if not any(map(subnet.overlaps, taken))), None)

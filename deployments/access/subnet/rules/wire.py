@@ -30,20 +30,20 @@ Sentence = Annotated[str, Field(max_length=500, pattern=r"^[^\x00]*$")]
 Milliseconds = Annotated[float, Field(ge=0, le=1e6), PlainSerializer(str, when_used="json")]
 
 
-class Value(BaseModel):
+class WireValue(BaseModel):
     """A value that travels between machines."""
 
     model_config = ConfigDict(frozen=True, extra="ignore", defer_build=True)
 
 
-class Endpoint(Value):
+class Endpoint(WireValue):
     """A UDP port at which a router may be reached."""
 
     host: IPv4Address
     port: Port
 
 
-class Name(Value):
+class Name(WireValue):
     """A name in one segment, and an address to which it leads. A name may have several addresses."""
 
     segment: SegmentKey = ""
@@ -51,14 +51,14 @@ class Name(Value):
     address: IPv4Address
 
 
-class Segment(Value):
+class Segment(WireValue):
     """One network of the deployment, with the same subnet on all machines. Nothing passes between two segments."""
 
     key: SegmentKey = ""
     subnet: IPv4Network
 
 
-class Share(Value):
+class AddressShare(WireValue):
     """The addresses of a segment that belong to one member. No other member may send from them."""
 
     segment: SegmentKey = ""
@@ -67,18 +67,18 @@ class Share(Value):
     router: IPv4Address
 
 
-class Forward(Value):
+class AddressForward(WireValue):
     """An address whose holder has moved to another machine, for programs that have resolved its name only once."""
 
     old: IPv4Address
     new: IPv4Address
 
 
-class Member(Value):
+class NetworkMember(WireValue):
     """A machine or a client in the network. It has no key until its router has reported one."""
 
     id: MemberId
-    shares: tuple[Share, ...] = Field((), max_length=SEGMENTS_MAX)
+    shares: tuple[AddressShare, ...] = Field((), max_length=SEGMENTS_MAX)
     public_key: PublicKey | None = None
     # The best one comes first: those that it has named, then those under which other members see it.
     endpoints: tuple[Endpoint, ...] = Field((), max_length=8)
@@ -90,7 +90,7 @@ class Member(Value):
     waits: bool = False
 
 
-class Relay(Value):
+class Relay(WireValue):
     """Two members without a direct way, and the third one that passes their encrypted datagrams on."""
 
     left: MemberId
@@ -98,19 +98,19 @@ class Relay(Value):
     by: MemberId
 
 
-class Plan(Value):
+class NetworkPlan(WireValue):
     """The whole network as its orchestrator wants it. All members get the same plan."""
 
     generation: int = Field(ge=1, lt=2**62)
     segments: tuple[Segment, ...] = Field((), max_length=SEGMENTS_MAX)
-    members: tuple[Member, ...] = Field((), max_length=MEMBERS_MAX)
+    members: tuple[NetworkMember, ...] = Field((), max_length=MEMBERS_MAX)
     names: tuple[Name, ...] = Field((), max_length=NAMES_MAX)
-    forwards: tuple[Forward, ...] = Field((), max_length=1_024)
+    forwards: tuple[AddressForward, ...] = Field((), max_length=1_024)
     relays: tuple[Relay, ...] = Field((), max_length=1_024)
 
-    def member(self, member_id: str) -> Member | None:
+    def find_member(self, member_id: str) -> NetworkMember | None:
         """Return the member with this id."""
-        return next((one for one in self.members if one.id == member_id), None)
+        return next((member for member in self.members if member.id == member_id), None)
 
 
 class Way(StrEnum):
@@ -121,7 +121,7 @@ class Way(StrEnum):
     NONE = "none"
 
 
-class Link(Value):
+class Link(WireValue):
     """The way from the reporting member to another one."""
 
     to: MemberId
@@ -131,7 +131,7 @@ class Link(Value):
     round_trip_ms: Milliseconds | None = None
 
 
-class Holding(Value):
+class Holding(WireValue):
     """A segment as it exists on the reporting machine."""
 
     segment: Segment
@@ -139,7 +139,7 @@ class Holding(Value):
     addresses: tuple[IPv4Address, ...] = Field((), max_length=4_096)
 
 
-class Report(Value):
+class Report(WireValue):
     """The state of one machine's part of the network. It is complete, so only the newest one matters."""
 
     member: MemberId

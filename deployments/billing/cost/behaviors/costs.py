@@ -21,10 +21,10 @@ from deployments.billing.cost.messages import (
     NamesRequest,
     SiteCosts,
 )
-from deployments.billing.cost.rules.lines import person_words
-from deployments.billing.cost.rules.spans import month_name, month_named
+from deployments.billing.cost.rules.lines import format_anonymous_person
+from deployments.billing.cost.rules.spans import format_month, parse_month
 from deployments.billing.cost.services import budgets
-from deployments.billing.cost.services.sites import Names, did_named, peer_named
+from deployments.billing.cost.services.sites import BillingSiteNames, require_known_site, resolve_site_did
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty
 from node.actors.rules.phrases import ConditionalPhrase
@@ -40,39 +40,43 @@ BUDGET_SET: Final = "/dms/node/cost/budget/set"
 @behavior(LIST, request=CostsRequest, response=CostsResponse)
 def cost_list(call: Call, request: CostsRequest) -> CostsResponse:
     """Return the hours and the money that were given to other sites and taken from them in a month."""
-    month, site, names = month_named(request.month, call.now), did_named(request.site), Names()
+    month, site, names = (
+        parse_month(request.month, call.now),
+        resolve_site_did(request.site),
+        BillingSiteNames(),
+    )
     rows = selectors.charges_visible_to(call.invoker, site)
-    found = selectors.shares(rows, selectors.so_far(month, call.now), request.by)
-    lines, total = selectors.largest(found, request.offset + request.limit)
+    shares = selectors.iter_cost_shares(rows, selectors.clip_span_to_now(month, call.now), request.by)
+    lines, total = selectors.select_largest_shares(shares, request.offset + request.limit)
     sites = [
         SiteCosts(
-            did=one.site,
-            name=names.name(one.site),
-            given=Figures.to_the_cent(one.given),
-            taken=Figures.to_the_cent(one.taken),
-            balance=MoneyAmount.each(one.balance),
-            signed=not one.unsigned,
+            did=account.site,
+            name=names.name(account.site),
+            given=Figures.from_rounded_sum(account.given),
+            taken=Figures.from_rounded_sum(account.taken),
+            balance=MoneyAmount.from_amounts(account.balance),
+            signed=not account.unsigned,
         )
-        for one in selectors.accounts(call.invoker, month, call.now, site)
+        for account in selectors.list_site_accounts(call.invoker, month, call.now, site)
     ]
     return CostsResponse(
-        month=month_name(month),
-        whole=selectors.sees_site(call.invoker),
-        sites=sorted(sites, key=lambda one: one.name),
-        lines=[line_of(one, names) for one in lines[request.offset :]],
+        month=format_month(month),
+        whole=selectors.can_see_site_costs(call.invoker),
+        sites=sorted(sites, key=lambda site_costs: site_costs.name),
+        lines=[build_cost_line(share, names) for share in lines[request.offset :]],
         total=total,
     )
 
 
-def line_of(share: selectors.Share, names: Names) -> CostLine:
+def build_cost_line(share: selectors.CostShare, names: BillingSiteNames) -> CostLine:
     """Return a share for an answer. A person whose site tells no names is called by their key."""
     return CostLine(
         site=names.name(share.site),
         given=share.given,
         id=share.id,
-        name=share.name or person_words(share.id),
+        name=share.name or format_anonymous_person(share.id),
         seconds=share.sum.seconds,
-        amounts=MoneyAmount.each(share.sum.exact),
+        amounts=MoneyAmount.from_amounts(share.sum.exact),
     )
 
 
@@ -87,7 +91,7 @@ def line_of(share: selectors.Share, names: Names) -> CostLine:
 )
 def cost_names(call: Call, request: NamesRequest) -> Empty:
     """Choose whether a provider is told the names of the people of this site whose work it runs."""
-    Peer.objects.filter(pk=peer_named(request.site).pk).update(gets_names=request.tell)
+    Peer.objects.filter(pk=require_known_site(request.site).pk).update(gets_names=request.tell)
     return Empty()
 
 
@@ -97,13 +101,13 @@ def budget_list(call: Call, request: Empty) -> BudgetList:
     return BudgetList(
         budgets=[
             BudgetUse(
-                holder=one.holder,
-                team=one.budget.team is not None,
-                limit=MoneyAmount(**one.limit.document()),
-                spent=MoneyAmount(**one.spent.document()),
-                percent=one.percent,
+                holder=usage.holder,
+                team=usage.budget.team is not None,
+                limit=MoneyAmount(**usage.limit.document()),
+                spent=MoneyAmount(**usage.spent.document()),
+                percent=usage.percent,
             )
-            for one in budgets.uses_listed(call.invoker, call.now)
+            for usage in budgets.list_visible_budget_usage(call.invoker, call.now)
         ]
     )
 
@@ -121,22 +125,22 @@ def budget_set(call: Call, request: BudgetRequest) -> BudgetList:
         limit = Money.parse(request.limit.upper()) if request.limit.strip() else None
         if limit is not None and not limit.currency:
             raise InvalidSettingError("a budget needs a currency")
-    except InvalidSettingError as fault:
+    except InvalidSettingError as error:
         reason = Reason(
-            "budget", str(fault), "Amount", hint="write an amount with its currency, such as 200 EUR"
+            "budget", str(error), "Amount", hint="write an amount with its currency, such as 200 EUR"
         )
         raise Refusal("invalid_request", reason.message, hint=reason.hint, reasons=(reason,)) from None
-    budgets.budget_set(_holder(request.holder), limit)
+    budgets.set_budget(_resolve_budget_holder(request.holder), limit)
     return budget_list(call, Empty())
 
 
-def _holder(name: str) -> Identity | Team:
+def _resolve_budget_holder(name: str) -> Identity | Team:
     organisation, slash, team = name.partition("/")
     if not slash:
         return resolve_identity(
             name, f"give an account's name, or ORGANISATION/TEAM; {DMS} user list shows the names"
         )
     # An operator need not be a member.
-    if found := Team.objects.filter(organisation__name=organisation, name=team).first():
-        return found
+    if team_row := Team.objects.filter(organisation__name=organisation, name=team).first():
+        return team_row
     raise not_found("team", name)

@@ -12,7 +12,7 @@ from node.capability.rules.money import Money
 
 # No price times a number of seconds comes near so many digits.
 EXACT: Final = Context(prec=100, rounding=ROUND_HALF_UP)
-LINE: Final = Decimal("0.00000001")
+LINE_PRECISION: Final = Decimal("0.00000001")
 CENT: Final = Decimal("0.01")
 HOUR_S: Final = 3_600
 # The `per` of a price that is due once.
@@ -29,32 +29,32 @@ class ChargeKind(StrEnum):
     RENT = "rent"
 
 
-def amount_of(price: Decimal, per_s: int, quantity: int) -> Decimal:
+def compute_charge_amount(price: Decimal, per_s: int, quantity: int) -> Decimal:
     """Return what `quantity` seconds cost at `price` for `per_s` seconds; with `ONCE`, what so many times cost."""
-    return EXACT.divide(EXACT.multiply(price, quantity), per_s or 1).quantize(LINE, context=EXACT)
+    return EXACT.divide(EXACT.multiply(price, quantity), per_s or 1).quantize(LINE_PRECISION, context=EXACT)
 
 
-def total(amounts: Iterable[Decimal]) -> Decimal:
+def sum_exactly(amounts: Iterable[Decimal]) -> Decimal:
     """Return the exact sum of amounts of one currency."""
-    found = Decimal(0)
+    running_total = Decimal(0)
     for amount in amounts:
-        found = EXACT.add(found, amount)
-    return found
+        running_total = EXACT.add(running_total, amount)
+    return running_total
 
 
-def cents(amount: Decimal) -> Decimal:
+def round_to_cents(amount: Decimal) -> Decimal:
     """Return an amount with two decimals."""
     return EXACT.plus(amount.quantize(CENT, context=EXACT))  # without a negative zero
 
 
-def in_words(money: Money) -> str:
+def format_money(money: Money) -> str:
     """Write money to the cent: `1,200.50 EUR`, `< 0.01 EUR`."""
-    if money.amount > 0 and not cents(money.amount):
+    if money.amount > 0 and not round_to_cents(money.amount):
         return f"< {CENT} {money.currency}"
-    return f"{cents(money.amount):,f} {money.currency}"
+    return f"{round_to_cents(money.amount):,f} {money.currency}"
 
 
-def hours_in_words(seconds: int) -> str:
+def format_billed_time(seconds: int) -> str:
     """Write seconds as people say them: `40 s`, `12 min`, `1,250.5 h`."""
     if seconds < 120:
         return f"{seconds} s"
@@ -62,7 +62,7 @@ def hours_in_words(seconds: int) -> str:
 
 
 @dataclass(slots=True)
-class Sum:
+class CostSum:
     """The seconds that instances have run, and the money in each currency."""
 
     seconds: int = 0
@@ -71,15 +71,17 @@ class Sum:
     def add(self, seconds: int, amounts: Iterable[Money]) -> None:
         """Count more seconds and more money."""
         self.seconds += seconds
-        for one in amounts:
-            if one.amount:
-                self.amounts[one.currency] = EXACT.add(self.amounts.get(one.currency, Decimal(0)), one.amount)
+        for money in amounts:
+            if money.amount:
+                self.amounts[money.currency] = EXACT.add(
+                    self.amounts.get(money.currency, Decimal(0)), money.amount
+                )
 
     def add_rounded(self, seconds: int, totals: Sequence[Money]) -> None:
         """Count the totals of a statement. Less than a cent stays listed as 0.00, as it was before the signing."""
         self.add(seconds, totals)
-        for one in totals:
-            self.amounts.setdefault(one.currency, Decimal(0))
+        for money in totals:
+            self.amounts.setdefault(money.currency, Decimal(0))
 
     @property
     def exact(self) -> list[Money]:
@@ -89,12 +91,12 @@ class Sum:
     @property
     def rounded(self) -> list[Money]:
         """The same to the cent."""
-        return [Money(cents(one.amount), one.currency) for one in self.exact]
+        return [Money(round_to_cents(money.amount), money.currency) for money in self.exact]
 
 
-def balance(given: Iterable[Money], taken: Iterable[Money]) -> list[Money]:
+def compute_balance(earned: Iterable[Money], spent: Iterable[Money]) -> list[Money]:
     """Return for each currency what the other site owes; a negative amount is owed to it."""
-    found = Sum()
-    found.add(0, given)
-    found.add(0, (Money(one.amount.copy_negate(), one.currency) for one in taken))
-    return found.exact
+    difference = CostSum()
+    difference.add(0, earned)
+    difference.add(0, (Money(money.amount.copy_negate(), money.currency) for money in spent))
+    return difference.exact

@@ -7,8 +7,8 @@ from decimal import Decimal
 from enum import StrEnum
 from typing import Any, Final
 
-from deployments.billing.cost.rules.amounts import ChargeKind, hours_in_words, in_words
-from deployments.billing.cost.rules.contract import short
+from deployments.billing.cost.rules.amounts import ChargeKind, format_billed_time, format_money
+from deployments.billing.cost.rules.contract import shorten_contract_did
 from deployments.billing.cost.rules.statement import Body, Line, Reading
 from node.capability.rules.money import Money
 
@@ -38,27 +38,29 @@ KINDS: Final = {
 }
 
 
-def money_in(amounts: Iterable[Mapping[str, object]]) -> list[Money]:
+def parse_money_amounts(amounts: Iterable[Mapping[str, object]]) -> list[Money]:
     """Return the amounts of an answer."""
-    return [Money(Decimal(str(one["amount"])), str(one["currency"])) for one in amounts]
+    return [Money(Decimal(str(money["amount"])), str(money["currency"])) for money in amounts]
 
 
-def money_words(amounts: Iterable[Mapping[str, object]]) -> str:
+def format_money_amounts(amounts: Iterable[Mapping[str, object]]) -> str:
     """Write the amounts of an answer to the cent; empty if there are none."""
-    return " and ".join(map(in_words, money_in(amounts)))
+    return " and ".join(map(format_money, parse_money_amounts(amounts)))
 
 
-def balance_words(amounts: Iterable[Mapping[str, object]]) -> str:
+def describe_balance(amounts: Iterable[Mapping[str, object]]) -> str:
     """Write who owes what; empty if nobody does."""
     owed = (
-        f"{'they owe' if one.amount > 0 else 'you owe'} {in_words(Money(one.amount.copy_abs(), one.currency))}"
-        for one in money_in(amounts)
-        if one.amount
+        f"{'they owe' if money.amount > 0 else 'you owe'} {format_money(Money(money.amount.copy_abs(), money.currency))}"
+        for money in parse_money_amounts(amounts)
+        if money.amount
     )
     return ", ".join(owed)
 
 
-def month_rows(month: str, by: LinesBy, lines: Iterable[Mapping[str, Any]]) -> Iterator[dict[str, str]]:
+def iter_month_csv_rows(
+    month: str, by: LinesBy, lines: Iterable[Mapping[str, Any]]
+) -> Iterator[dict[str, str]]:
     """Yield the lines of an answer for a spreadsheet: a row for each currency, the first with the seconds."""
     for line in lines:
         for number, money in enumerate(line["Amounts"] or [{"amount": "0", "currency": ""}]):
@@ -73,36 +75,39 @@ def month_rows(month: str, by: LinesBy, lines: Iterable[Mapping[str, Any]]) -> I
             }
 
 
-def title_of(line: Line) -> str:
+def format_line_title(line: Line) -> str:
     """Return what a line of a statement is for."""
     name = line.name or line.subject[:8]
     return name if name and line.kind is ChargeKind.WORK else f"{KINDS[line.kind]} {name}".strip()
 
 
-def person_words(key: str) -> str:
+def format_anonymous_person(key: str) -> str:
     """Return the name of a person whose site has told only their key; empty without a key."""
     return key and f"person {key[:6]}"
 
 
-def details_of(line: Line) -> str:
+def format_line_details(line: Line) -> str:
     """Return the person, the machine and the contract of a line."""
-    person = line.person_name or person_words(line.person)
+    person = line.person_name or format_anonymous_person(line.person)
     return " · ".join(
-        filter(None, (person, line.machine_name, line.contract and f"contract {short(line.contract)}"))
+        filter(
+            None,
+            (person, line.machine_name, line.contract and f"contract {shorten_contract_did(line.contract)}"),
+        )
     )
 
 
-def reading_words(line: Line, reading: Reading | None, *, exact: bool = False) -> str:
+def format_meter_reading(line: Line, reading: Reading | None, *, exact: bool = False) -> str:
     """Write a reading of a line. `exact` shows each second and decimal, as a difference needs."""
     if reading is None:
         return "nothing"
     money = Money(Decimal(reading.amount), line.currency)
-    time = f"{reading.seconds:,} s" if exact else hours_in_words(reading.seconds)
-    price = str(money) if exact else in_words(money)
+    time = f"{reading.seconds:,} s" if exact else format_billed_time(reading.seconds)
+    price = str(money) if exact else format_money(money)
     return " · ".join([time] * (line.kind is not ChargeKind.FEE) + [price] * bool(line.currency))
 
 
-def statement_rows(body: Body) -> Iterator[dict[str, str]]:
+def iter_statement_csv_rows(body: Body) -> Iterator[dict[str, str]]:
     """Yield the lines of a statement for a spreadsheet."""
     for line in body.lines:
         row = {

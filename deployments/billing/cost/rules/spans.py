@@ -18,7 +18,7 @@ DAY_S: Final = 86_400
 # The end of a span that goes on.
 OPEN: Final = 2**53 - 1
 # Sites whose clocks differ by more than this cannot exchange messages.
-CLOCKS_S: Final = 60
+CLOCK_SKEW_MAX_S: Final = 60
 # Two readings of the clocks differ a little although nobody has set them.
 JITTER_S: Final = 0.5
 
@@ -35,57 +35,57 @@ class Span(NamedTuple):
         return self.end - self.start
 
 
-def second(moment: datetime) -> int:
+def to_epoch_second(moment: datetime) -> int:
     """Return the second in which a moment lies."""
     return math.floor(moment.timestamp())
 
 
-def moment(at: int) -> datetime:
+def from_epoch_second(at: int) -> datetime:
     """Return the beginning of a second."""
     return datetime.fromtimestamp(at, UTC)
 
 
-def month_of(at: int) -> Span:
+def compute_month_span(at: int) -> Span:
     """Return the calendar month (UTC) in which a second lies."""
-    first = moment(at).replace(day=1, hour=0, minute=0, second=0)
+    first = from_epoch_second(at).replace(day=1, hour=0, minute=0, second=0)
     following = first.replace(year=first.year + first.month // 12, month=first.month % 12 + 1)
-    return Span(second(first), second(following))
+    return Span(to_epoch_second(first), to_epoch_second(following))
 
 
-def month_named(text: str, now: datetime) -> Span:
+def parse_month(text: str, now: datetime) -> Span:
     """Return the month of a text such as `2026-03`; an empty one means this month. Raise Refusal."""
     if not text:
-        return month_of(second(now))
-    found = re.fullmatch(r"(2\d{3})-(0[1-9]|1[0-2])", text, re.ASCII)
-    if found is None:
+        return compute_month_span(to_epoch_second(now))
+    match = re.fullmatch(r"(2\d{3})-(0[1-9]|1[0-2])", text, re.ASCII)
+    if match is None:
         raise Refusal("invalid_request", f"{text[:40]!r} is no month", hint=f"write it as {now:%Y-%m}")
-    return month_of(second(datetime(int(found[1]), int(found[2]), 1, tzinfo=UTC)))
+    return compute_month_span(to_epoch_second(datetime(int(match[1]), int(match[2]), 1, tzinfo=UTC)))
 
 
-def month_name(month: Span) -> str:
-    """Return the text that `month_named` reads."""
-    return f"{moment(month.start):%Y-%m}"
+def format_month(month: Span) -> str:
+    """Return the text that `parse_month` reads."""
+    return f"{from_epoch_second(month.start):%Y-%m}"
 
 
-def days_of(month: Span) -> list[Span]:
+def split_into_days(month: Span) -> list[Span]:
     """Return the days of a month."""
     return [Span(start, start + DAY_S) for start in range(month.start, month.end, DAY_S)]
 
 
-def united(spans: Iterable[Span]) -> Iterator[Span]:
+def merge_spans(spans: Iterable[Span]) -> Iterator[Span]:
     """Yield the spans in which at least one of these lasts."""
     last = None
-    for one in sorted(spans):
-        if last is not None and one.start > last.end:
+    for span in sorted(spans):
+        if last is not None and span.start > last.end:
             yield last
             last = None
-        last = one if last is None else Span(last.start, max(last.end, one.end))
+        last = span if last is None else Span(last.start, max(last.end, span.end))
     if last is not None:
         yield last
 
 
 @dataclass(frozen=True, slots=True)
-class Clock:
+class ClockReading:
     """A reading of a machine's clocks: the time of day, and the seconds since the boot with the id `boot`.
 
     Nobody can set `uptime`. So `booted` changes only when the time of day is set, and by just that step.
@@ -100,13 +100,13 @@ class Clock:
         """The time of day at the boot."""
         return self.now - self.uptime
 
-    def step_since(self, boot: str, booted: float) -> float:
+    def compute_step_s(self, boot: str, booted: float) -> float:
         """Return by how much the clock was set forward since an earlier reading; 0 if it is of another boot."""
         step = self.booted - booted
         return step if boot == self.boot and abs(step) >= JITTER_S else 0.0
 
 
-def begun(at: float, floor: int, clock: Clock) -> tuple[int, float]:
+def compute_span_start(at: float, floor: int, clock: ClockReading) -> tuple[int, float]:
     """Return the start of a span, and the `booted` against which its end is read.
 
     A span that would begin before `floor` begins there. It then ends later by as much, so it keeps its length.
@@ -115,20 +115,20 @@ def begun(at: float, floor: int, clock: Clock) -> tuple[int, float]:
     return start, clock.booted + start - math.floor(at)
 
 
-def believed(told: Sequence[Span], placed: int, latest: int) -> list[Span]:
+def clamp_reported_spans(reported: Sequence[Span], placed: int, latest: int) -> list[Span]:
     """Return the spans of one instance as its orchestrator counts them.
 
     Together they cannot be longer than the time from `placed` to `latest`, which the orchestrator has from its own
     clock. A span that begins outside that time is moved into it, because the provider's clock may be wrong.
     """
-    found, used = [], 0
-    for position, one in enumerate(told, 1):
+    clamped, used = [], 0
+    for position, span in enumerate(reported, 1):
         # A provider ends a span before it begins the next, so only the last one can go on.
-        if one.end == OPEN and position == len(told):
-            found.append(Span(max(min(one.start, latest), placed + used)))
+        if span.end == OPEN and position == len(reported):
+            clamped.append(Span(max(min(span.start, latest), placed + used)))
         else:
-            length = 0 if one.end == OPEN else max(0, min(one.seconds, latest - placed - used))
-            start = max(one.start if one.start <= latest else latest - length, placed)
-            found.append(Span(start, start + length))
+            length = 0 if span.end == OPEN else max(0, min(span.seconds, latest - placed - used))
+            start = max(span.start if span.start <= latest else latest - length, placed)
+            clamped.append(Span(start, start + length))
             used += length
-    return found
+    return clamped

@@ -14,9 +14,16 @@ from typing import Annotated, ClassVar, Final, NamedTuple
 
 from pydantic import Field
 
-from deployments.billing.cost.rules.amounts import CENT, EXACT, ChargeKind, Sum
-from deployments.billing.cost.rules.papers import TEXT, Deed, Did, Moment, Paper, canonical
-from deployments.billing.cost.rules.spans import Span, month_of, second
+from deployments.billing.cost.rules.amounts import CENT, EXACT, ChargeKind, CostSum
+from deployments.billing.cost.rules.signed_documents import (
+    TEXT,
+    Deed,
+    Did,
+    Moment,
+    SignedDocument,
+    to_canonical_bytes,
+)
+from deployments.billing.cost.rules.spans import Span, compute_month_span, to_epoch_second
 from node.actors.rules.message import Message
 from node.capability.rules.money import CURRENCY_PATTERN, Money
 
@@ -57,7 +64,7 @@ SIGNED: Final = (
 )
 
 
-class Key(NamedTuple):
+class StatementLineKey(NamedTuple):
     """The columns by which both sites know a line. `subject` is the id of a deployment or the name of a volume."""
 
     kind: ChargeKind
@@ -67,34 +74,40 @@ class Key(NamedTuple):
     machine: str = ""
     subject: str = ""
 
-    def within(self, grouping: Grouping) -> Key:
+    def coarsen(self, grouping: Grouping) -> StatementLineKey:
         """Return the key of the line to which this one belongs."""
         if grouping is Grouping.SITE:
-            return Key(self.kind, self.contract, self.currency)
+            return StatementLineKey(self.kind, self.contract, self.currency)
         return self._replace(subject="") if grouping is Grouping.PERSON else self
 
 
-class Counted(NamedTuple):
+class MeterSum(NamedTuple):
     """The sum of a meter for a key, with the names of its subject, person and machine."""
 
-    key: Key
+    key: StatementLineKey
     seconds: int
     amount: Decimal
     names: tuple[str, str, str] = ("", "", "")
 
 
-def folded(counted: Iterable[Counted], groupings: Sequence[Grouping]) -> tuple[Grouping, list[Counted]]:
+def group_meter_sums(
+    meter_sums: Iterable[MeterSum], groupings: Sequence[Grouping]
+) -> tuple[Grouping, list[MeterSum]]:
     """Return the first grouping that has few enough lines, or else the last, with its lines."""
-    found: dict[Grouping, dict[Key, Counted]] = {one: {} for one in groupings}
-    for one in counted:
-        for grouping, lines in list(found.items()):
-            key = one.key.within(grouping)
-            had = lines.get(key) or Counted(key, 0, Decimal(0))
-            names = max(had.names, one.names)
-            lines[key] = Counted(key, had.seconds + one.seconds, EXACT.add(had.amount, one.amount), names)
+    lines_by_grouping: dict[Grouping, dict[StatementLineKey, MeterSum]] = {
+        candidate: {} for candidate in groupings
+    }
+    for meter_sum in meter_sums:
+        for grouping, lines in list(lines_by_grouping.items()):
+            key = meter_sum.key.coarsen(grouping)
+            previous = lines.get(key) or MeterSum(key, 0, Decimal(0))
+            names = max(previous.names, meter_sum.names)
+            lines[key] = MeterSum(
+                key, previous.seconds + meter_sum.seconds, EXACT.add(previous.amount, meter_sum.amount), names
+            )
             if len(lines) > LINES_MAX and grouping is not groupings[-1]:
-                del found[grouping]
-    grouping, lines = next(iter(found.items()))
+                del lines_by_grouping[grouping]
+    grouping, lines = next(iter(lines_by_grouping.items()))
     return grouping, sorted(lines.values())
 
 
@@ -105,9 +118,9 @@ class Reading(Message):
     amount: Amount = "0"
 
     @classmethod
-    def of(cls, counted: Counted) -> Reading:
+    def from_meter_sum(cls, meter_sum: MeterSum) -> Reading:
         """Return the reading of a sum."""
-        return cls(seconds=counted.seconds, amount=f"{counted.amount:f}")
+        return cls(seconds=meter_sum.seconds, amount=f"{meter_sum.amount:f}")
 
 
 class Line(Message):
@@ -126,31 +139,41 @@ class Line(Message):
     requestor: Reading | None = None
 
     @classmethod
-    def claimed(cls, counted: Counted) -> Line:
+    def from_provider_sum(cls, meter_sum: MeterSum) -> Line:
         """Return the line of a provider."""
-        key = counted.key
-        named = zip((key.subject, key.person, key.machine), counted.names, strict=True)
-        name, person, machine = (text[:NAME_MAX] if known else "" for known, text in named)
+        key = meter_sum.key
+        named = zip((key.subject, key.person, key.machine), meter_sum.names, strict=True)
+        name, person, machine = (text[:NAME_MAX] if identifier else "" for identifier, text in named)
         return cls(
-            **key._asdict(), name=name, person_name=person, machine_name=machine, provider=Reading.of(counted)
+            **key._asdict(),
+            name=name,
+            person_name=person,
+            machine_name=machine,
+            provider=Reading.from_meter_sum(meter_sum),
         )
 
     @property
-    def key(self) -> Key:
+    def key(self) -> StatementLineKey:
         """The columns by which both sites know it."""
-        return Key(self.kind, self.contract, self.currency, self.person, self.machine, self.subject)
+        return StatementLineKey(
+            self.kind, self.contract, self.currency, self.person, self.machine, self.subject
+        )
 
     @property
     def settled(self) -> Reading:
         """The reading that counts: the smaller one."""
-        return min(self._readings, key=lambda one: (Decimal(one.amount), one.seconds))
+        return min(self._readings, key=lambda reading: (Decimal(reading.amount), reading.seconds))
 
     @property
     def differs(self) -> bool:
         """Whether the sites disagree. They look at volumes at different moments, so there only the money matters."""
-        given, taken = self._readings
-        gap = EXACT.subtract(Decimal(given.amount), Decimal(taken.amount)).copy_abs()
-        return gap >= CENT if self.kind is ChargeKind.VOLUME else bool(gap) or given.seconds != taken.seconds
+        provider, requestor = self._readings
+        gap = EXACT.subtract(Decimal(provider.amount), Decimal(requestor.amount)).copy_abs()
+        return (
+            gap >= CENT
+            if self.kind is ChargeKind.VOLUME
+            else bool(gap) or provider.seconds != requestor.seconds
+        )
 
     @property
     def _readings(self) -> tuple[Reading, Reading]:
@@ -180,48 +203,51 @@ class Body(Message):
     @property
     def period(self) -> Span:
         """The seconds that it covers."""
-        return Span(second(self.start), second(self.end))
+        return Span(to_epoch_second(self.start), to_epoch_second(self.end))
 
     @property
-    def settled(self) -> Sum:
+    def settled(self) -> CostSum:
         """The sum of the readings that count."""
-        found = Sum()
+        cost = CostSum()
         for line in self.lines:
-            one = line.settled
-            found.add(
-                one.seconds * (line.kind is ChargeKind.WORK), [Money(Decimal(one.amount), line.currency)]
+            reading = line.settled
+            cost.add(
+                reading.seconds * (line.kind is ChargeKind.WORK),
+                [Money(Decimal(reading.amount), line.currency)],
             )
-        return found
+        return cost
 
     @property
     def claim(self) -> Body:
         """The statement as the provider has sent it first."""
-        lines = [one.model_copy(update={"requestor": None}) for one in self.lines if one.provider]
+        lines = [line.model_copy(update={"requestor": None}) for line in self.lines if line.provider]
         return self.model_copy(update={"lines": lines, "totals": None})
 
-    def checked(self, own: Mapping[Key, Counted]) -> Body:
+    def with_requestor_readings(self, own: Mapping[StatementLineKey, MeterSum]) -> Body:
         """Return a claim with the requestor's readings, and with what is due."""
         lines = [
-            one.model_copy(update={"requestor": Reading.of(own[one.key])}) if one.key in own else one
-            for one in self.lines
+            line.model_copy(update={"requestor": Reading.from_meter_sum(own[line.key])})
+            if line.key in own
+            else line
+            for line in self.lines
         ]
         # These lines add nothing to what is due. They name no person: the provider may not know that name.
-        unclaimed = sorted(own.keys() - {one.key for one in self.lines})[:LINES_MAX]
-        lines += [Line(**key._asdict(), requestor=Reading.of(own[key])) for key in unclaimed]
+        unclaimed = sorted(own.keys() - {line.key for line in self.lines})[:LINES_MAX]
+        lines += [Line(**key._asdict(), requestor=Reading.from_meter_sum(own[key])) for key in unclaimed]
         body = self.model_copy(update={"lines": lines})
         return body.model_copy(update={"totals": body.due()})
 
     def due(self) -> list[Total]:
         """Return the totals by the rule."""
-        return [Total(**one.document()) for one in self.settled.rounded]
+        return [Total(**money.document()) for money in self.settled.rounded]
 
 
-def id_for(provider: str, requestor: str, period: Span) -> str:
+def derive_statement_id(provider: str, requestor: str, period: Span) -> str:
     """Return the id of the statement of a period, which is the same at both sites."""
     return hashlib.sha256(f"{provider} {requestor} {period.start} {period.end}".encode()).hexdigest()[:16]
 
 
-class SignedStatement(Paper):
+class SignedStatement(SignedDocument):
     """The copy of a statement that a site keeps, and the content of its file."""
 
     noun: ClassVar[str] = "statement"
@@ -230,9 +256,9 @@ class SignedStatement(Paper):
     statement: Body
 
     @classmethod
-    def of(cls, body: Body) -> SignedStatement:
+    def from_body(cls, body: Body) -> SignedStatement:
         """Return a copy that nobody has signed yet."""
-        return cls(digest=hashlib.sha256(canonical(body)).hexdigest(), statement=body)
+        return cls(digest=hashlib.sha256(to_canonical_bytes(body)).hexdigest(), statement=body)
 
     @property
     def body(self) -> Body:
@@ -245,35 +271,37 @@ class SignedStatement(Paper):
     @property
     def id(self) -> str:
         """The id by which people know it."""
-        return id_for(*self.parties, self.statement.period)
+        return derive_statement_id(*self.parties, self.statement.period)
 
     @property
     def standing(self) -> StatementState:
         """How far it has come. It is paid when both sites say so."""
-        if not self.complete:
+        if not self.is_fully_signed:
             return StatementState.UNSIGNED
-        if not any(Decimal(one.amount) for one in self.statement.totals or ()):
+        if not any(Decimal(total.amount) for total in self.statement.totals or ()):
             return StatementState.NOTHING_DUE
-        saying = {one.initiated_by for one in self.acts}
-        return (StatementState.UNPAID, StatementState.MARKED, StatementState.PAID)[len(saying)]
+        confirming_sites = {act.initiated_by for act in self.acts}
+        return (StatementState.UNPAID, StatementState.MARKED, StatementState.PAID)[len(confirming_sites)]
 
     def verify(self) -> None:
         """Raise Refusal unless the parties have signed all that the copy says, and its totals follow from its lines."""
         body, period = self.statement, self.statement.period
-        if self.digest != self.of(body).digest:
-            raise self.refusal("altered", "its content is not that of its digest")
-        self.check_signatures()
+        if self.digest != self.from_body(body).digest:
+            raise self.build_refusal("altered", "its content is not that of its digest")
+        self.verify_signatures()
         first = body.provider if body.totals is None else body.requestor
         if body.provider == body.requestor or first not in self.signers:
-            raise self.refusal("forged", f"it lacks the signature of {first}")
-        if not period.start < period.end <= month_of(period.start).end:
-            raise self.refusal("forged", "its period does not lie within one month")
-        if len({one.key for one in body.lines}) < len(body.lines):
-            raise self.refusal("forged", "it has a line twice")
-        if body.totals is None and (body != body.claim or self.complete or len(body.lines) > LINES_MAX):
-            raise self.refusal("forged", "it is neither the provider's claim nor a whole statement")
+            raise self.build_refusal("forged", f"it lacks the signature of {first}")
+        if not period.start < period.end <= compute_month_span(period.start).end:
+            raise self.build_refusal("forged", "its period does not lie within one month")
+        if len({line.key for line in body.lines}) < len(body.lines):
+            raise self.build_refusal("forged", "it has a line twice")
+        if body.totals is None and (
+            body != body.claim or self.is_fully_signed or len(body.lines) > LINES_MAX
+        ):
+            raise self.build_refusal("forged", "it is neither the provider's claim nor a whole statement")
         if body.totals is not None and body.totals != body.due():
-            raise self.refusal("altered", "its totals do not follow from its lines")
-        deeds = {one.deed for one in self.acts}
-        if deeds and (not self.complete or Deed.PAY not in deeds or deeds - {Deed.PAY, Deed.CONFIRM}):
-            raise self.refusal("forged", "its acts are not a payment and its confirmation")
+            raise self.build_refusal("altered", "its totals do not follow from its lines")
+        deeds = {act.deed for act in self.acts}
+        if deeds and (not self.is_fully_signed or Deed.PAY not in deeds or deeds - {Deed.PAY, Deed.CONFIRM}):
+            raise self.build_refusal("forged", "its acts are not a payment and its confirmation")

@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 from decimal import ROUND_CEILING, ROUND_DOWN, Decimal
 from typing import Any
 
-from deployments.billing.cost.rules.amounts import EXACT, HOUR_S, LINE, total
+from deployments.billing.cost.rules.amounts import EXACT, HOUR_S, LINE_PRECISION, sum_exactly
 from deployments.billing.cost.rules.terms import RESOURCE_FEES, SECONDS, Model, Payment
 from node.capability.rules.money import HourlyTotal, InvalidSettingError, Money, Rates, parse_money_or_none
 from node.machine.rules.quantities import GIB
@@ -34,7 +34,7 @@ class Tariff:
         return asdict(self)
 
 
-def rates_in(price: Mapping[str, str], rates: Mapping[str, str], needed: Resources) -> Rates:
+def derive_bid_rates(price: Mapping[str, str], rates: Mapping[str, str], needed: Resources) -> Rates:
     """Return the rates of a bid for these resources. One without a price is free.
 
     People and the placement see the price. So the price counts if the rates lead to more, or if there are none.
@@ -42,41 +42,41 @@ def rates_in(price: Mapping[str, str], rates: Mapping[str, str], needed: Resourc
     shown = parse_money_or_none(price) or Money(Decimal(0), "")
     with suppress(InvalidSettingError):
         if rates and not HourlyTotal.from_prices(
-            [(found := Rates.parse(rates)).compute_hourly_price(needed)]
+            [(parsed_rates := Rates.parse(rates)).compute_hourly_price(needed)]
         ).is_above_limit(shown):
-            return found
+            return parsed_rates
     return Rates(currency=shown.currency, amount=shown.amount)
 
 
-def storage_words(rates: Mapping[str, str], machine: str) -> str:
+def describe_storage_price(rates: Mapping[str, str], machine: str) -> str:
     """Return what volumes cost by the rates of a bid, which its price for an hour does not show; empty if nothing."""
     with suppress(InvalidSettingError):
-        if (found := Rates.parse(rates)).volume:
-            rate = Rates(currency=found.currency, volume=found.volume)
+        if (parsed_rates := Rates.parse(rates)).volume:
+            rate = Rates(currency=parsed_rates.currency, volume=parsed_rates.volume)
             return f"volumes on {machine} cost {rate.words}, until they are deleted"
     return ""
 
 
-def tariff_of(rates: Rates, payment: Payment | None, needed: Resources, shares: int) -> Tariff:
+def compute_tariff(rates: Rates, payment: Payment | None, needed: Resources, shares: int) -> Tariff:
     """Return the price of an instance under a contract's `payment`, or else by the rates of its bid.
 
     So many instances as `shares` divide the fixed amount of their ensemble node.
     """
     if payment is None:
-        fixed = EXACT.divide(rates.amount, shares).quantize(LINE, ROUND_DOWN, EXACT)
+        fixed = EXACT.divide(rates.amount, shares).quantize(LINE_PRECISION, ROUND_DOWN, EXACT)
         price, per_s, currency = EXACT.add(fixed, rates.compute_resource_cost(needed)), HOUR_S, rates.currency
     else:
-        (price, per_s), currency = _contracted(payment, needed), payment.pricing_currency
+        (price, per_s), currency = _compute_contract_price(payment, needed), payment.pricing_currency
     volume = str(Money(rates.volume, rates.currency)) if rates.volume else ""
     if not price:
         return Tariff(volume=volume)
     return Tariff(price=f"{price.normalize(EXACT):f}", per_s=per_s, currency=currency, volume=volume)
 
 
-def _contracted(payment: Payment, needed: Resources) -> tuple[Decimal, int]:
+def _compute_contract_price(payment: Payment, needed: Resources) -> tuple[Decimal, int]:
     """Return the price of an instance, and for how many seconds. The other models do not charge by the instance."""
     if payment.payment_model is Model.TIME and payment.time_unit:
-        return payment.fee("fee_per_time_unit"), SECONDS[payment.time_unit]
+        return payment.get_fee("fee_per_time_unit"), SECONDS[payment.time_unit]
     if payment.payment_model is Model.RESOURCES and payment.resource_time_unit:
         amounts = (
             (needed.cpu_centicores, 100),
@@ -85,17 +85,19 @@ def _contracted(payment: Payment, needed: Resources) -> tuple[Decimal, int]:
             (len(needed.gpus), 1),
         )
         parts = (
-            EXACT.divide(EXACT.multiply(payment.fee(name), amount), unit)
+            EXACT.divide(EXACT.multiply(payment.get_fee(name), amount), unit)
             for name, (amount, unit) in zip(RESOURCE_FEES, amounts, strict=True)
         )
-        return total(parts), SECONDS[payment.resource_time_unit]
+        return sum_exactly(parts), SECONDS[payment.resource_time_unit]
     return Decimal(0), HOUR_S
 
 
-def hour_under(payment: Payment, parts: Sequence[Resources]) -> Money:
+def compute_contract_hour_price(payment: Payment, parts: Sequence[Resources]) -> Money:
     """Return what these instances add to the bill in an hour. Rent and single fees do not grow with the time."""
-    prices = [_contracted(payment, one) for one in parts]
+    prices = [_compute_contract_price(payment, resources) for resources in parts]
     if payment.payment_model is Model.PERIODIC and payment.time_unit:
-        prices = [(payment.fee("fee_per_time_unit"), SECONDS[payment.time_unit])]
-    hour = total(EXACT.multiply(price, HOUR_S // per_s) for price, per_s in prices)
-    return Money(hour.quantize(LINE, ROUND_CEILING, EXACT).normalize(EXACT), payment.pricing_currency)
+        prices = [(payment.get_fee("fee_per_time_unit"), SECONDS[payment.time_unit])]
+    hour = sum_exactly(EXACT.multiply(price, HOUR_S // per_s) for price, per_s in prices)
+    return Money(
+        hour.quantize(LINE_PRECISION, ROUND_CEILING, EXACT).normalize(EXACT), payment.pricing_currency
+    )

@@ -11,7 +11,7 @@ from typing import Annotated, Final, Literal
 from pydantic import Field
 
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.billing.cost.rules.papers import TEXT, Did, Moment
+from deployments.billing.cost.rules.signed_documents import TEXT, Did, Moment
 from deployments.billing.cost.rules.spans import DAY_S
 from node.actors.rules.message import Message
 from node.capability.rules.money import CURRENCY_PATTERN
@@ -57,7 +57,7 @@ RESOURCE_FEES: Final = {
 }
 _CYCLE: Final = ("payment_period", "payment_period_count")
 # The members of each model. It needs all of them, except that one fee for a resource is enough.
-MEMBERS: Final = {
+MODEL_FIELDS: Final = {
     Model.ALLOCATION: ("fees_per_allocation",),
     Model.DEPLOYMENT: ("fee_per_deployment",),
     Model.TIME: ("fee_per_time_unit", "time_unit"),
@@ -90,9 +90,9 @@ class Payment(Message):
         """The seconds from one payment to the next; 0 if the model has no period."""
         return SECONDS[self.payment_period] * (self.payment_period_count or 1) if self.payment_period else 0
 
-    def fee(self, member: str) -> Decimal:
+    def get_fee(self, field_name: str) -> Decimal:
         """Return a fee; one that is left out is 0."""
-        return Decimal(getattr(self, member) or 0)
+        return Decimal(getattr(self, field_name) or 0)
 
     @property
     def words(self) -> str:
@@ -119,16 +119,16 @@ class Payment(Message):
                 fee = f"{self.fee_per_time_unit} {unit} for each {self.time_unit} of a deployment"
                 return f"{fee}, billed every {cycle}"
 
-    def faults(self) -> Iterator[Reason]:
+    def iter_problems(self) -> Iterator[Reason]:
         """Yield each member that the model needs and lacks, and each that belongs to another model."""
         model = self.payment_model
-        given = {name for name in Payment.model_fields if getattr(self, name) is not None}
-        hint = f"{model} has {', '.join(MEMBERS[model])}"
-        optional = RESOURCE_FEES.keys() if given & RESOURCE_FEES.keys() else ()
-        for name in MEMBERS[model]:
-            if name not in given and name not in optional:
+        present = {name for name in Payment.model_fields if getattr(self, name) is not None}
+        hint = f"{model} has {', '.join(MODEL_FIELDS[model])}"
+        optional = RESOURCE_FEES.keys() if present & RESOURCE_FEES.keys() else ()
+        for name in MODEL_FIELDS[model]:
+            if name not in present and name not in optional:
                 yield Reason("contract", f"{model} needs {name}", f"payment_details.{name}", hint=hint)
-        for name in sorted(given - {"payment_model", "pricing_currency", *MEMBERS[model]}):
+        for name in sorted(present - {"payment_model", "pricing_currency", *MODEL_FIELDS[model]}):
             yield Reason(
                 "contract", f"{name} has no effect with {model}", f"payment_details.{name}", hint=hint
             )
@@ -154,45 +154,47 @@ class Room(Message):
     disk: Size | None = None
     gpus: int | None = Field(None, ge=0, le=1_000_000, description="The number of GPUs.")
 
-    def _limits(self) -> Iterator[tuple[str, int]]:
+    def _iter_limits(self) -> Iterator[tuple[str, int]]:
         if self.cpu:
             yield "cpu", round(self.cpu.cores * 100)
-        yield from ((name, one.size) for name, one in (("ram", self.ram), ("disk", self.disk)) if one)
+        yield from ((name, limit.size) for name, limit in (("ram", self.ram), ("disk", self.disk)) if limit)
         if self.gpus is not None:
             yield "gpus", self.gpus
 
     @property
     def words(self) -> str:
         """The limits for people."""
-        return ", ".join(_shown(name, most) for name, most in self._limits()) or "no limit"
+        return ", ".join(_format_amount(name, maximum) for name, maximum in self._iter_limits()) or "no limit"
 
-    def lacks(
+    def describe_shortage(
         self, wanted: Iterable[Resources], held: Iterable[Resources], going: Iterable[Resources]
     ) -> str:
         """Return what does not fit beside the `held` resources; empty if all does.
 
         What is `going` gives way to the wanted resources. It may be as much again as the limit, and no more.
         """
-        amounts = [_amounts(parts) for parts in (wanted, held, going)]
-        for name, most in self._limits():
-            more, used, leaving = (one[name] for one in amounts)
-            free = max(0, most - used - max(0, leaving - most))
+        amounts = [_sum_amounts(parts) for parts in (wanted, held, going)]
+        for name, maximum in self._iter_limits():
+            more, used, leaving = (totals[name] for totals in amounts)
+            free = max(0, maximum - used - max(0, leaving - maximum))
             if more > free:
-                return f"it has {_shown(name, free)} left of {_shown(name, most)}, and this needs {_shown(name, more)}"
+                return f"it has {_format_amount(name, free)} left of {_format_amount(name, maximum)}, and this needs {_format_amount(name, more)}"
         return ""
 
 
-def _amounts(parts: Iterable[Resources]) -> dict[str, int]:
-    found = {"cpu": 0, "ram": 0, "disk": 0, "gpus": 0}
-    for one in parts:
+def _sum_amounts(parts: Iterable[Resources]) -> dict[str, int]:
+    totals = {"cpu": 0, "ram": 0, "disk": 0, "gpus": 0}
+    for resources in parts:
         for name, amount in zip(
-            found, (one.cpu_centicores, one.ram_bytes, one.disk_bytes, len(one.gpus)), strict=True
+            totals,
+            (resources.cpu_centicores, resources.ram_bytes, resources.disk_bytes, len(resources.gpus)),
+            strict=True,
         ):
-            found[name] += amount
-    return found
+            totals[name] += amount
+    return totals
 
 
-def _shown(name: str, amount: int) -> str:
+def _format_amount(name: str, amount: int) -> str:
     if name == "cpu":
         return format_cores(amount)
     if name == "gpus":
@@ -242,13 +244,13 @@ class Terms(Message):
     def check(self) -> None:
         """Raise Refusal `invalid_contract` with every fault of the terms."""
         parties = self.participants.provider, self.participants.requestor
-        reasons = list(self.payment_details.faults())
+        reasons = list(self.payment_details.iter_problems())
         if parties[0] == parties[1] or self.proposed_by not in parties:
-            why = "a contract is between the site that proposes it and one other site"
-            reasons.append(Reason("contract", why, "participants"))
+            reason = "a contract is between the site that proposes it and one other site"
+            reasons.append(Reason("contract", reason, "participants"))
         if self.duration.end_date <= max(self.duration.start_date, self.proposed_at):
-            why = "a contract ends after its start, and in the future"
-            reasons.append(Reason("contract", why, "duration.end_date", hint="give a later end"))
+            reason = "a contract ends after its start, and in the future"
+            reasons.append(Reason("contract", reason, "duration.end_date", hint="give a later end"))
         if reasons:
             first = reasons[0]
             raise Refusal(

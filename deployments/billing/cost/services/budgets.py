@@ -18,9 +18,9 @@ from capabilities.people.services import list_team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.services import can_see_all_deployments
-from deployments.billing.cost.rules.amounts import EXACT, in_words
-from deployments.billing.cost.rules.spans import OPEN, month_name, month_of, second
-from deployments.billing.cost.selectors import so_far, spent
+from deployments.billing.cost.rules.amounts import EXACT, format_money
+from deployments.billing.cost.rules.spans import OPEN, compute_month_span, format_month, to_epoch_second
+from deployments.billing.cost.selectors import clip_span_to_now, sum_charges
 from deployments.billing.cost.services.contracts import LIVE
 from deployments.models import Budget, Charge, Part
 from deployments.remote.messages import LEASE_MAX_S
@@ -55,7 +55,7 @@ class Use:
     @property
     def figures(self) -> str:
         """The spent money against the limit."""
-        return f"{in_words(self.spent)} of {in_words(self.limit)}"
+        return f"{format_money(self.spent)} of {format_money(self.limit)}"
 
     @property
     def words(self) -> str:
@@ -70,13 +70,13 @@ def budgets_visible_to(identity: Identity, *, own: bool = False) -> QuerySet[Bud
     return Budget.objects.filter(Q(identity=identity) | Q(team__in=list_team_ids(identity)))
 
 
-def uses(budgets: QuerySet[Budget], now: datetime) -> list[Use]:
+def compute_budget_usage(budgets: QuerySet[Budget], now: datetime) -> list[Use]:
     """Return how much of each budget is spent."""
-    found = []
+    usages = []
     for row in budgets.select_related("identity", "team__organisation").order_by("pk"):
         amount = _sum_spent(row, now)
-        found.append(Use(row, Money(Decimal(row.amount), row.currency), Money(amount, row.currency)))
-    return found
+        usages.append(Use(row, Money(Decimal(row.amount), row.currency), Money(amount, row.currency)))
+    return usages
 
 
 def _filter_charges(budget: Budget) -> QuerySet[Charge]:
@@ -85,8 +85,8 @@ def _filter_charges(budget: Budget) -> QuerySet[Charge]:
 
 
 def _sum_spent(budget: Budget, now: datetime) -> Decimal:
-    month = so_far(month_of(second(now)), now)
-    return spent(_filter_charges(budget), month).amounts.get(budget.currency, Decimal(0))
+    month = clip_span_to_now(compute_month_span(to_epoch_second(now)), now)
+    return sum_charges(_filter_charges(budget), month).amounts.get(budget.currency, Decimal(0))
 
 
 def compute_budget_share_s(part: Part, now: datetime) -> float | None:
@@ -117,22 +117,25 @@ def _compute_time_left_s(budget: Budget, now: datetime) -> float:
     return max(0.0, ends_at - now.timestamp())
 
 
-def uses_listed(identity: Identity, now: datetime) -> list[Use]:
+def list_visible_budget_usage(identity: Identity, now: datetime) -> list[Use]:
     """Return the uses of the budgets that an identity sees, the fullest first."""
-    return sorted(uses(budgets_visible_to(identity), now), key=lambda one: (-one.percent, one.holder))
+    return sorted(
+        compute_budget_usage(budgets_visible_to(identity), now),
+        key=lambda usage: (-usage.percent, usage.holder),
+    )
 
 
-def budget_set(holder: Identity | Team, limit: Money | None) -> None:
+def set_budget(holder: Identity | Team, limit: Money | None) -> None:
     """Set the budget of a person or a team in one currency. Without a limit, remove all of theirs."""
-    whose = {"identity": holder} if isinstance(holder, Identity) else {"team": holder}
+    holder_filter = {"identity": holder} if isinstance(holder, Identity) else {"team": holder}
     if limit is None:
-        Budget.objects.filter(**whose).delete()
+        Budget.objects.filter(**holder_filter).delete()
     else:
-        Budget.objects.update_or_create(**whose, currency=limit.currency, defaults=limit.document())
+        Budget.objects.update_or_create(**holder_filter, currency=limit.currency, defaults=limit.document())
     publish_live_update(LIVE)
 
 
-def demand_budget(
+def require_budget(
     owner: Identity, team_id: int | None, now: datetime, *, is_free: Callable[[], bool]
 ) -> None:
     """Raise Refusal if the budget of a person, or of the team for which they deploy, is used up.
@@ -142,24 +145,24 @@ def demand_budget(
     budgets = Budget.objects.filter(Q(identity=owner) | Q(team=team_id) if team_id else Q(identity=owner))
     hint = f"use only this site's machines (--own-machines), or ask an operator for more: {DMS} budget set"
     reasons = tuple(
-        Reason("budget", f"the budget is used up: {one.words}", hint=hint)
-        for one in uses(budgets, now)
-        if one.percent >= 100
+        Reason("budget", f"the budget is used up: {usage.words}", hint=hint)
+        for usage in compute_budget_usage(budgets, now)
+        if usage.percent >= 100
     )
     if reasons and not is_free():
         raise Refusal(USED_UP, reasons[0].message, status=409, hint=hint, reasons=reasons)
 
 
-def budgets_warn(now: datetime) -> None:
+def send_budget_warnings(now: datetime) -> None:
     """Tell a person, or the members of a team, once when most of a budget is spent, and once when all is."""
-    for one in uses(Budget.objects.all(), now):
-        if one.percent < WARN_PERCENT or not one.spent.amount:
+    for usage in compute_budget_usage(Budget.objects.all(), now):
+        if usage.percent < WARN_PERCENT or not usage.spent.amount:
             continue
-        row, used_up = one.budget, one.percent >= 100
+        row, used_up = usage.budget, usage.percent >= 100
         members = Identity.objects.filter(team_memberships__team=row.team) if row.team else [row.identity]
-        key = f"{row.pk} {month_name(month_of(second(now)))} {one.limit} {used_up}"
-        title = f"The budget of {one.holder} is {'used up' if used_up else f'{one.percent} % spent'}"
+        key = f"{row.pk} {format_month(compute_month_span(to_epoch_second(now)))} {usage.limit} {used_up}"
+        title = f"The budget of {usage.holder} is {'used up' if used_up else f'{usage.percent} % spent'}"
         then = "Nothing new starts" if used_up else "At 100 %, nothing new starts"
-        text = f"{one.words}. {then} on other sites. What runs goes on, and costs more."
+        text = f"{usage.words}. {then} on other sites. What runs goes on, and costs more."
         for person in members:
             notify_person(person, Kind.BUDGET, key=key, title=title, text=text, path=PAGE)

@@ -19,29 +19,29 @@ from node.wake import NETWORK_QUEUE, enqueue_on_commit
 CONTRACT: Final = "/dms/deployment/contract"
 STATEMENT: Final = "/dms/deployment/statement"
 SINCE: Final = "0.3.0"
-TELL: Final = "workers.tasks.costs.tell"
+DELIVER_TASK: Final = "workers.tasks.costs.tell"
 EARLY: Final = "statement_early"
 AFTER_REFUSAL: Final = timedelta(minutes=5)
 # A site that was restored from a backup gets back a contract that still runs.
-AGAIN: Final = timedelta(days=1)
+RESEND_INTERVAL: Final = timedelta(days=1)
 
 Row = TypeVar("Row", Contract, Statement)
 
 
-def tell_soon(row: Row, now: datetime) -> None:
+def schedule_delivery(row: Row, now: datetime) -> None:
     """Note on a row, before it is saved, that the other site has to get its copy."""
     row.untold, row.tell_at, row.trouble = True, now, ""
-    enqueue_on_commit(TELL, row.site, queue=NETWORK_QUEUE)
+    enqueue_on_commit(DELIVER_TASK, row.site, queue=NETWORK_QUEUE)
 
 
-def tell_again(row: Row, now: datetime) -> None:
+def schedule_redelivery(row: Row, now: datetime) -> None:
     """Send a copy to a site that has shown an older one. Two sites that refuse each other do so only slowly."""
     later = Q(tell_at=None) | Q(tell_at__gt=now + AFTER_REFUSAL)
     if type(row).objects.filter(later, pk=row.pk).update(tell_at=now):
-        enqueue_on_commit(TELL, row.site, queue=NETWORK_QUEUE)
+        enqueue_on_commit(DELIVER_TASK, row.site, queue=NETWORK_QUEUE)
 
 
-def sites_to_tell(now: datetime) -> set[str]:
+def list_sites_awaiting_delivery(now: datetime) -> set[str]:
     """Return the sites for which a copy waits."""
     due = (
         kind.objects.filter(tell_at__lte=now).order_by().values_list("site", flat=True)
@@ -50,20 +50,22 @@ def sites_to_tell(now: datetime) -> set[str]:
     return {site for sites in due for site in sites}
 
 
-def papers_tell(peer: Peer) -> None:
+def deliver_signed_documents(peer: Peer) -> None:
     """Send the copies that wait for a site. Raise Refusal if it cannot be reached."""
     due = Q(site=peer.did, tell_at__lte=timezone.now())
     for contract in Contract.objects.filter(due).order_by("created_at"):
-        _tell(peer, contract, CONTRACT, "Contract", again=contract.ends_at > timezone.now() + AGAIN)
+        _deliver_document(
+            peer, contract, CONTRACT, "Contract", again=contract.ends_at > timezone.now() + RESEND_INTERVAL
+        )
     for statement in Statement.objects.filter(due).order_by("start"):
-        _tell(peer, statement, STATEMENT, "Statement")
+        _deliver_document(peer, statement, STATEMENT, "Statement")
 
 
-def _tell(peer: Peer, row: Row, behavior: str, member: str, *, again: bool = False) -> None:
+def _deliver_document(peer: Peer, row: Row, behavior: str, field_name: str, *, again: bool = False) -> None:
     # A change of the row meanwhile has given it another time.
     unchanged = type(row).objects.filter(pk=row.pk, tell_at=row.tell_at)
     try:
-        invoke_peer(build_peer_destination(peer), behavior, {member: row.document}, rounds=1)
+        invoke_peer(build_peer_destination(peer), behavior, {field_name: row.document}, rounds=1)
     except RefusedThere as refusal:
         pause = timedelta() if refusal.code == EARLY else AFTER_REFUSAL
         unchanged.update(trouble=refusal.detail[:500], tell_at=timezone.now() + pause)
@@ -71,4 +73,6 @@ def _tell(peer: Peer, row: Row, behavior: str, member: str, *, again: bool = Fal
         unchanged.update(trouble=refusal.detail[:500])
         raise
     else:
-        unchanged.update(untold=False, trouble="", tell_at=timezone.now() + AGAIN if again else None)
+        unchanged.update(
+            untold=False, trouble="", tell_at=timezone.now() + RESEND_INTERVAL if again else None
+        )

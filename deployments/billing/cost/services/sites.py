@@ -11,7 +11,7 @@ from node.models import Peer
 from node.peers.selectors.names import SiteNames, find_site
 
 
-class Names(SiteNames):
+class BillingSiteNames(SiteNames):
     """Names of sites, also of those whose agreement with this one has ended."""
 
     @cached_property
@@ -22,7 +22,7 @@ class Names(SiteNames):
         return super().name(did) if self.find_peer(did) else self._former.get(did) or did
 
 
-def peer_named(text: str) -> Peer:
+def require_known_site(text: str) -> Peer:
     """Return the known site with this name or DID. Raise Refusal."""
     if site := find_site(text):
         return site
@@ -30,6 +30,6 @@ def peer_named(text: str) -> Peer:
     raise Refusal("not_found", detail, status=404, hint=f"give its DID, which {DMS} peers list shows")
 
 
-def did_named(text: str) -> str:
+def resolve_site_did(text: str) -> str:
     """Return the DID of a site with this name or DID, which need not be known any more; empty for an empty text."""
-    return text if not text or text.startswith("did:") else peer_named(text).did
+    return text if not text or text.startswith("did:") else require_known_site(text).did

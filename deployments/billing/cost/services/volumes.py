@@ -11,9 +11,9 @@ from django.db.models import Max, Q
 
 from capabilities.models import Identity
 from deployments.billing.cost.rules.amounts import EXACT, ChargeKind
-from deployments.billing.cost.rules.spans import OPEN, second
+from deployments.billing.cost.rules.spans import OPEN, to_epoch_second
 from deployments.billing.cost.rules.terms import SECONDS
-from deployments.billing.cost.services.charges import closed_until
+from deployments.billing.cost.services.charges import load_billed_until
 from deployments.models import Charge, Deployment
 from deployments.spec.formats.bundle import COPIES_VOLUME
 from node.capability.rules.money import Money
@@ -22,18 +22,24 @@ from node.models import Volume
 from node.volume.person_keys import split_person_key
 
 
-def volumes_meter(now: datetime) -> None:
+def meter_volumes(now: datetime) -> None:
     """Begin a span for each volume that has a price, and end those whose volume is gone or has another price."""
-    going = {_place(row): row for row in Charge.objects.filter(end=OPEN, kind=ChargeKind.VOLUME)}
-    wanted = {_place(row): row for row in _priced()}
-    for place in going.keys() | wanted.keys():
-        before, after = going.get(place), wanted.get(place)
+    open_spans = {
+        _get_volume_key(row): row for row in Charge.objects.filter(end=OPEN, kind=ChargeKind.VOLUME)
+    }
+    wanted = {_get_volume_key(row): row for row in _iter_volume_charges()}
+    for place in open_spans.keys() | wanted.keys():
+        before, after = open_spans.get(place), wanted.get(place)
         if before and after and (before.price, before.currency) == (after.price, after.currency):
             continue
-        site, given, machine, name = place
-        at = max(second(now), before.start if before else 0, closed_until(site, now) if given else 0)
+        site, as_provider, machine, name = place
+        at = max(
+            to_epoch_second(now),
+            before.start if before else 0,
+            load_billed_until(site, now) if as_provider else 0,
+        )
         earlier = Charge.objects.filter(
-            subject=name, key=machine, site=site, given=given, kind=ChargeKind.VOLUME
+            subject=name, key=machine, site=site, given=as_provider, kind=ChargeKind.VOLUME
         )
         with transaction.atomic():
             earlier.filter(end=OPEN).update(end=at)
@@ -42,25 +48,25 @@ def volumes_meter(now: datetime) -> None:
                 after.save()
 
 
-def _place(charge: Charge) -> tuple[str, bool, str, str]:
+def _get_volume_key(charge: Charge) -> tuple[str, bool, str, str]:
     return charge.site, charge.given, charge.machine, charge.subject
 
 
-def _priced() -> Iterator[Charge]:
+def _iter_volume_charges() -> Iterator[Charge]:
     """Yield a charge without a time for each volume that is stored for or on another site at a price."""
     rows = Volume.objects.filter(Q(owner__kind=Identity.Kind.PEER) | ~Q(node__site=""), used_bytes__gt=0)
     rows = rows.exclude(name=COPIES_VOLUME)  # the provider deletes these when it needs their room
-    rate_on = functools.cache(_rate_on)
+    rate_on = functools.cache(_find_volume_rate)
     for row in rows.filter(missing_at=None, incoming_at=None).select_related("node", "owner"):
-        given = not row.node.site
-        site = row.owner.did if given and row.owner else row.node.site
+        as_provider = not row.node.site
+        site = row.owner.did if as_provider and row.owner else row.node.site
         if not (rate := rate_on(site, row.node.peer_id)):
             continue
-        stored_as = row.name if given else row.stored_as
+        stored_as = row.name if as_provider else row.stored_as
         name, person = split_person_key(stored_as)
         charge = Charge(
             site=site,
-            given=given,
+            given=as_provider,
             kind=ChargeKind.VOLUME,
             subject=stored_as,
             key=row.node.peer_id,
@@ -72,14 +78,14 @@ def _priced() -> Iterator[Charge]:
             machine=row.node.peer_id,
             machine_name=row.node.name,
         )
-        if not given and row.owner:
+        if not as_provider and row.owner:
             last = Deployment.objects.filter(allocations=row.last_allocation)
             charge.owner, charge.person_name = row.owner, str(row.owner)
             charge.team_id = last.values_list("team", flat=True).first()
         yield charge
 
 
-def _rate_on(site: str, machine: str) -> Money | None:
+def _find_volume_rate(site: str, machine: str) -> Money | None:
     """Return the rate in the bid of what has started last on a machine. So both sites have it signed."""
     rows = Charge.objects.filter(site=site, machine=machine, kind=ChargeKind.WORK, number=0).order_by(
         "-start"

@@ -13,12 +13,19 @@ from django.views.decorators.http import require_http_methods, require_safe
 
 from capabilities.caller import get_caller_identity
 from capabilities.rules.refusal import Refusal
-from deployments.billing.cost.behaviors.contracts import APPROVE, CREATE, LIST, STATE, TERMINATE, info_of
+from deployments.billing.cost.behaviors.contracts import (
+    APPROVE,
+    CREATE,
+    LIST,
+    STATE,
+    TERMINATE,
+    build_contract_info,
+)
 from deployments.billing.cost.forms import ContractForm
 from deployments.billing.cost.messages import ContractInfo
-from deployments.billing.cost.rules.contract import PREFIX, ContractEvent, ContractState, short
+from deployments.billing.cost.rules.contract import PREFIX, ContractEvent, ContractState, shorten_contract_did
 from deployments.billing.cost.services.contracts import contracts_visible_to
-from deployments.billing.cost.services.sites import Names
+from deployments.billing.cost.services.sites import BillingSiteNames
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.selectors import visible_to
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
@@ -34,15 +41,15 @@ EVENTS: Final = {
 }
 
 
-def _shown(it: ContractInfo) -> dict[str, object]:
+def _build_contract_context(info: ContractInfo) -> dict[str, object]:
     """Return a contract with its names on pages, and the word of its state."""
-    over = it.current_state in (ContractState.TERMINATED, ContractState.COMPLETED)
-    ending = it.termination_started and it.current_state in (ContractState.ACCEPTED, ContractState.ACTIVE)
-    state = "ended" if over else "ends soon" if ending else it.current_state.value
+    over = info.current_state in (ContractState.TERMINATED, ContractState.COMPLETED)
+    ending = info.termination_started and info.current_state in (ContractState.ACCEPTED, ContractState.ACTIVE)
+    state = "ended" if over else "ends soon" if ending else info.current_state.value
     return {
-        "it": it,
-        "key": it.contract_did.removeprefix(PREFIX),
-        "short": short(it.contract_did),
+        "it": info,
+        "key": info.contract_did.removeprefix(PREFIX),
+        "short": shorten_contract_did(info.contract_did),
         "state": state,
     }
 
@@ -55,8 +62,8 @@ def contract_list(request: HttpRequest) -> HttpResponse:
     page = Paginator(contracts_visible_to(get_caller_identity(request)), PAGE_ROWS).get_page(
         request.GET.get("page")
     )
-    now, names = timezone.now(), Names()
-    rows = [_shown(info_of(row, now, names)) for row in page]
+    now, names = timezone.now(), BillingSiteNames()
+    rows = [_build_contract_context(build_contract_info(row, now, names)) for row in page]
     return render(request, "deployments/cost/contracts.html", {"page": page, "rows": rows})
 
 
@@ -68,8 +75,8 @@ def contract_new(request: HttpRequest) -> HttpResponse:
     form = ContractForm(request.POST or None, initial={"site": request.GET.get("site")})
     if form.is_valid():
         try:
-            made = invoke_as_user(request, CREATE, form.asked().request())
-            return redirect("contract", made["contract_did"].removeprefix(PREFIX))
+            created = invoke_as_user(request, CREATE, form.to_draft().to_request())
+            return redirect("contract", created["contract_did"].removeprefix(PREFIX))
         except Refusal as refusal:
             form.add_refusal_errors(refusal)
     return render(
@@ -92,14 +99,14 @@ def contract(request: HttpRequest, contract: str) -> HttpResponse:
         with flash_refusals(request):
             invoke_as_user(request, act, {"contract_did": row.did})
         return redirect("contract", contract)
-    it = info_of(row, timezone.now())
+    info = build_contract_info(row, timezone.now())
     live = row.instances.exclude(status__in=ALLOCATION_TERMINAL).values("deployment")
-    context = _shown(it) | {
+    context = _build_contract_context(info) | {
         "row": row,
-        "proposed": it.current_state is ContractState.PROPOSED,
-        "running": it.current_state in (ContractState.ACCEPTED, ContractState.ACTIVE),
-        "notice_s": it.termination_option.notice.total_seconds(),
-        "history": [(EVENTS[one.event], one) for one in reversed(it.transitions)],
+        "proposed": info.current_state is ContractState.PROPOSED,
+        "running": info.current_state in (ContractState.ACCEPTED, ContractState.ACTIVE),
+        "notice_s": info.termination_option.notice.total_seconds(),
+        "history": [(EVENTS[transition.event], transition) for transition in reversed(info.transitions)],
         "work": visible_to(viewer).filter(pk__in=live).only("name", "status", "outcome")[:PAGE_ROWS],
     }
     return render(request, "deployments/cost/contract.html", context)

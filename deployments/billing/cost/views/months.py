@@ -22,31 +22,36 @@ from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Refusal
 from deployments.billing.cost import selectors
 from deployments.billing.cost.behaviors import statements
-from deployments.billing.cost.behaviors.costs import BUDGET_SET, BUDGETS, LIST, NAMES, line_of
+from deployments.billing.cost.behaviors.costs import BUDGET_SET, BUDGETS, LIST, NAMES, build_cost_line
 from deployments.billing.cost.messages import StatementInfo
-from deployments.billing.cost.rules.amounts import HOUR_S, Sum, hours_in_words, in_words
+from deployments.billing.cost.rules.amounts import HOUR_S, CostSum, format_billed_time, format_money
 from deployments.billing.cost.rules.lines import (
     REST,
     LinesBy,
-    balance_words,
-    money_in,
-    money_words,
-    month_rows,
+    describe_balance,
+    format_money_amounts,
+    iter_month_csv_rows,
+    parse_money_amounts,
 )
 from deployments.billing.cost.rules.spans import (
     Span,
-    days_of,
-    moment,
-    month_name,
-    month_named,
-    month_of,
-    second,
+    compute_month_span,
+    format_month,
+    from_epoch_second,
+    parse_month,
+    split_into_days,
+    to_epoch_second,
 )
 from deployments.billing.cost.rules.statement import StatementState
-from deployments.billing.cost.services.budgets import WARN_PERCENT, budgets_visible_to, uses, uses_listed
+from deployments.billing.cost.services.budgets import (
+    WARN_PERCENT,
+    budgets_visible_to,
+    compute_budget_usage,
+    list_visible_budget_usage,
+)
 from deployments.billing.cost.services.exchange import SINCE
-from deployments.billing.cost.services.sites import Names
-from deployments.billing.cost.views.tables import spreadsheet
+from deployments.billing.cost.services.sites import BillingSiteNames
+from deployments.billing.cost.views.tables import build_csv_response
 from deployments.models import Statement
 from deployments.selectors import visible_to
 from node.actors import invocation
@@ -71,150 +76,174 @@ def costs(request: HttpRequest) -> HttpResponseBase:
     """Show a month with all other sites, or with one. A POST closes a period, or chooses whether names are told."""
     require_page_capabilities(request, LIST)
     if request.method == "POST":
-        return _act(request)
-    viewer, now, names = get_caller_identity(request), timezone.now(), Names()
+        return _handle_post(request)
+    viewer, now, names = get_caller_identity(request), timezone.now(), BillingSiteNames()
     try:
-        month = month_named(request.GET.get("month", ""), now)
+        month = parse_month(request.GET.get("month", ""), now)
     except Refusal:
-        month = month_of(second(now))
-    by = next((one for one in LinesBy if one == request.GET.get("by")), LinesBy.PERSON)
+        month = compute_month_span(to_epoch_second(now))
+    by = next((grouping for grouping in LinesBy if grouping == request.GET.get("by")), LinesBy.PERSON)
     site = (
-        given
-        if (given := request.GET.get("site", "")[:160]).startswith("did:") and given.isprintable()
+        site_param
+        if (site_param := request.GET.get("site", "")[:160]).startswith("did:") and site_param.isprintable()
         else ""
     )
     rows = selectors.charges_visible_to(viewer, site)
     if request.GET.get("as") == "csv":
         lines = (
-            line_of(one, names).wire() for one in selectors.shares(rows, selectors.so_far(month, now), by)
+            build_cost_line(share, names).wire()
+            for share in selectors.iter_cost_shares(rows, selectors.clip_span_to_now(month, now), by)
         )
-        return spreadsheet(month_rows(month_name(month), by, lines), f"costs-{month_name(month)}-{by}", LIST)
+        return build_csv_response(
+            iter_month_csv_rows(format_month(month), by, lines), f"costs-{format_month(month)}-{by}", LIST
+        )
     number = Paginator(range(OFFSET_MAX), PAGE_ROWS).get_page(request.GET.get("page")).number
-    asked = {"Month": month_name(month), "Site": site, "By": by, "Limit": PAGE_ROWS}
-    answer = invoke_as_user(request, LIST, asked | {"Offset": (number - 1) * PAGE_ROWS})
-    charts = _charts(selectors.course(rows, month, now), month)
+    query = {"Month": format_month(month), "Site": site, "By": by, "Limit": PAGE_ROWS}
+    response = invoke_as_user(request, LIST, query | {"Offset": (number - 1) * PAGE_ROWS})
+    charts = _build_charts(selectors.sum_charges_by_day(rows, month, now), month)
     charted = next((key for key in charts if key == request.GET.get("chart")), next(iter(charts), ""))
-    linked = [line["ID"] for line in answer["Lines"] if by is LinesBy.DEPLOYMENT]
-    peer = names.find_peer(site) if answer["Whole"] else None
+    linked = [line["ID"] for line in response["Lines"] if by is LinesBy.DEPLOYMENT]
+    peer = names.find_peer(site) if response["Whole"] else None
     signs = peer is not None and peer.has_min_release(SINCE)
     context = {
-        "month": moment(month.start).date(),
-        "before": month_name(month_of(month.start - 1)),
-        "following": month_name(month_of(month.end)) if month.end <= second(now) else "",
-        "whole": answer["Whole"],
+        "month": from_epoch_second(month.start).date(),
+        "before": format_month(compute_month_span(month.start - 1)),
+        "following": format_month(compute_month_span(month.end)) if month.end <= to_epoch_second(now) else "",
+        "whole": response["Whole"],
         "site": site,
-        "other": names.name(site) if site and (answer["Whole"] or answer["Sites"]) else "",
+        "other": names.name(site) if site and (response["Whole"] or response["Sites"]) else "",
         "peer": peer,
         "signs": signs,
         "closable": signs
-        and selectors.unstated(site)[1].filter(start__lt=min(month.end, second(now))).exists(),
-        "totals": [_total(answer["Sites"], side) for side in ("Given", "Taken")[not answer["Whole"] :]],
-        "balance": _owed([money for one in answer["Sites"] for money in one["Balance"]]),
-        "sites": [
-            (one, _cell(one["Given"]), _cell(one["Taken"]), balance_words(one["Balance"]))
-            for one in answer["Sites"]
+        and selectors.load_unbilled_charges(site)[1]
+        .filter(start__lt=min(month.end, to_epoch_second(now)))
+        .exists(),
+        "totals": [
+            _build_total_cell(response["Sites"], side) for side in ("Given", "Taken")[not response["Whole"] :]
         ],
-        "statements": _statements(request, month, site),
+        "balance": _describe_debts(
+            [money for site_costs in response["Sites"] for money in site_costs["Balance"]]
+        ),
+        "sites": [
+            (
+                site_costs,
+                _format_cell(site_costs["Given"]),
+                _format_cell(site_costs["Taken"]),
+                describe_balance(site_costs["Balance"]),
+            )
+            for site_costs in response["Sites"]
+        ],
+        "statements": _list_statements(request, month, site),
         "budgets": []
-        if site or month.end <= second(now)
-        else uses(budgets_visible_to(viewer, own=True), now),
+        if site or month.end <= to_epoch_second(now)
+        else compute_budget_usage(budgets_visible_to(viewer, own=True), now),
         "charts": {key: title for key, (title, _) in charts.items()},
         "charted": charted,
         "chart": charts[charted][1] if charts else None,
         "by": by,
         "groups": GROUPS,
         "rest": REST[by],
-        "lines": [(one, _cell(one)) for one in answer["Lines"]],
+        "lines": [(line, _format_cell(line)) for line in response["Lines"]],
         "existing": set(visible_to(viewer).filter(pk__in=linked).values_list("pk", flat=True)),
-        "page": Paginator(range(answer["Total"]), PAGE_ROWS).get_page(number),
+        "page": Paginator(range(response["Total"]), PAGE_ROWS).get_page(number),
         "warn": WARN_PERCENT,
     }
     return render(request, "deployments/cost/month.html", context)
 
 
-def _act(request: HttpRequest) -> HttpResponse:
+def _handle_post(request: HttpRequest) -> HttpResponse:
     site = request.POST.get("site", "")
     closes = "names" not in request.POST
     require_page_capabilities(request, statements.CLOSE if closes else NAMES)
     with flash_refusals(request):
         if closes:
             return redirect("statement", invoke_as_user(request, statements.CLOSE, {"Site": site})["ID"])
-        tell = request.POST["names"] == "1"
-        invoke_as_user(request, NAMES, {"Site": site, "Tell": tell})
+        share_names = request.POST["names"] == "1"
+        invoke_as_user(request, NAMES, {"Site": site, "Tell": share_names})
         messages.success(
-            request, f"The site is {'told' if tell else 'not told'} whose work starts there from now on."
+            request,
+            f"The site is {'told' if share_names else 'not told'} whose work starts there from now on.",
         )
     return redirect(f"{reverse('costs')}?{urlencode({'site': site})}")
 
 
-def _cell(figures: Mapping[str, Any]) -> dict[str, str]:
+def _format_cell(figures: Mapping[str, Any]) -> dict[str, str]:
     return {
-        "time": hours_in_words(figures["Seconds"]) if figures["Seconds"] else "",
-        "money": money_words(figures["Amounts"]),
-        "exact": " and ".join([f"{figures['Seconds']:,} s", *map(str, money_in(figures["Amounts"]))]),
+        "time": format_billed_time(figures["Seconds"]) if figures["Seconds"] else "",
+        "money": format_money_amounts(figures["Amounts"]),
+        "exact": " and ".join(
+            [f"{figures['Seconds']:,} s", *map(str, parse_money_amounts(figures["Amounts"]))]
+        ),
     }
 
 
-def _summed(each: Iterable[Sequence[Mapping[str, str]]]) -> list[dict[str, str]]:
-    found = Sum()
-    for amounts in each:
-        found.add(0, money_in(amounts))
-    return [one.document() for one in found.exact]
+def _sum_amounts(amount_lists: Iterable[Sequence[Mapping[str, str]]]) -> list[dict[str, str]]:
+    cost = CostSum()
+    for amounts in amount_lists:
+        cost.add(0, parse_money_amounts(amounts))
+    return [money.document() for money in cost.exact]
 
 
-def _owed(balances: Sequence[Mapping[str, str]]) -> str:
+def _describe_debts(balances: Sequence[Mapping[str, str]]) -> str:
     """Write what other sites owe, and what is owed to them. The debt of one site does not pay another."""
-    each = ([[one] for one in balances if one["amount"].startswith("-") == ours] for ours in (False, True))
-    return balance_words(money for side in each for money in _summed(side))
+    sides = (
+        [[balance] for balance in balances if balance["amount"].startswith("-") == ours]
+        for ours in (False, True)
+    )
+    return describe_balance(money for side in sides for money in _sum_amounts(side))
 
 
-def _total(sites: Sequence[Mapping[str, Any]], side: str) -> dict[str, str]:
+def _build_total_cell(sites: Sequence[Mapping[str, Any]], side: str) -> dict[str, str]:
     figures = {
-        "Seconds": sum(one[side]["Seconds"] for one in sites),
-        "Amounts": _summed(one[side]["Amounts"] for one in sites),
+        "Seconds": sum(site[side]["Seconds"] for site in sites),
+        "Amounts": _sum_amounts(site[side]["Amounts"] for site in sites),
     }
-    return {"side": side} | _cell(figures)
+    return {"side": side} | _format_cell(figures)
 
 
-def _statements(request: HttpRequest, month: Span, site: str) -> list[tuple[StatementInfo, dict[str, str]]]:
+def _list_statements(
+    request: HttpRequest, month: Span, site: str
+) -> list[tuple[StatementInfo, dict[str, str]]]:
     """Return the statements of the month, after the earlier ones that wait for somebody."""
     if not invocation.can_invoke(get_caller_identity(request), statements.LIST):
         return []
     rows = Statement.objects.filter(start__lt=month.end).defer("document").order_by("start", "pk")
     rows = rows.exclude(start__lt=month.start, standing__in=(StatementState.PAID, StatementState.NOTHING_DUE))
-    found = [statements.info_of(row) for row in (rows.filter(site=site) if site else rows)]
-    return [(one, _cell(one.due.wire())) for one in found]
+    infos = [statements.build_statement_info(row) for row in (rows.filter(site=site) if site else rows)]
+    return [(info, _format_cell(info.due.wire())) for info in infos]
 
 
-def _charts(days: Mapping[bool, Sequence[Sum]], month: Span) -> dict[str, tuple[str, ColumnChart]]:
+def _build_charts(days: Mapping[bool, Sequence[CostSum]], month: Span) -> dict[str, tuple[str, ColumnChart]]:
     """Return a chart for each direction and currency, and for the hours, each with the words on its button."""
-    labels, found = [format_day_label(moment(day.start)) for day in days_of(month)], {}
-    for given in sorted(days, reverse=True):
-        side, sums = SIDES[given], days[given]
+    labels, charts = [format_day_label(from_epoch_second(day.start)) for day in split_into_days(month)], {}
+    for as_provider in sorted(days, reverse=True):
+        side, sums = SIDES[as_provider], days[as_provider]
         for currency in sorted({name for day in sums for name in day.amounts}):
             values = [float(day.amounts.get(currency, 0)) for day in sums]
             chart = build_column_chart(
                 f"{currency} {side} each day",
                 [(side, values)],
                 labels,
-                partial(_money, currency),
+                partial(_format_chart_money, currency),
                 period="day",
             )
-            found[f"{side}-{currency}"] = f"{currency} {side}", chart
+            charts[f"{side}-{currency}"] = f"{currency} {side}", chart
         if any(hours := [day.seconds / HOUR_S for day in sums]):
-            found[side] = (
+            charts[side] = (
                 f"Hours {side}",
-                build_column_chart(f"Hours {side} each day", [(side, hours)], labels, _hours, period="day"),
+                build_column_chart(
+                    f"Hours {side} each day", [(side, hours)], labels, _format_chart_hours, period="day"
+                ),
             )
-    return found
+    return charts
 
 
-def _money(currency: str, value: float) -> str:
-    return in_words(Money(Decimal(f"{value:.8f}"), currency))
+def _format_chart_money(currency: str, value: float) -> str:
+    return format_money(Money(Decimal(f"{value:.8f}"), currency))
 
 
-def _hours(value: float) -> str:
-    return hours_in_words(round(value * HOUR_S))
+def _format_chart_hours(value: float) -> str:
+    return format_billed_time(round(value * HOUR_S))
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
@@ -222,7 +251,7 @@ def _hours(value: float) -> str:
 def budgets(request: HttpRequest) -> HttpResponse:
     """Show the budgets with what is spent. A POST sets or removes one."""
     require_page_capabilities(request, BUDGETS)
-    viewer, fault = get_caller_identity(request), ""
+    viewer, error = get_caller_identity(request), ""
     if request.method == "POST":
         require_page_capabilities(request, BUDGET_SET)
         try:
@@ -233,16 +262,16 @@ def budgets(request: HttpRequest) -> HttpResponse:
             )
             return redirect("budgets")
         except Refusal as refusal:
-            fault = refusal.detail_with_hint
+            error = refusal.detail_with_hint
     may_set = invocation.can_invoke(viewer, BUDGET_SET)
     people = Identity.objects.filter(kind=Identity.Kind.USER).order_by("name")
     context = {
-        "budgets": uses_listed(viewer, timezone.now()),
+        "budgets": list_visible_budget_usage(viewer, timezone.now()),
         "holders": [*map(str, people), *map(str, Team.objects.select_related("organisation"))]
         if may_set
         else [],
         "warn": WARN_PERCENT,
-        "fault": fault,
+        "fault": error,
         "entered": request.POST,
     }
-    return render(request, "deployments/cost/budgets.html", context, status=400 if fault else 200)
+    return render(request, "deployments/cost/budgets.html", context, status=400 if error else 200)

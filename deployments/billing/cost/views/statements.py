@@ -9,18 +9,18 @@ from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
 from django.shortcuts import redirect, render
 from django.views.decorators.http import require_http_methods
 
-from deployments.billing.cost.behaviors.statements import CONFIRM, INFO, PAID, info_of
-from deployments.billing.cost.rules.amounts import hours_in_words
+from deployments.billing.cost.behaviors.statements import CONFIRM, INFO, PAID, build_statement_info
+from deployments.billing.cost.rules.amounts import format_billed_time
 from deployments.billing.cost.rules.lines import (
-    details_of,
-    money_words,
-    reading_words,
-    statement_rows,
-    title_of,
+    format_line_details,
+    format_line_title,
+    format_meter_reading,
+    format_money_amounts,
+    iter_statement_csv_rows,
 )
-from deployments.billing.cost.rules.papers import REFERENCE_MAX, Deed
+from deployments.billing.cost.rules.signed_documents import REFERENCE_MAX, Deed
 from deployments.billing.cost.rules.statement import SIGNED, Body
-from deployments.billing.cost.views.tables import spreadsheet
+from deployments.billing.cost.views.tables import build_csv_response
 from deployments.models import Charge, Statement
 from node.pages.requests import flash_refusals, invoke_as_user, require_page_capabilities
 
@@ -45,42 +45,42 @@ def statement(request: HttpRequest, statement: str) -> HttpResponseBase:
         return redirect("statement", row.pk)
     signed = row.standing in SIGNED
     if signed and request.GET.get("as") == "csv":
-        return spreadsheet(statement_rows(row.paper.statement), f"statement-{row.pk}", INFO)
+        return build_csv_response(iter_statement_csv_rows(row.paper.statement), f"statement-{row.pk}", INFO)
     if signed and request.GET.get("as") == "json":
-        answer = HttpResponse(json.dumps(row.paper.wire(), indent=1), content_type="application/json")
-        answer.headers["Content-Disposition"] = f'attachment; filename="statement-{row.pk}.json"'
-        return answer
-    context = {"row": row, "it": info_of(row), "signed": signed, "reference_max": REFERENCE_MAX}
+        response = HttpResponse(json.dumps(row.paper.wire(), indent=1), content_type="application/json")
+        response.headers["Content-Disposition"] = f'attachment; filename="statement-{row.pk}.json"'
+        return response
+    context = {"row": row, "it": build_statement_info(row), "signed": signed, "reference_max": REFERENCE_MAX}
     if signed:
-        paid = row.paper.act(Deed.PAY)
+        paid = row.paper.find_act(Deed.PAY)
         context |= {
-            "due": money_words(row.totals),
-            "time": hours_in_words(row.seconds),
+            "due": format_money_amounts(row.totals),
+            "time": format_billed_time(row.seconds),
             "body": row.paper.statement,
-            "lines": _lines(row, row.paper.statement),
+            "lines": _format_lines(row, row.paper.statement),
             "paid": paid,
             "paid_there": paid is not None and paid.initiated_by == row.site,
         }
     return render(request, "deployments/cost/statement.html", context)
 
 
-def _lines(row: Statement, body: Body) -> list[dict[str, object]]:
+def _format_lines(row: Statement, body: Body) -> list[dict[str, object]]:
     """Return the lines in words, those that differ first. The requestor adds the names of its own people."""
     own = Charge.objects.filter(site=row.site, given=False, end__gte=row.start, start__lt=row.end)
     people = {} if row.given else dict(own.values_list("person", "person_name").distinct())
     named = (
-        one.model_copy(update={"person_name": people.get(one.person) or one.person_name})
-        for one in body.lines
+        line.model_copy(update={"person_name": people.get(line.person) or line.person_name})
+        for line in body.lines
     )
     return [
         {
-            "title": title_of(one),
-            "details": details_of(one),
-            "differs": one.differs,
-            "provider": reading_words(one, one.provider, exact=True),
-            "requestor": reading_words(one, one.requestor, exact=True),
-            "due": reading_words(one, one.settled),
-            "exact": reading_words(one, one.settled, exact=True),
+            "title": format_line_title(line),
+            "details": format_line_details(line),
+            "differs": line.differs,
+            "provider": format_meter_reading(line, line.provider, exact=True),
+            "requestor": format_meter_reading(line, line.requestor, exact=True),
+            "due": format_meter_reading(line, line.settled),
+            "exact": format_meter_reading(line, line.settled, exact=True),
         }
-        for one in sorted(named, key=lambda one: (not one.differs, one.name))
+        for line in sorted(named, key=lambda line: (not line.differs, line.name))
     ]

@@ -9,23 +9,23 @@ from typing import IO, Final
 
 from django.http import HttpResponseBase
 
-from deployments.access.sharing.checks import CheckedStream, capability_refused
+from deployments.access.sharing.checks import CheckedStream, find_capability_refusal
 from node.pages.rules.spreadsheets import write_csv
 
 CHUNK: Final = 1 << 16
 
 
-def spreadsheet(rows: Iterable[Mapping[str, str]], name: str, capability: str) -> HttpResponseBase:
+def build_csv_response(rows: Iterable[Mapping[str, str]], name: str, capability: str) -> HttpResponseBase:
     """Return rows as CSV, for as long as the caller has a capability."""
     file = SpooledTemporaryFile(CHUNK, "w+", encoding="utf-8", newline="")  # noqa: SIM115 - `chunks` closes it
     write_csv(file, rows)
-    check = partial(capability_refused, path=capability)
-    answer = CheckedStream(chunks(file), check=check, content_type="text/csv; charset=utf-8")
-    answer.headers["Content-Disposition"] = f'attachment; filename="{name}.csv"'
-    return answer
+    check = partial(find_capability_refusal, path=capability)
+    response = CheckedStream(stream_text_file(file), check=check, content_type="text/csv; charset=utf-8")
+    response.headers["Content-Disposition"] = f'attachment; filename="{name}.csv"'
+    return response
 
 
-async def chunks(file: IO[str]) -> AsyncIterator[str]:
+async def stream_text_file(file: IO[str]) -> AsyncIterator[str]:
     """Yield the text of a file, and close it."""
     with file:
         file.seek(0)

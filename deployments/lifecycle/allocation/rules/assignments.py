@@ -11,7 +11,7 @@ from capabilities.rules.supplies import Holder
 from deployments.rules.failures import Cause
 
 
-class Wish(StrEnum):
+class DesiredAction(StrEnum):
     """The site's wish for an instance."""
 
     PREPARE = "prepare"
@@ -32,7 +32,7 @@ class Assignment:
     key: str
     deployment_id: str
     execution_id: str
-    wish: Wish
+    wish: DesiredAction
     due_at: datetime | None
     holder: Holder = ()  # whose part of the node's threads it takes
     level: int = 0
@@ -41,7 +41,7 @@ class Assignment:
 
 
 @dataclass(frozen=True, slots=True)
-class Ending:
+class ExecutionEnd:
     """How an execution ended: its named cause, a sentence about it, and its exit code and time if they are known."""
 
     cause: Cause
@@ -51,7 +51,7 @@ class Ending:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
+class InstanceReport:
     """News of one attempt of an instance. The site ignores a report that is late or comes twice."""
 
     key: str
@@ -60,14 +60,14 @@ class Report:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Progress(Report):
+class ProgressReport(InstanceReport):
     """A text about the work or the wait of a node."""
 
     text: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Prepared(Report):
+class PreparedReport(InstanceReport):
     """The instance has everything for its start.
 
     In an update, `open_before` are the ports of the instance before it, and `gap` says why that has to end first.
@@ -78,7 +78,7 @@ class Prepared(Report):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Started(Report):
+class StartedReport(InstanceReport):
     """The execution runs.
 
     `image_check` is the health check that the image brings. `notes` say what the node could not do as it was asked.
@@ -93,14 +93,14 @@ class Started(Report):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ended(Report):
+class EndedReport(InstanceReport):
     """The attempt is over. After a failed preparation it is the next attempt, which nobody has opened."""
 
-    ending: Ending
+    ending: ExecutionEnd
 
 
 @dataclass(frozen=True, slots=True)
-class Receipt:
+class ReportReceipt:
     """The site's answer to a report. `refusal` says why a started execution has no resources, and must not go on."""
 
     stored: bool

@@ -22,13 +22,13 @@ from deployments.spec.ensemble.model import IMAGE, KEEP, HealthcheckSpec
 from deployments.spec.ensemble.model import NONE as OFF
 
 UNREADY: Final[frozenset[str]] = frozenset({HealthState.STARTING, HealthState.UNHEALTHY})
-EXCERPT: Final = 80
+EXCERPT_LENGTH: Final = 80
 STARTING_DIVISOR: Final = 10.0  # while starting, checks may take at most a tenth of the time
 _NS: Final = 1e9
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class HealthCheckPolicy:
     """The intervals, time limits and retries of an allocation's health check."""
 
     interval_s: float
@@ -39,7 +39,7 @@ class Plan:
     ends: bool = True  # whether an unhealthy allocation is ended
 
     @classmethod
-    def of(cls, spec: HealthcheckSpec) -> Plan:
+    def from_spec(cls, spec: HealthcheckSpec) -> HealthCheckPolicy:
         """Return the plan of a check, with the site's defaults for what it leaves out."""
         interval = spec.interval_ns / _NS or NUMBERS.health_interval_s
         return cls(
@@ -52,7 +52,9 @@ class Plan:
         )
 
 
-def check_of(own: Mapping[str, Any] | None, image: Mapping[str, Any] | None) -> HealthcheckSpec | None:
+def resolve_health_check(
+    own: Mapping[str, Any] | None, image: Mapping[str, Any] | None
+) -> HealthcheckSpec | None:
     """Return the check that counts for an allocation, from the documents of the ensemble's and the image's."""
     own = own or {}
     kind = own.get("type", IMAGE)
@@ -64,7 +66,7 @@ def check_of(own: Mapping[str, Any] | None, image: Mapping[str, Any] | None) -> 
 
 
 @dataclass(frozen=True, slots=True)
-class Health:
+class HealthProgress:
     """The current health of an allocation. In state `starting`, failures before `counts_from` do not count."""
 
     state: str
@@ -72,46 +74,56 @@ class Health:
     counts_from: float
 
 
-def begin(plan: Plan, started_at: float, *, state: str = HealthState.STARTING, failures: int = 0) -> Health:
+def build_initial_health(
+    policy: HealthCheckPolicy, started_at: float, *, state: str = HealthState.STARTING, failures: int = 0
+) -> HealthProgress:
     """Return the health of an allocation that started at `started_at`, or whose `state` is known already."""
-    return Health(state or HealthState.STARTING, failures, started_at + plan.start_period_s + plan.interval_s)
+    return HealthProgress(
+        state or HealthState.STARTING, failures, started_at + policy.start_period_s + policy.interval_s
+    )
 
 
-def after(health: Health, plan: Plan, *, good: bool, at: float) -> Health:
+def apply_check_result(
+    health: HealthProgress, policy: HealthCheckPolicy, *, good: bool, at: float
+) -> HealthProgress:
     """Return the health after a check that ended at `at`."""
     if good:
         return replace(health, state=HealthState.HEALTHY, failures=0)
     if health.state == HealthState.STARTING and at < health.counts_from:
         return health
     failures = health.failures + 1
-    state = HealthState.UNHEALTHY if failures >= plan.retries else health.state
-    return Health(state, failures, at + plan.interval_s)
+    state = HealthState.UNHEALTHY if failures >= policy.retries else health.state
+    return HealthProgress(state, failures, at + policy.interval_s)
 
 
-def next_at(health: Health, plan: Plan, *, asked_at: float, answered_at: float) -> float:
+def compute_next_check_at(
+    health: HealthProgress, policy: HealthCheckPolicy, *, started_at: float, finished_at: float
+) -> float:
     """Return the time of the next check: one interval after the last began, but not before that has ended.
 
     In state `starting`, checks are more frequent. The longer an answer takes, the longer is the pause, because the
     checks of many allocations that start together must not slow them down.
     """
-    pause = plan.interval_s
+    pause = policy.interval_s
     if health.state == HealthState.STARTING:
-        pause = min(pause, max(plan.starting_s, STARTING_DIVISOR * (answered_at - asked_at)))
-    return max(asked_at + pause, answered_at)
+        pause = min(pause, max(policy.starting_s, STARTING_DIVISOR * (finished_at - started_at)))
+    return max(started_at + pause, finished_at)
 
 
-def resumed_at(health: Health, plan: Plan, *, now: float, name: str) -> float:
+def compute_first_check_at(
+    health: HealthProgress, policy: HealthCheckPolicy, *, now: float, name: str
+) -> float:
     """Return the time of the first check by a worker that has just started.
 
     Healthy allocations are spread over one interval; all others are checked at once.
     """
     if health.state != HealthState.HEALTHY:
         return now
-    return now + plan.interval_s * (zlib.crc32(name.encode()) % 1000) / 1000
+    return now + policy.interval_s * (zlib.crc32(name.encode()) % 1000) / 1000
 
 
 @dataclass(frozen=True, slots=True)
-class Unwaited:
+class NonBlockingAllocations:
     """Allocations that run without being healthy, and whose health no other waits for, by name.
 
     `kept` are those that their check never ends. A deployment does not wait for an unhealthy one of them.
@@ -122,7 +134,7 @@ class Unwaited:
     unhealthy: frozenset[str] = frozenset()
 
 
-def ready(status: str, health: str, awaited_to_end: bool) -> bool:
+def is_ready_for_dependents(status: str, health: str, awaited_to_end: bool) -> bool:
     """Return whether the dependents of an allocation may start: it is healthy, runs without a check, or has ended.
 
     If its dependents wait for its end (`awaited_to_end`), it must have completed.
@@ -132,7 +144,7 @@ def ready(status: str, health: str, awaited_to_end: bool) -> bool:
     return status != "pending" and not (status == "running" and health in UNREADY)
 
 
-def fault_of(spec: HealthcheckSpec, text: bytes, *, cut: bool) -> str:
+def describe_response_mismatch(spec: HealthcheckSpec, text: bytes, *, cut: bool) -> str:
     """Return why an answer is not the expected one, or an empty text. `cut`: only the beginning of it was read."""
     if not spec.response.value and spec.response.type in ("", "string"):
         return ""
@@ -141,16 +153,18 @@ def fault_of(spec: HealthcheckSpec, text: bytes, *, cut: bool) -> str:
         kind = "equals" if spec.type == "http" else "contains"
     expected = spec.response.value.encode()
     if kind == "equals":
-        found = not cut and text.strip() == expected.strip()
-        word = "is not"
+        matches = not cut and text.strip() == expected.strip()
+        relation = "is not"
     elif kind == "starts_with":
-        found, word = text.lstrip().startswith(expected), "does not start with"
+        matches, relation = text.lstrip().startswith(expected), "does not start with"
     else:
-        found, word = expected in text, "does not contain"
-    return "" if found else f"{shown(text)} {word} {shown(expected)}"
+        matches, relation = expected in text, "does not contain"
+    return (
+        "" if matches else f"{format_response_excerpt(text)} {relation} {format_response_excerpt(expected)}"
+    )
 
 
-def decided(spec: HealthcheckSpec, text: bytes) -> bool:
+def has_read_enough(spec: HealthcheckSpec, text: bytes) -> bool:
     """Return whether the text read so far is enough to judge the answer."""
     expected = spec.response.value.encode()
     if spec.response.type == "starts_with":
@@ -161,19 +175,19 @@ def decided(spec: HealthcheckSpec, text: bytes) -> bool:
     return contains and expected in text
 
 
-def status_is_good(expected: str, status: int) -> bool:
+def is_expected_status(expected: str, status: int) -> bool:
     """Return whether an HTTP status is the expected one: a number, or a class such as 3xx; default: any 2xx."""
     expected = expected or "2xx"
     return str(status)[0] == expected[0] if expected.endswith("xx") else str(status) == expected
 
 
-def shown(text: bytes) -> str:
+def format_response_excerpt(text: bytes) -> str:
     """Return the beginning of an answer in quotes, without unprintable characters."""
-    words = text[: 4 * EXCERPT].decode(errors="replace")
-    found = " ".join("".join(letter if letter.isprintable() else " " for letter in words).split())
-    return f'"{found[:EXCERPT]}{"…" if len(found) > EXCERPT or len(text) > 4 * EXCERPT else ""}"'
+    decoded = text[: 4 * EXCERPT_LENGTH].decode(errors="replace")
+    printable = " ".join("".join(letter if letter.isprintable() else " " for letter in decoded).split())
+    return f'"{printable[:EXCERPT_LENGTH]}{"…" if len(printable) > EXCERPT_LENGTH or len(text) > 4 * EXCERPT_LENGTH else ""}"'
 
 
-def milliseconds(seconds: float) -> str:
+def format_check_duration(seconds: float) -> str:
     """Return a duration as text, in milliseconds if it is below 10 s."""
     return f"{max(0.0, seconds) * 1000:.0f} ms" if seconds < 10 else f"{seconds:.1f} s"

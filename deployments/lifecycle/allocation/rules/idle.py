@@ -10,7 +10,7 @@ from enum import StrEnum
 from deployments.lifecycle.allocation.rules.usage import GpuPortion
 
 
-class Step(StrEnum):
+class IdleGpuAction(StrEnum):
     """The next step for an allocation with an idle GPU."""
 
     NOTHING = "nothing"
@@ -20,7 +20,7 @@ class Step(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class IdleGpuNotice:
     """The newest notice about idle GPUs. `end_after_h` is the rule that it named, 0 for none."""
 
     at: datetime
@@ -29,36 +29,43 @@ class Told:
 
 
 @dataclass(frozen=True, slots=True)
-class Idle:
+class GpuIdleness:
     """Since when all GPUs are idle, None if one is in use; and whether one was in use at all lately."""
 
     since: datetime | None = None
     used: bool = False
 
 
-def idle(
-    looks: Iterable[tuple[datetime, Sequence[GpuPortion]]], *, below_percent: float, gap_s: float
-) -> Idle:
+def measure_gpu_idleness(
+    samples: Iterable[tuple[datetime, Sequence[GpuPortion]]], *, below_percent: float, gap_s: float
+) -> GpuIdleness:
     """Return what samples say, oldest first. A GPU whose load is unknown counts as used, and so does a long gap."""
     since: datetime | None = None
     before: datetime | None = None
     used = False
-    for at, gpus in looks:
+    for at, gpus in samples:
         loads = [gpu.get("busy_percent") for gpu in gpus]
         if not loads or any(load is None or load >= below_percent for load in loads):
             since, used = None, True
         elif since is None or (before and at - before > timedelta(seconds=gap_s)):
             since = at
         before = at
-    return Idle(since, used)
+    return GpuIdleness(since, used)
 
 
-def step(found: Idle, told: Told | None, now: datetime, *, idle_s: float, end_after_h: float) -> Step:
+def choose_idle_action(
+    idleness: GpuIdleness,
+    last_notice: IdleGpuNotice | None,
+    now: datetime,
+    *,
+    idle_s: float,
+    end_after_h: float,
+) -> IdleGpuAction:
     """Return what to do. Nobody is ended without a notice that named the same rule, in time."""
-    warned = told is not None and not told.in_use
-    if found.since is None or now - found.since < timedelta(seconds=idle_s):
-        return Step.IN_USE if warned and found.used else Step.NOTHING
-    if told is None or told.in_use or told.end_after_h != end_after_h:
-        return Step.WARN
-    over = end_after_h and now >= told.at + timedelta(hours=end_after_h)
-    return Step.END if over else Step.NOTHING
+    warned = last_notice is not None and not last_notice.in_use
+    if idleness.since is None or now - idleness.since < timedelta(seconds=idle_s):
+        return IdleGpuAction.IN_USE if warned and idleness.used else IdleGpuAction.NOTHING
+    if last_notice is None or last_notice.in_use or last_notice.end_after_h != end_after_h:
+        return IdleGpuAction.WARN
+    over = end_after_h and now >= last_notice.at + timedelta(hours=end_after_h)
+    return IdleGpuAction.END if over else IdleGpuAction.NOTHING

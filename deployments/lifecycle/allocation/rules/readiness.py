@@ -10,32 +10,32 @@ from typing import Final
 
 from deployments.rules.ports import PortBinding
 
-ANY: Final = "a port"
+ANY_PORT: Final = "a port"
 # It stands for the ports of a service whose other copies are on other machines.
 UNKNOWN: Final = "unknown"
 # The states of sockets that wait for others: a listening one of TCP, and one of UDP that is not connected.
-WAITING: Final = {"0A": "tcp", "07": "udp"}
-ONLY_HERE_V6: Final = "00000000000000000000000001000000"
+LISTENING_STATES: Final = {"0A": "tcp", "07": "udp"}
+LOOPBACK_V6: Final = "00000000000000000000000001000000"
 
 
-def open_ports(table: str) -> frozenset[str]:
+def parse_open_ports(table: str) -> frozenset[str]:
     """Return the ports that others can reach, from the kernel's tables of sockets (`/proc/net/tcp` and so on)."""
-    found = set()
-    for words in (line.split() for line in table.splitlines()):
-        if len(words) > 3 and words[3] in WAITING:
-            address, _, port = words[1].partition(":")
+    ports = set()
+    for columns in (line.split() for line in table.splitlines()):
+        if len(columns) > 3 and columns[3] in LISTENING_STATES:
+            address, _, port = columns[1].partition(":")
             # The words of an address are in the processor's order, so that of the loopback ends with 127.
-            if not address.endswith("7F") and address != ONLY_HERE_V6:
-                found.add(f"{int(port, 16)}/{WAITING[words[3]]}")
-    return frozenset(found)
+            if not address.endswith("7F") and address != LOOPBACK_V6:
+                ports.add(f"{int(port, 16)}/{LISTENING_STATES[columns[3]]}")
+    return frozenset(ports)
 
 
-def inner(bindings: Iterable[PortBinding]) -> set[str]:
+def list_private_ports(bindings: Iterable[PortBinding]) -> set[str]:
     """Return the ports to which public ones lead."""
     return {f"{port.private}/{port.protocol}" for port in bindings}
 
 
-def awaited(
+def describe_awaited_port(
     now_open: Collection[str],
     *,
     public: Collection[str],
@@ -43,7 +43,7 @@ def awaited(
     open_before: Collection[str],
     public_before: Collection[str],
 ) -> str:
-    """Return what an instance has yet to open: `port 80/tcp`, `ANY`, or "" for nothing.
+    """Return what an instance has yet to open: `port 80/tcp`, `ANY_PORT`, or "" for nothing.
 
     Images and compose files name ports that nothing opens, so a port that its predecessor left closed does not count.
     If the predecessor had only ports that nothing names, the successor may have others.
@@ -54,4 +54,4 @@ def awaited(
         return f"port {closed[0]}"
     served, serves = (any(port.endswith("/tcp") for port in ports) for ports in (open_before, now_open))
     served |= UNKNOWN in open_before and bool(exposed)
-    return ANY if served and not serves and not wanted else ""
+    return ANY_PORT if served and not serves and not wanted else ""

@@ -16,7 +16,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from deployments.rules.failures import OF_THE_MACHINE
+from deployments.rules.failures import MACHINE_CAUSES
 from deployments.spec.ensemble.model import AllocationSpec, AllocationType, Ensemble, SupervisorSpec
 
 ONE: Final = "one"
@@ -31,7 +31,7 @@ _REACH: Final = {
     "RestForOne": REST,
 }
 # After these causes another attempt would fail in the same way, or is not wanted.
-HOPELESS: Final = frozenset(
+PERMANENT_CAUSES: Final = frozenset(
     {
         "image_missing",
         "image_unauthorized",
@@ -46,7 +46,7 @@ HOPELESS: Final = frozenset(
 
 
 @dataclass(frozen=True, slots=True)
-class Restart:
+class PastRestart:
     """An earlier restart that the failed allocation caused: its time, and the scope that it counts for."""
 
     at: datetime
@@ -54,14 +54,14 @@ class Restart:
 
 
 @dataclass(frozen=True, slots=True)
-class Scope:
+class RestartScope:
     """Allocations that may restart together: all `members` in starting order, and those that count as `failed`."""
 
     reach: str
     failed: tuple[str, ...]
     members: tuple[str, ...]
 
-    def chosen(self) -> tuple[str, ...]:
+    def select_restarting(self) -> tuple[str, ...]:
         """Return the allocations that restart, in starting order."""
         if self.reach == ALL:
             return self.members
@@ -72,7 +72,7 @@ class Scope:
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class RestartDecision:
     """The allocations that restart, after which pause, and the scope that the restart counts for.
 
     Without names, the allocation stays down; `spent` then says that it has failed too often. With scope None, the
@@ -85,33 +85,39 @@ class Decision:
     spent: bool = False
 
 
-def decide(
+def decide_restart(
     ensemble: Ensemble,
     name: str,
     cause: str,
     *,
     order: Sequence[str],
-    past: Sequence[Restart],
+    past: Sequence[PastRestart],
     now: datetime,
-) -> Decision:
+) -> RestartDecision:
     """Return the decision after the failure of `name`. `order` lists all allocations in starting order."""
     # The orchestrator restarts a group, because its copies may be on several sites.
-    if cause in HOPELESS or ensemble.allocations[name].group:
-        return Decision()
+    if cause in PERMANENT_CAUSES or ensemble.allocations[name].group:
+        return RestartDecision()
     order = [other for other in order if not ensemble.allocations[other].group]
-    if cause in OF_THE_MACHINE:
+    if cause in MACHINE_CAUSES:
         # Such an allocation always restarts, whatever the ensemble says, and the restart is not counted.
-        return Decision(_with_shared(ensemble, (name,), order), scope=None)
+        return RestartDecision(_add_network_sharers(ensemble, (name,), order), scope=None)
     spec = ensemble.allocations[name]
     retries = sum(1 for restart in past if restart.scope == 0)
     if spec.type == AllocationType.TASK and retries < spec.retry:
-        return Decision(_with_shared(ensemble, (name,), order), pause_s(spec, retries), 0)
-    levels = scopes(ensemble, name, order)
+        return RestartDecision(
+            _add_network_sharers(ensemble, (name,), order), compute_restart_backoff_s(spec, retries), 0
+        )
+    levels = list_restart_scopes(ensemble, name, order)
     for depth, scope in enumerate(levels):
-        counted = _counted(spec, past, depth, now)
-        if counted < _limit(spec):
-            return Decision(_with_shared(ensemble, scope.chosen(), order), pause_s(spec, counted), depth)
-    return Decision(spent=bool(levels) or (spec.type == AllocationType.TASK and spec.retry > 0))
+        counted = _count_recent_restarts(spec, past, depth, now)
+        if counted < _get_restart_limit(spec):
+            return RestartDecision(
+                _add_network_sharers(ensemble, scope.select_restarting(), order),
+                compute_restart_backoff_s(spec, counted),
+                depth,
+            )
+    return RestartDecision(spent=bool(levels) or (spec.type == AllocationType.TASK and spec.retry > 0))
 
 
 def may_run_again(spec: AllocationSpec, attempts: int) -> bool:
@@ -122,51 +128,55 @@ def may_run_again(spec: AllocationSpec, attempts: int) -> bool:
     return not spec.group and (attempts <= spec.retry or spec.failure_recovery in _REACH)
 
 
-def group_may_restart(spec: AllocationSpec, cause: str, failures: Sequence[datetime], now: datetime) -> bool:
+def can_group_restart(spec: AllocationSpec, cause: str, failures: Sequence[datetime], now: datetime) -> bool:
     """Say whether a group runs again. `failures` has the time at which each run has failed, with this one last."""
-    if cause in HOPELESS or cause in OF_THE_MACHINE:
-        return cause in OF_THE_MACHINE
-    earlier = [Restart(at, 0) for at in failures[:-1]]
+    if cause in PERMANENT_CAUSES or cause in MACHINE_CAUSES:
+        return cause in MACHINE_CAUSES
+    earlier = [PastRestart(at, 0) for at in failures[:-1]]
     if spec.type == AllocationType.TASK and len(earlier) < spec.retry:
         return True
-    return spec.failure_recovery in _REACH and _counted(spec, earlier, 0, now) < _limit(spec)
+    return spec.failure_recovery in _REACH and _count_recent_restarts(
+        spec, earlier, 0, now
+    ) < _get_restart_limit(spec)
 
 
-def group_pauses(spec: AllocationSpec, failures: Sequence[datetime], now: datetime) -> bool:
+def is_group_backing_off(spec: AllocationSpec, failures: Sequence[datetime], now: datetime) -> bool:
     """Say whether a group has yet to wait after the last of its failures."""
-    earlier = _counted(spec, [Restart(at, 0) for at in failures[:-1]], 0, now)
-    return bool(failures) and now < failures[-1] + timedelta(seconds=pause_s(spec, earlier))
+    earlier = _count_recent_restarts(spec, [PastRestart(at, 0) for at in failures[:-1]], 0, now)
+    return bool(failures) and now < failures[-1] + timedelta(seconds=compute_restart_backoff_s(spec, earlier))
 
 
-def sharers(ensemble: Ensemble, names: Iterable[str]) -> set[str]:
+def list_network_sharers(ensemble: Ensemble, names: Iterable[str]) -> set[str]:
     """Return the allocations that share the network of one of `names`: they lose it with that, and must restart."""
     wanted = set(names)
-    return {spec.name for spec in ensemble.allocations.values() if spec.network_of in wanted}
+    return {spec.name for spec in ensemble.allocations.values() if spec.network_owner in wanted}
 
 
-def _with_shared(ensemble: Ensemble, names: tuple[str, ...], order: Sequence[str]) -> tuple[str, ...]:
-    return _sorted({*names, *sharers(ensemble, names)}, order)
+def _add_network_sharers(ensemble: Ensemble, names: tuple[str, ...], order: Sequence[str]) -> tuple[str, ...]:
+    return _sort_by_start_order({*names, *list_network_sharers(ensemble, names)}, order)
 
 
-def scopes(ensemble: Ensemble, name: str, order: Sequence[str]) -> list[Scope]:
+def list_restart_scopes(ensemble: Ensemble, name: str, order: Sequence[str]) -> list[RestartScope]:
     """Return the scopes that may restart `name`, the innermost first. Without any, the allocation stays down."""
-    groups = _groups(ensemble.supervisor, name) if ensemble.supervisor is not None else []
-    found: list[Scope] = []
+    groups = _list_enclosing_groups(ensemble.supervisor, name) if ensemble.supervisor is not None else []
+    restart_scopes: list[RestartScope] = []
     failed: tuple[str, ...] = (name,)
     for group in groups:
-        members = _sorted(_below(group), order)
+        members = _sort_by_start_order(_collect_allocations(group), order)
         if group.strategy:
-            found.append(Scope(_REACH[group.strategy], failed, members))
+            restart_scopes.append(RestartScope(_REACH[group.strategy], failed, members))
         failed = members
-    if not found and (reach := _REACH.get(ensemble.allocations[name].failure_recovery)):
-        node = ensemble.node_of(name)
-        found.append(Scope(reach, (name,), _sorted(node.allocations if node else (name,), order)))
-    if found and ensemble.escalation_strategy == "redeploy":
-        found.append(Scope(ALL, found[-1].members, tuple(order)))
-    return found
+    if not restart_scopes and (reach := _REACH.get(ensemble.allocations[name].failure_recovery)):
+        node = ensemble.find_allocation_node(name)
+        restart_scopes.append(
+            RestartScope(reach, (name,), _sort_by_start_order(node.allocations if node else (name,), order))
+        )
+    if restart_scopes and ensemble.escalation_strategy == "redeploy":
+        restart_scopes.append(RestartScope(ALL, restart_scopes[-1].members, tuple(order)))
+    return restart_scopes
 
 
-def pause_s(spec: AllocationSpec, earlier: int) -> float:
+def compute_restart_backoff_s(spec: AllocationSpec, earlier: int) -> float:
     """Return the pause before a restart after `earlier` others. It doubles each time, up to the longest pause."""
     first, longest = NUMBERS.allocation_backoff_s, NUMBERS.allocation_backoff_max_s
     if spec.restart is not None:
@@ -174,11 +184,13 @@ def pause_s(spec: AllocationSpec, earlier: int) -> float:
     return float(min(longest, first * 2 ** min(earlier, 30)))
 
 
-def _limit(spec: AllocationSpec) -> int:
+def _get_restart_limit(spec: AllocationSpec) -> int:
     return spec.restart.max if spec.restart is not None else NUMBERS.allocation_restarts_max
 
 
-def _counted(spec: AllocationSpec, past: Sequence[Restart], depth: int, now: datetime) -> int:
+def _count_recent_restarts(
+    spec: AllocationSpec, past: Sequence[PastRestart], depth: int, now: datetime
+) -> int:
     within = spec.restart.within_s if spec.restart is not None else NUMBERS.allocation_restarts_within_s
     since = now - timedelta(seconds=within)
     wider = max((restart.at for restart in past if restart.scope > depth), default=None)
@@ -189,19 +201,19 @@ def _counted(spec: AllocationSpec, past: Sequence[Restart], depth: int, now: dat
     )
 
 
-def _groups(group: SupervisorSpec, name: str) -> list[SupervisorSpec]:
+def _list_enclosing_groups(group: SupervisorSpec, name: str) -> list[SupervisorSpec]:
     """Return the groups around `name`, the innermost first, or an empty list if no group from `group` down lists it."""
     for child in group.children:
-        if inner := _groups(child, name):
+        if inner := _list_enclosing_groups(child, name):
             return [*inner, group]
     return [group] if name in group.allocations else []
 
 
-def _below(group: SupervisorSpec) -> set[str]:
-    return set(group.allocations).union(*(_below(child) for child in group.children))
+def _collect_allocations(group: SupervisorSpec) -> set[str]:
+    return set(group.allocations).union(*(_collect_allocations(child) for child in group.children))
 
 
-def _sorted(names: Iterable[str], order: Sequence[str]) -> tuple[str, ...]:
+def _sort_by_start_order(names: Iterable[str], order: Sequence[str]) -> tuple[str, ...]:
     """Return those of `names` that take part, in their order. One that is on trial or elsewhere may not."""
     wanted = set(names)
     return tuple(name for name in order if name in wanted)

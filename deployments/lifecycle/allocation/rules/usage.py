@@ -84,7 +84,7 @@ class AllocationUsage(TypedDict):
 
 
 class SampleDocument(TypedDict, total=False):
-    """A `Point` of an allocation as its provider sends it."""
+    """A `UsageSample` of an allocation as its provider sends it."""
 
     allocation: str
     at: str
@@ -103,7 +103,7 @@ class SampleDocument(TypedDict, total=False):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Point:
+class UsageSample:
     """One sample of an allocation, independent of the database."""
 
     at: datetime
@@ -121,14 +121,14 @@ class Point:
     gpus: Sequence[GpuPortion] = ()
 
 
-def cpu_percent(cpu_ns: int | None, before_ns: int | None, span_ns: int) -> float | None:
+def compute_cpu_percent(cpu_ns: int | None, before_ns: int | None, span_ns: int) -> float | None:
     """Return the mean use of one core during `span_ns`, in percent, or None if it is unknown."""
     if cpu_ns is None or before_ns is None or span_ns <= 0 or cpu_ns < before_ns:
         return None
     return round(100 * (cpu_ns - before_ns) / span_ns, 2)
 
 
-def per_second(before: Point | None, after: Point, counter: str) -> float | None:
+def compute_counter_rate(before: UsageSample | None, after: UsageSample, counter: str) -> float | None:
     """Return how fast a counter grew between two samples of one attempt, or None if that is unknown."""
     if before is None or before.attempt != after.attempt:
         return None
@@ -140,26 +140,26 @@ def per_second(before: Point | None, after: Point, counter: str) -> float | None
     return round((last - first) / seconds, 1)
 
 
-def rates(before: Point | None, after: Point) -> dict[str, float | None]:
+def compute_usage_rates(before: UsageSample | None, after: UsageSample) -> dict[str, float | None]:
     """Return the CPU use (percent of one core) and the bytes per second between two samples."""
-    cpu = per_second(before, after, "cpu_ns")
+    cpu = compute_counter_rate(before, after, "cpu_ns")
     percent = after.cpu_percent if cpu is None else round(cpu / 1e7, 2)
     return {"cpu_percent": percent} | {
-        name: per_second(before, after, counter) for name, counter in COUNTERS.items()
+        name: compute_counter_rate(before, after, counter) for name, counter in COUNTERS.items()
     }
 
 
-def of_granted(percent: float | None, centicores: int) -> float | None:
+def scale_to_granted_cores(percent: float | None, centicores: int) -> float | None:
     """Convert a percentage of one core to a percentage of all granted cores."""
     return None if percent is None or centicores <= 0 else round(percent * 100 / centicores, 2)
 
 
-def step_for(window_s: float) -> int:
+def choose_chart_step_s(window_s: float) -> int:
     """Return the smallest step that gives a chart few enough points. A partial step may add one more."""
     return next((step for step in STEPS_S if window_s / step <= POINTS_WANTED + 1), STEPS_S[-1])
 
 
-def refuse_too_many(window_s: float, step_s: int, points_max: int) -> None:
+def validate_point_count(window_s: float, step_s: int, points_max: int) -> None:
     """Refuse a history with more points than a response may have."""
     points = int(window_s // step_s) + 1
     if points > points_max:
@@ -170,24 +170,26 @@ def refuse_too_many(window_s: float, step_s: int, points_max: int) -> None:
         )
 
 
-def series(points: Sequence[Point], step_s: int) -> dict[str, list[Any]]:
+def build_usage_series(points: Sequence[UsageSample], step_s: int) -> dict[str, list[Any]]:
     """Return the samples of one allocation, oldest first, as columns with at most one value per step.
 
     The last sample of a step represents it. Its rates are the means since the last sample of the step before.
     """
-    chosen: list[Point] = []
+    chosen: list[UsageSample] = []
     slot = -1
     for point in points:
-        now = int(point.at.timestamp()) // step_s
-        if chosen and now == slot:
+        point_slot = int(point.at.timestamp()) // step_s
+        if chosen and point_slot == slot:
             chosen[-1] = point
         else:
             chosen.append(point)
-        slot = now
+        slot = point_slot
     columns: dict[str, list[Any]] = {"at": [round(point.at.timestamp(), 3) for point in chosen]}
-    moving = [rates(chosen[index - 1] if index else None, point) for index, point in enumerate(chosen)]
+    rate_rows = [
+        compute_usage_rates(chosen[index - 1] if index else None, point) for index, point in enumerate(chosen)
+    ]
     for name in ("cpu_percent", *COUNTERS):
-        columns[name] = [values[name] for values in moving]
+        columns[name] = [values[name] for values in rate_rows]
     for name in GAUGES:
         columns[name] = [getattr(point, name) for point in chosen]
     if any(point.gpus for point in chosen):

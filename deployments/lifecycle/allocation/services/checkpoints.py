@@ -15,12 +15,12 @@ from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.version.selectors import wanted_in
+from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import Allocation, Deployment
 from deployments.rules.events import EventKind
 from deployments.rules.failures import PLACE_LOST, Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, EVICTIONS, Interruption
-from deployments.services.timeline import record
+from deployments.services.timeline import record_timeline_event
 
 
 def mark_interrupted(
@@ -29,7 +29,8 @@ def mark_interrupted(
     """Store why instances stop, and whether their successors have to wait for their results."""
     for instance in instances:
         resumes = (
-            interruption in EVICTIONS and wanted_in(instance.version_id)[instance.name].resumes_from_results
+            interruption in EVICTIONS
+            and load_version_allocations(instance.version_id)[instance.name].resumes_from_results
         )
         is_due = resumes and bool(instance.execution_id) and not deployment.site
         Allocation.objects.filter(pk=instance.pk).update(
@@ -55,7 +56,9 @@ def store_checkpoint(instance: Allocation, digest: str | None, problem: str = ""
     if not due.update(checkpoint=digest or instance.checkpoint, checkpoint_due=None):
         return
     if problem:
-        record(deployment, EventKind.NOTICE, f"{instance}: {problem}"[:1000], allocation=instance)
+        record_timeline_event(
+            deployment, EventKind.NOTICE, f"{instance}: {problem}"[:1000], allocation=instance
+        )
     # Large results may have taken hours, so a launch or a move gets its time again.
     now = timezone.now()
     deadline_at = now + timedelta(seconds=NUMBERS.deployment_deadline_s)
@@ -69,8 +72,10 @@ def inherit_checkpoint(deployment: Deployment, successor: Allocation, predecesso
     if not predecessor.checkpoint or deployment.site:
         return
     lost_its_place = not predecessor.interruption and predecessor.reason in {*PLACE_LOST, Cause.REFUSED}
-    new, old = (wanted_in(instance.version_id)[instance.name] for instance in (successor, predecessor))
+    new, old = (
+        load_version_allocations(instance.version_id)[instance.name] for instance in (successor, predecessor)
+    )
     if new.hash == old.hash and (predecessor.interruption in EVICTIONS or lost_its_place):
         Allocation.objects.filter(pk=successor.pk).update(checkpoint=predecessor.checkpoint)
         text = f"{successor} continues with the results of its last attempt"
-        record(deployment, EventKind.NOTICE, text, allocation=successor)
+        record_timeline_event(deployment, EventKind.NOTICE, text, allocation=successor)

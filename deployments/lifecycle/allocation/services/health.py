@@ -12,14 +12,14 @@ from django.db import transaction
 from django.utils import timezone
 
 from deployments.lifecycle.allocation.rules import health
-from deployments.lifecycle.allocation.services.names import arrange_soon
-from deployments.lifecycle.allocation.services.recovery import group_goes_on
-from deployments.lifecycle.allocation.services.waking import wake_nodes
-from deployments.lifecycle.version.selectors import ensemble_in
-from deployments.models import DOCUMENTS, STOPPING, Allocation, Deployment
+from deployments.lifecycle.allocation.services.names import schedule_layout_update
+from deployments.lifecycle.allocation.services.recovery import wake_restarting_group
+from deployments.lifecycle.allocation.services.wakeups import wake_nodes
+from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.models import RELATED_DEFERRED_FIELDS, STOPPING, Allocation, Deployment
 from deployments.rules.events import EventKind
 from deployments.rules.states import HealthState
-from deployments.services.timeline import announce, record
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble.model import KEEP, STARTED, HealthcheckSpec
 
 FIELDS = (
@@ -38,7 +38,7 @@ FIELDS = (
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class MonitoredAttempt:
     """A running attempt that has a health check."""
 
     allocation_id: str
@@ -54,44 +54,47 @@ class Checked:
     failures: int
 
 
-def first_health(check: HealthcheckSpec | None) -> dict[str, Any]:
+def build_initial_health_fields(check: HealthcheckSpec | None) -> dict[str, Any]:
     """Return the health fields of an attempt that has just been started."""
     state = HealthState.STARTING if check else HealthState.NONE
     return {"health": state, "health_detail": "", "health_failures": 0, "health_checked_at": None}
 
 
-def checked_on(node_id: UUID) -> list[Checked]:
+def list_monitored_attempts(node_id: UUID) -> list[MonitoredAttempt]:
     """Return the allocations to check on a node: they run, have a health check, and nobody has asked to stop them."""
     rows = Allocation.objects.filter(~STOPPING, node_id=node_id, status=Allocation.Status.RUNNING)
-    return [Checked(*row) for row in rows.exclude(health=HealthState.NONE).order_by().values_list(*FIELDS)]
+    return [
+        MonitoredAttempt(*row)
+        for row in rows.exclude(health=HealthState.NONE).order_by().values_list(*FIELDS)
+    ]
 
 
-def specs_of(allocation_ids: Iterable[str]) -> dict[str, HealthcheckSpec]:
+def load_health_check_specs(allocation_ids: Iterable[str]) -> dict[str, HealthcheckSpec]:
     """Return the health check of each allocation, by id. Leave out those without one."""
     rows = Allocation.objects.filter(pk__in=list(allocation_ids)).values_list(
         "pk", "spec__healthcheck", "image_check"
     )
-    return {pk: check for pk, own, image in rows if (check := health.check_of(own, image))}
+    return {pk: check for pk, own, image in rows if (check := health.resolve_health_check(own, image))}
 
 
-def unwaited(deployment: Deployment) -> health.Unwaited:
+def load_non_blocking_allocations(deployment: Deployment) -> health.NonBlockingAllocations:
     """Return the deployment's allocations that hold back nothing although they are not healthy."""
     rows = deployment.allocations.order_by().values_list(
         "name", "status", "health", "spec__healthcheck", "image_check"
     )
-    specs = ensemble_in(deployment.version_id).allocations.values()
+    specs = load_version_ensemble(deployment.version_id).allocations.values()
     needed = {name for spec in specs for name in spec.depends_on if spec.wait_for.get(name) != STARTED}
-    found = {
-        name: (state, health.check_of(own, image))
+    unready = {
+        name: (state, health.resolve_health_check(own, image))
         for name, status, state, own, image in rows
         if name not in needed and status == Allocation.Status.RUNNING and state in health.UNREADY
     }
-    kept = frozenset(name for name, (_, check) in found.items() if check and check.on_unhealthy == KEEP)
-    ill = frozenset(name for name in kept if found[name][0] == HealthState.UNHEALTHY)
-    return health.Unwaited(frozenset(found), kept, ill)
+    kept = frozenset(name for name, (_, check) in unready.items() if check and check.on_unhealthy == KEEP)
+    unhealthy = frozenset(name for name in kept if unready[name][0] == HealthState.UNHEALTHY)
+    return health.NonBlockingAllocations(frozenset(unready), kept, unhealthy)
 
 
-def health_note(row: Checked, *, state: str, failures: int, detail: str) -> bool:
+def record_health_result(row: MonitoredAttempt, *, state: str, failures: int, detail: str) -> bool:
     """Store the result of a check, and record a change of health in the timeline.
 
     Returns False if the attempt has ended or is to stop.
@@ -100,11 +103,11 @@ def health_note(row: Checked, *, state: str, failures: int, detail: str) -> bool
         ~STOPPING, pk=row.allocation_id, attempt=row.attempt, status=Allocation.Status.RUNNING
     )
     fields = {"health_failures": failures, "health_detail": detail, "health_checked_at": timezone.now()}
-    deployments = Deployment.objects.defer(*DOCUMENTS)
+    deployments = Deployment.objects.defer(*RELATED_DEFERRED_FIELDS)
     # The health rarely changes. If it has not, one UPDATE is enough, without waiting for the deployment's row.
     if attempt.filter(health=state).update(**fields):
         allocation = Allocation.objects.only("node_id").get(pk=row.allocation_id)
-        announce(deployments.get(pk=row.deployment_id), [allocation.node_id])
+        broadcast_deployment_change(deployments.get(pk=row.deployment_id), [allocation.node_id])
         return True
     with transaction.atomic():
         deployment = deployments.select_for_update(no_key=True).get(pk=row.deployment_id)
@@ -121,16 +124,16 @@ def health_note(row: Checked, *, state: str, failures: int, detail: str) -> bool
         if state == HealthState.HEALTHY and allocation.up_at is None:
             wake_nodes([(allocation.node_id, row.deployment_id)])
         elif state != before:
-            arrange_soon(row.deployment_id, allocation.node_id)
+            schedule_layout_update(row.deployment_id, allocation.node_id)
         if state != before:
-            _tell(deployment, allocation, before, state, failures, detail)
+            _record_health_change(deployment, allocation, before, state, failures, detail)
         if state == HealthState.HEALTHY and before == HealthState.STARTING:
-            group_goes_on(row.deployment_id)
-        announce(deployment, [allocation.node_id])
+            wake_restarting_group(row.deployment_id)
+        broadcast_deployment_change(deployment, [allocation.node_id])
     return True
 
 
-def _tell(
+def _record_health_change(
     deployment: Deployment, allocation: Allocation, before: str, state: str, failures: int, detail: str
 ) -> None:
     text = f"{allocation} is {state}"
@@ -138,4 +141,6 @@ def _tell(
         text += " again"
     elif state == HealthState.UNHEALTHY:
         text += f" after {failures} failure{'s' if failures > 1 else ''} in a row"
-    record(deployment, EventKind.HEALTH, f"{text}: {detail}", allocation=allocation, health=state)
+    record_timeline_event(
+        deployment, EventKind.HEALTH, f"{text}: {detail}", allocation=allocation, health=state
+    )

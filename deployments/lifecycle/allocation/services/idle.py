@@ -8,10 +8,15 @@ from django.db.models import Q
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
-from deployments.lifecycle.allocation.rules.idle import Step, Told, idle, step
+from deployments.lifecycle.allocation.rules.idle import (
+    IdleGpuAction,
+    IdleGpuNotice,
+    choose_idle_action,
+    measure_gpu_idleness,
+)
 from deployments.models import STOPPING, Allocation, AllocationSample
 from deployments.rules.events import EventKind, News
-from deployments.services.timeline import announce, record
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from node.capability.rules.preferences import IDLE_GPUS
 from node.models import Node
 from node.pages.rules.formats import format_time_span
@@ -19,7 +24,7 @@ from node.pages.rules.formats import format_time_span
 KEY = "idle_gpus"  # the member of a notice's data
 
 
-def idle_gpus(node: Node, now: datetime, *, remote: bool = False) -> list[tuple[str, str, str]]:
+def check_idle_gpus(node: Node, now: datetime, *, remote: bool = False) -> list[tuple[str, str, str]]:
     """Write notices about idle GPUs, and return the attempts to end: executor, execution id and reason.
 
     With `remote`, this also writes notices about allocations on other sites, whose nodes end them by their own rules.
@@ -28,48 +33,52 @@ def idle_gpus(node: Node, now: datetime, *, remote: bool = False) -> list[tuple[
     rows = Allocation.objects.filter(where, ~STOPPING, status=Allocation.Status.RUNNING)
     since = now - timedelta(seconds=NUMBERS.gpu_idle_s + NUMBERS.gpu_idle_look_s)
     with_gpus = AllocationSample.objects.filter(allocation__in=rows, at__gte=since).exclude(gpus=[])
-    found = []
+    to_stop = []
     for key in list(with_gpus.order_by().values_list("allocation_id", flat=True).distinct()):
         row = rows.select_related("deployment", "node").defer("spec").filter(pk=key).first()
-        if row is not None and (why := _looked_at(row, since, now)):
-            found.append((row.executor, row.execution_id, why))
-    return found
+        if row is not None and (reason := _check_allocation(row, since, now)):
+            to_stop.append((row.executor, row.execution_id, reason))
+    return to_stop
 
 
-def _looked_at(row: Allocation, since: datetime, now: datetime) -> str:
+def _check_allocation(row: Allocation, since: datetime, now: datetime) -> str:
     """Write the notice that is due about an allocation. Return why it ends, if it does."""
     samples = row.samples.filter(attempt=row.attempt, at__gte=since).order_by("at")
-    looks = list(samples.values_list("at", "gpus"))
-    seen = idle(looks, below_percent=NUMBERS.gpu_idle_percent, gap_s=NUMBERS.gpu_idle_gap_s)
+    gpu_samples = list(samples.values_list("at", "gpus"))
+    idleness = measure_gpu_idleness(
+        gpu_samples, below_percent=NUMBERS.gpu_idle_percent, gap_s=NUMBERS.gpu_idle_gap_s
+    )
     hours = 0.0 if row.node.site else float(row.node.preferences.get(IDLE_GPUS) or 0)
-    due = step(seen, _told(row), now, idle_s=NUMBERS.gpu_idle_s, end_after_h=hours)
-    if due is Step.END:
+    action = choose_idle_action(
+        idleness, _find_last_notice(row), now, idle_s=NUMBERS.gpu_idle_s, end_after_h=hours
+    )
+    if action is IdleGpuAction.END:
         return f"it left its GPUs idle, and the notice of {format_time_span(hours * 3_600)} is over"
-    if due is Step.IN_USE:
-        _notice(row, f"{row} uses its GPUs again", in_use=True)
-    elif due is Step.WARN:
-        names = ", ".join(f"GPU {gpu.get('index')}" for gpu in looks[-1][1])
+    if action is IdleGpuAction.IN_USE:
+        _record_notice(row, f"{row} uses its GPUs again", in_use=True)
+    elif action is IdleGpuAction.WARN:
+        names = ", ".join(f"GPU {gpu.get('index')}" for gpu in gpu_samples[-1][1])
         text = f"{row} holds {names} and has not used it for {format_time_span(NUMBERS.gpu_idle_s)}"
         advice = (
             f"The owner of {row.node} lets it end in {format_time_span(hours * 3_600)} unless it computes by then"
             if hours
             else f"If it is no longer needed, others can have it: {DMS} stop {row.deployment_id[:8]}"
         )
-        _notice(row, f"{text}. {advice}", end_after_h=hours)
+        _record_notice(row, f"{text}. {advice}", end_after_h=hours)
     return ""
 
 
-def _told(row: Allocation) -> Told | None:
+def _find_last_notice(row: Allocation) -> IdleGpuNotice | None:
     """Return the newest notice about the GPUs of this attempt."""
     events = row.deployment.events.filter(kind=EventKind.NOTICE, allocation=row, data__has_key=KEY)
-    found = events.filter(at__gte=row.started_at or row.created_at).order_by("-at", "-id").first()
-    if found is None:
+    event = events.filter(at__gte=row.started_at or row.created_at).order_by("-at", "-id").first()
+    if event is None:
         return None
-    said = found.data[KEY]
-    return Told(found.at, bool(said.get("in_use")), float(said.get("end_after_h") or 0))
+    data = event.data[KEY]
+    return IdleGpuNotice(event.at, bool(data.get("in_use")), float(data.get("end_after_h") or 0))
 
 
-def _notice(row: Allocation, text: str, **said: float) -> None:
-    news = News.LIMIT if said.get("end_after_h") else None
-    record(row.deployment, EventKind.NOTICE, text, allocation=row, news=news, idle_gpus=said)
-    announce(row.deployment, [row.node_id])
+def _record_notice(row: Allocation, text: str, **data: float) -> None:
+    news = News.LIMIT if data.get("end_after_h") else None
+    record_timeline_event(row.deployment, EventKind.NOTICE, text, allocation=row, news=news, idle_gpus=data)
+    broadcast_deployment_change(row.deployment, [row.node_id])

@@ -8,12 +8,12 @@ from datetime import datetime
 from django.db.models import Case, QuerySet, Value, When
 
 from capabilities.paging import prefix_related_fields
-from deployments.billing.cost.services.meter import meters_write_off
-from deployments.lifecycle.allocation.rules.assignments import Ended, Ending
-from deployments.lifecycle.allocation.services.recovery import attempts_open, execution_id
-from deployments.lifecycle.allocation.services.reports import reports_store
-from deployments.lifecycle.allocation.services.waking import wake_nodes
-from deployments.models import DOCUMENTS, Allocation, AllocationAttempt
+from deployments.billing.cost.services.meter import close_written_off_spans
+from deployments.lifecycle.allocation.rules.assignments import EndedReport, ExecutionEnd
+from deployments.lifecycle.allocation.services.recovery import build_execution_id, create_attempt_rows
+from deployments.lifecycle.allocation.services.reports import store_instance_reports
+from deployments.lifecycle.allocation.services.wakeups import wake_nodes
+from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, AllocationAttempt
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from deployments.rules.states import Desired
@@ -21,51 +21,59 @@ from node.machine.services.ledger import release_reservations
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 
 # The database tries the cases of one UPDATE in turn for each row.
-ROWS_OF_UPDATE = 100
+UPDATE_BATCH_SIZE = 100
 
 
-def ask_start(allocations: Sequence[Allocation]) -> None:
+def request_first_attempts(allocations: Sequence[Allocation]) -> None:
     """Open the first attempt of these allocations, and wake the workers of their nodes."""
     for allocation in allocations:
         allocation.attempt += 1
-        allocation.execution_id = execution_id(allocation)
-    Allocation.objects.bulk_update(allocations, ["attempt", "execution_id"], batch_size=ROWS_OF_UPDATE)
-    attempts_open(allocations)
+        allocation.execution_id = build_execution_id(allocation)
+    Allocation.objects.bulk_update(allocations, ["attempt", "execution_id"], batch_size=UPDATE_BATCH_SIZE)
+    create_attempt_rows(allocations)
     wake_nodes((allocation.node_id, allocation.deployment_id) for allocation in allocations)
 
 
-def with_all(rows: QuerySet[Allocation]) -> QuerySet[Allocation]:
+def select_allocation_relations(rows: QuerySet[Allocation]) -> QuerySet[Allocation]:
     """Join the deployment, owner and node of each allocation, without their long documents, which few steps read."""
     joined = rows.select_related("deployment", "owner", "node__identity")
     return joined.defer(
-        *prefix_related_fields("deployment", DOCUMENTS), *prefix_related_fields("node", NODE_DOCUMENTS)
+        *prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS),
+        *prefix_related_fields("node", NODE_DOCUMENTS),
     )
 
 
-def allocations_stop(rows: QuerySet[Allocation], desired: Desired, why: str) -> None:
+def request_instances_stop(rows: QuerySet[Allocation], desired: Desired, reason: str) -> None:
     """Ask to stop or retire these allocations. Those of this site that have had no attempt end at once."""
-    rows.exclude(desired=Desired.RETIRE).update(desired=desired, desired_why=why[:120], evicted=None)
-    here = rows.filter(node__site="").exclude(status__in=states.ALLOCATION_TERMINAL)
-    listed = list(here.only("deployment_id", "node_id", "attempt", "execution_id"))
+    rows.exclude(desired=Desired.RETIRE).update(desired=desired, desired_why=reason[:120], evicted=None)
+    local = rows.filter(node__site="").exclude(status__in=states.ALLOCATION_TERMINAL)
+    instances = list(local.only("deployment_id", "node_id", "attempt", "execution_id"))
     # A node also gives up a preparation.
-    wake_nodes((row.node_id, row.deployment_id) for row in listed)
-    never = Ending(Cause.STOPPED, "never started")
-    if unbegun := [row for row in listed if not row.execution_id]:
-        reports_store(
+    wake_nodes((row.node_id, row.deployment_id) for row in instances)
+    never_started = ExecutionEnd(Cause.STOPPED, "never started")
+    if unstarted := [row for row in instances if not row.execution_id]:
+        store_instance_reports(
             [
-                Ended(key=row.pk, deployment_id=row.deployment_id, attempt=row.attempt, ending=never)
-                for row in unbegun
+                EndedReport(
+                    key=row.pk, deployment_id=row.deployment_id, attempt=row.attempt, ending=never_started
+                )
+                for row in unstarted
             ]
         )
 
 
-def allocations_write_off(rows: QuerySet[Allocation], cause: Cause, detail: str, now: datetime) -> None:
+def write_off_allocations(rows: QuerySet[Allocation], cause: Cause, detail: str, now: datetime) -> None:
     """Count allocations as ended without word of their nodes, and free what they hold on this site.
 
     A node that comes back removes whatever has such a row.
     """
     keys = list(rows.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("pk", flat=True))
-    status = Case(*(When(desired=one, then=Value(states.written_off(one).value)) for one in Desired))
+    status = Case(
+        *(
+            When(desired=desired, then=Value(states.derive_write_off_status(desired).value))
+            for desired in Desired
+        )
+    )
     Allocation.objects.filter(pk__in=keys).update(
         status=status,
         reason=cause,
@@ -78,5 +86,5 @@ def allocations_write_off(rows: QuerySet[Allocation], cause: Cause, detail: str,
     )
     attempts = AllocationAttempt.objects.filter(allocation__in=keys, ended_at=None)
     attempts.update(ended_at=now, cause=cause, detail=detail[:1000])
-    meters_write_off(keys, now)
+    close_written_off_spans(keys, now)
     release_reservations(keys)

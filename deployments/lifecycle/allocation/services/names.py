@@ -10,19 +10,29 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.lifecycle.allocation.rules.health import UNREADY
-from deployments.lifecycle.allocation.rules.names import Layout, Member, layout_of, naming_of, redirects_of
-from deployments.lifecycle.version.selectors import ensemble_in, readable, wanted_in
+from deployments.lifecycle.allocation.rules.names import (
+    LayoutInstance,
+    NameLayout,
+    build_instance_names,
+    compute_name_layout,
+    list_port_redirects,
+)
+from deployments.lifecycle.version.selectors import (
+    find_readable_ensemble,
+    load_version_allocations,
+    load_version_ensemble,
+)
 from deployments.models import STOPPING, Allocation
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.spec.ensemble.workload.model import KEEP
 from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_within_hours
 from node.wake import enqueue_on_commit, format_node_queue
 
-ARRANGE = "workers.tasks.execute.arrange"
-WITH_NAMES = ("docker", "vm")
+ARRANGE_TASK = "workers.tasks.execute.arrange"
+EXECUTORS_WITH_NAMES = ("docker", "vm")
 Status = Allocation.Status
 # Only the deployments of such instances have load balancers, redirected ports, or names that have changed hands.
-CHANGING = Q(executor__in=WITH_NAMES) & (
+NEEDS_LAYOUT = Q(executor__in=EXECUTORS_WITH_NAMES) & (
     Q(prepared_at__isnull=False)
     | Q(replaces__isnull=False)
     | Q(spec__has_key="copy_of")
@@ -31,22 +41,24 @@ CHANGING = Q(executor__in=WITH_NAMES) & (
 )
 
 
-def layout_on(node_id: UUID, deployment_id: str, ready: Collection[str] = ()) -> Layout:
+def load_name_layout(node_id: UUID, deployment_id: str, ready: Collection[str] = ()) -> NameLayout:
     """Return the layout of a deployment on a node. The instances `ready` are about to count as up."""
-    rows = Allocation.objects.filter(deployment=deployment_id, node=node_id, executor__in=WITH_NAMES)
+    rows = Allocation.objects.filter(
+        deployment=deployment_id, node=node_id, executor__in=EXECUTORS_WITH_NAMES
+    )
     members, alone = [], True
     for row in rows.exclude(status__in=ALLOCATION_TERMINAL).exclude(execution_id="").order_by("round", "pk"):
-        spec, ensemble = row.declared, ensemble_in(row.version_id)
+        spec, ensemble = row.parsed_spec, load_version_ensemble(row.version_id)
         alone &= len(ensemble.allocations) == 1
-        if naming := naming_of(spec, row.dns_name):
+        if naming := build_instance_names(spec, row.dns_name):
             up = row.up_at is not None or row.pk in ready
             members.append(
-                Member(
+                LayoutInstance(
                     id=row.pk,
                     service=spec.service,
                     naming=naming,
                     ports=row.bindings,
-                    redirects=redirects_of(ensemble, row.name) if row.executor == "docker" else (),
+                    redirects=list_port_redirects(ensemble, row.name) if row.executor == "docker" else (),
                     current=row.current,
                     in_group=spec.group,
                     leaving=row.stopping,
@@ -54,51 +66,53 @@ def layout_on(node_id: UUID, deployment_id: str, ready: Collection[str] = ()) ->
                     ready=up and row.health not in UNREADY,
                 )
             )
-    return layout_of(members, alone=alone)
+    return compute_name_layout(members, alone=alone)
 
 
-def changing(deployment_id: str, node_id: UUID) -> str | None:
+def find_layout_executor(deployment_id: str, node_id: UUID) -> str | None:
     """Return the executor that has the names of a deployment on a node; None if there is nothing to arrange."""
-    rows = Allocation.objects.filter(CHANGING, deployment=deployment_id, node=node_id)
+    rows = Allocation.objects.filter(NEEDS_LAYOUT, deployment=deployment_id, node=node_id)
     return rows.order_by("executor").values_list("executor", flat=True).first()
 
 
-def deployments_changing(node_id: UUID) -> list[str]:
+def list_deployments_with_layout(node_id: UUID) -> list[str]:
     """Return the deployments that run on a node, and may have something to arrange there."""
     rows = Allocation.objects.filter(node=node_id)
     unfinished = rows.exclude(status__in=ALLOCATION_TERMINAL).values("deployment")
-    found = rows.filter(CHANGING, deployment__in=unfinished).order_by()
-    return list(found.values_list("deployment", flat=True).distinct())
+    instances = rows.filter(NEEDS_LAYOUT, deployment__in=unfinished).order_by()
+    return list(instances.values_list("deployment", flat=True).distinct())
 
 
-def arrange_soon(deployment_id: str, node_id: UUID) -> None:
+def schedule_layout_update(deployment_id: str, node_id: UUID) -> None:
     """Wake the node's worker, because one of the instances has become current, healthy or unhealthy."""
-    if changing(deployment_id, node_id):
-        enqueue_on_commit(ARRANGE, deployment_id, queue=format_node_queue(node_id))
+    if find_layout_executor(deployment_id, node_id):
+        enqueue_on_commit(ARRANGE_TASK, deployment_id, queue=format_node_queue(node_id))
 
 
-def hands_over(allocation: Allocation) -> bool:
+def has_running_substitute(allocation: Allocation) -> bool:
     """Say whether another instance goes on with the work of one that is to stop: its successor, or a copy."""
     if allocation.status != Status.RUNNING or allocation.deployment.desired != Desired.RUN:
         return False
     if not allocation.current and allocation.up_at is None:
         return False  # it has served nobody
-    others = Allocation.objects.filter(copies_of(allocation), ~STOPPING, deployment=allocation.deployment_id)
+    others = Allocation.objects.filter(
+        build_replicas_filter(allocation), ~STOPPING, deployment=allocation.deployment_id
+    )
     return others.filter(status=Status.RUNNING).exists()
 
 
-def drain_chosen_s(allocation: Allocation) -> float:
+def resolve_drain_period_s(allocation: Allocation) -> float:
     """Return the `drain_period` of an instance that an update or a shrink ends, and otherwise 0.
 
     Only a shrink has a default.
     """
-    chosen_s = allocation.declared.drain_s
-    if (chosen_s or allocation.deployment.on_demand) and draining([allocation.pk]):
+    chosen_s = allocation.parsed_spec.drain_s
+    if (chosen_s or allocation.deployment.on_demand) and filter_drainable_instances([allocation.pk]):
         return chosen_s or NUMBERS.shrink_drain_s
     return 0.0
 
 
-def draining(keys: Collection[str]) -> set[str]:
+def filter_drainable_instances(keys: Collection[str]) -> set[str]:
     """Return those of some instances that may take a `drain_period` of their own now.
 
     It does not outlast a stop of the deployment, or the notice of the machine's owners. A job stops with its last copy.
@@ -126,15 +140,19 @@ def _find_scaled_down(retired: QuerySet[Allocation]) -> list[str]:
     for key, name, own_version, wanted_version in candidates.values_list(
         "pk", "name", "version", "deployment__version"
     ):
-        if not (readable(own_version) and readable(wanted_version)):
+        if not (find_readable_ensemble(own_version) and find_readable_ensemble(wanted_version)):
             continue
-        wanted = wanted_in(wanted_version).get(name)
-        if wanted and wanted.spec.autoscale and wanted.hash == wanted_in(own_version)[name].hash:
+        wanted = load_version_allocations(wanted_version).get(name)
+        if (
+            wanted
+            and wanted.spec.autoscale
+            and wanted.hash == load_version_allocations(own_version)[name].hash
+        ):
             keys.append(key)
     return keys
 
 
-def copies_of(allocation: Allocation) -> Q:
+def build_replicas_filter(allocation: Allocation) -> Q:
     """Return the filter for the instances of its deployment that belong to the same service."""
-    service = allocation.declared.service
+    service = allocation.parsed_spec.service
     return Q(name__in=(allocation.name, service)) | Q(spec__copy_of=service)

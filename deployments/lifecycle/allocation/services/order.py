@@ -10,7 +10,7 @@ from typing import Final
 
 from django.db.models import F, Q, QuerySet
 
-from deployments.lifecycle.version.selectors import ensemble_in, readable
+from deployments.lifecycle.version.selectors import find_readable_ensemble, load_version_ensemble
 from deployments.models import RESTARTING, Allocation
 from deployments.rules.states import AllocationStatus as Status
 from deployments.rules.states import Desired, HealthState
@@ -24,7 +24,7 @@ _COMING_ELSEWHERE: Final = (
 )
 
 
-def unmet(condition: str) -> Q:
+def build_unmet_condition_filter(condition: str) -> Q:
     """Return the filter for rows that hold back the restart of an allocation which waits for them."""
     unmet = RESTARTING & Q(status=Status.PENDING)
     if condition != STARTED:
@@ -34,25 +34,25 @@ def unmet(condition: str) -> Q:
     return unmet
 
 
-def conditions_met(rows: QuerySet[Allocation]) -> dict[str, bool]:
+def evaluate_restart_conditions(rows: QuerySet[Allocation]) -> dict[str, bool]:
     """Return, for each of the rows that waits for a restart and has `wait_for`, whether its conditions hold."""
-    found = {}
+    met = {}
     waiting = rows.filter(RESTARTING, status=Status.PENDING).order_by()
     for key, name, deployment, version in waiting.values_list(
         "pk", "name", "deployment_id", "deployment__version_id"
     ):
-        spec = ensemble_in(version).allocations.get(name)
+        spec = load_version_ensemble(version).allocations.get(name)
         if spec is None or not spec.wait_for:
             continue
         holding = Q()
         for condition in (STARTED, HEALTHY, COMPLETED, ""):
             names = [other for other in spec.depends_on if spec.wait_for.get(other, "") == condition]
-            holding |= Q(name__in=names) & (unmet(condition) | _COMING_ELSEWHERE)
-        found[key] = not Allocation.objects.filter(holding, deployment=deployment).exists()
-    return found
+            holding |= Q(name__in=names) & (build_unmet_condition_filter(condition) | _COMING_ELSEWHERE)
+        met[key] = not Allocation.objects.filter(holding, deployment=deployment).exists()
+    return met
 
 
-def stopping_later(rows: Iterable[Allocation]) -> set[str]:
+def list_deferred_stops(rows: Iterable[Allocation]) -> set[str]:
     """Return those of a node's instances that have to run on, because one that waits for them is still stopping.
 
     One with a lease waits for nothing: it has to be gone before its orchestrator starts it elsewhere.
@@ -63,17 +63,17 @@ def stopping_later(rows: Iterable[Allocation]) -> set[str]:
         row.pk
         for row in ending
         if not row.leased
-        and (ensemble := readable(row.deployment.version_id))
-        and any((row.deployment_id, name) in names for name in _waiting_for(ensemble, row.name))
+        and (ensemble := find_readable_ensemble(row.deployment.version_id))
+        and any((row.deployment_id, name) in names for name in _list_dependents(ensemble, row.name))
     }
 
 
-def _waiting_for(ensemble: Ensemble, name: str) -> set[str]:
+def _list_dependents(ensemble: Ensemble, name: str) -> set[str]:
     """Return the allocations that name this one in `wait_for`, also through others."""
-    found: set[str] = set()
-    more = {name}
-    while more:
+    dependents: set[str] = set()
+    frontier = {name}
+    while frontier:
         specs = ensemble.allocations.values()
-        more = {spec.name for spec in specs if not more.isdisjoint(spec.wait_for)} - found
-        found |= more
-    return found
+        frontier = {spec.name for spec in specs if not frontier.isdisjoint(spec.wait_for)} - dependents
+        dependents |= frontier
+    return dependents

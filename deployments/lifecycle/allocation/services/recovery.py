@@ -11,52 +11,57 @@ from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
 from deployments.lifecycle.allocation.rules import recovery
 from deployments.lifecycle.allocation.services.checkpoints import clear_interruption
-from deployments.lifecycle.allocation.services.order import conditions_met, unmet
-from deployments.lifecycle.allocation.services.uptime import ended_early
-from deployments.lifecycle.allocation.services.waking import wake_nodes
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.lifecycle.allocation.services.order import (
+    build_unmet_condition_filter,
+    evaluate_restart_conditions,
+)
+from deployments.lifecycle.allocation.services.uptime import has_ended_early
+from deployments.lifecycle.allocation.services.wakeups import wake_nodes
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import RESTARTING, STOPPING, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.rules.failures import OF_THE_MACHINE, explain
+from deployments.rules.failures import MACHINE_CAUSES, describe_cause
 from deployments.rules.states import Desired
-from deployments.services.stop import fail_ask
-from deployments.services.timeline import record
+from deployments.services.stop import request_deployment_failure
+from deployments.services.timeline import record_timeline_event
 from deployments.spec.ensemble.model import Ensemble
 
 Status = Allocation.Status
 
 
-def execution_id(allocation: Allocation) -> str:
+def build_execution_id(allocation: Allocation) -> str:
     """Return the name that the executor gives to the current attempt of the allocation."""
     digest = hashlib.sha256(allocation.pk.encode()).hexdigest()[:20]
     return f"{digest}-{allocation.attempt}"
 
 
-def attempts_open(allocations: Iterable[Allocation], why: str = "", scope: int | None = None) -> None:
+def create_attempt_rows(
+    allocations: Iterable[Allocation], reason: str = "", scope: int | None = None
+) -> None:
     """Create the rows of attempts that have just been requested."""
     rows = [
         AllocationAttempt(
-            allocation_id=one.pk,
-            number=one.attempt,
-            execution_id=one.execution_id,
-            why=why[:120],
+            allocation_id=allocation.pk,
+            number=allocation.attempt,
+            execution_id=allocation.execution_id,
+            why=reason[:120],
             scope=scope,
         )
-        for one in allocations
+        for allocation in allocations
     ]
     AllocationAttempt.objects.bulk_create(rows)
 
 
-def upcoming(allocation: Allocation) -> Allocation:
+def preview_next_attempt(allocation: Allocation) -> Allocation:
     """Return a copy of an allocation as it will be in its next attempt, which has no row until its start."""
     attempt = copy(allocation)
     attempt.attempt += 1
-    attempt.execution_id = execution_id(attempt)
+    attempt.execution_id = build_execution_id(attempt)
     return attempt
 
 
-def in_turn(rows: QuerySet[Allocation]) -> Q:
+def build_restart_turn_filter(rows: QuerySet[Allocation]) -> Q:
     """Return the condition for those of the restarting rows that need not wait for others of their deployment.
 
     A group that restarts is stopped from its last level to its first, and none of it starts before all of it has
@@ -66,101 +71,103 @@ def in_turn(rows: QuerySet[Allocation]) -> Q:
     """
     others = Allocation.objects.filter(deployment_id=OuterRef("deployment_id"))
     stopping = others.filter(RESTARTING, STOPPING).exclude(status__in=states.ALLOCATION_TERMINAL)
-    turn = Q(~Exists(others.filter(unmet(""), level__lt=OuterRef("level"))))
-    if met := conditions_met(rows):
+    turn = Q(~Exists(others.filter(build_unmet_condition_filter(""), level__lt=OuterRef("level"))))
+    if met := evaluate_restart_conditions(rows):
         turn = (turn & ~Q(pk__in=list(met))) | Q(pk__in=[key for key, holds in met.items() if holds])
     start = Q(~Exists(stopping)) & turn
     return start | (STOPPING & Q(~Exists(stopping.filter(level__gt=OuterRef("level")))))
 
 
-def noted_as_running_before(allocation: Allocation) -> list[tuple[str, str]]:
+def list_lower_level_executions(allocation: Allocation) -> list[tuple[str, str]]:
     """Return executor and execution of what starts before an allocation on its node, and runs as far as is known."""
     rows = Allocation.objects.filter(deployment_id=allocation.deployment_id, node_id=allocation.node_id)
     lower = rows.filter(status=Status.RUNNING, level__lt=allocation.level)
     return list(lower.order_by("level").values_list("executor", "execution_id"))
 
 
-def recovers(row: Allocation, *, cause: str, failed: bool, detail: str, now: datetime) -> bool:
+def try_restart_allocation(row: Allocation, *, cause: str, failed: bool, detail: str, now: datetime) -> bool:
     """Ask for another attempt if the ensemble's recovery rules allow it. Return False if the end is final."""
     deployment = row.deployment
     if deployment.stopping or row.desired != Desired.RUN:
         return False
     if row.desired_attempt > row.attempt:
-        attempt_again(row, row.desired_why, now, pause_s=0.0, scope=None)
-        group_goes_on(row.deployment_id)
+        schedule_next_attempt(row, row.desired_why, now, pause_s=0.0, scope=None)
+        wake_restarting_group(row.deployment_id)
         return True
     if not failed:
         return False
-    ensemble = ensemble_in(deployment.version_id)
+    ensemble = load_version_ensemble(deployment.version_id)
     if row.name not in ensemble.allocations:
-        ensemble = ensemble_in(row.version_id)  # it serves until the new version is up
-    here = deployment.allocations.filter(node__site="", name__in=list(ensemble.allocations))
-    rows = {item.name: item for item in here.defer("spec")}
+        ensemble = load_version_ensemble(row.version_id)  # it serves until the new version is up
+    local = deployment.allocations.filter(node__site="", name__in=list(ensemble.allocations))
+    rows = {instance.name: instance for instance in local.defer("spec")}
     if not row.current:
         rows = {row.name: row}  # an instance on trial takes nothing down with it
-    listed = list(ensemble.allocations)
-    order = sorted(rows, key=lambda name: (rows[name].level, listed.index(name)))
+    declared_order = list(ensemble.allocations)
+    order = sorted(rows, key=lambda name: (rows[name].level, declared_order.index(name)))
     past = [
-        recovery.Restart(at, scope)
+        recovery.PastRestart(at, scope)
         for at, scope in AllocationAttempt.objects.filter(allocation=row, scope__isnull=False).values_list(
             "asked_at", "scope"
         )
         if scope is not None
     ]
-    decision = recovery.decide(ensemble, row.name, cause, order=order, past=past, now=now)
+    decision = recovery.decide_restart(ensemble, row.name, cause, order=order, past=past, now=now)
     if not decision.names:
         if decision.spent:
-            _spent(deployment, row, ensemble, cause)
+            _handle_exhausted_restarts(deployment, row, ensemble, cause)
         return False
-    if row.checkpoint and cause not in OF_THE_MACHINE:
+    if row.checkpoint and cause not in MACHINE_CAUSES:
         clear_interruption(Allocation.objects.filter(pk=row.pk))
-    why = explain(cause, detail)
-    row.early_ends += ended_early(row, cause, now)
-    attempt_again(row, why, now, pause_s=decision.pause_s, scope=decision.scope)
+    reason = describe_cause(cause, detail)
+    row.early_ends += has_ended_early(row, cause, now)
+    schedule_next_attempt(row, reason, now, pause_s=decision.pause_s, scope=decision.scope)
     soon = f"will restart in {decision.pause_s:g} s" if decision.pause_s else "restarts at once"
-    record(
+    record_timeline_event(
         deployment,
         EventKind.RECOVERY,
-        f"{row} {soon}: {why}",
+        f"{row} {soon}: {reason}",
         allocation=row,
         cause=cause,
     )
     for name in reversed(decision.names):
         other = rows[name]
         if name != row.name and other.status == Status.RUNNING and not other.stopping:
-            record(
+            record_timeline_event(
                 deployment,
                 EventKind.RECOVERY,
-                f"{other} restarts together with {row}: {explain(cause)}",
+                f"{other} restarts together with {row}: {describe_cause(cause)}",
                 allocation=other,
             )
-            attempt_end_ask(other, f"with {row}: {explain(cause)}")
+            request_attempt_restart(other, f"with {row}: {describe_cause(cause)}")
     return True
 
 
-def attempt_end_ask(row: Allocation, why: str) -> None:
+def request_attempt_restart(row: Allocation, reason: str) -> None:
     """Ask for the end of an allocation's attempt, and for the next one."""
     Allocation.objects.filter(pk=row.pk).update(
-        desired=Desired.RUN, desired_attempt=row.attempt + 1, desired_why=why[:120]
+        desired=Desired.RUN, desired_attempt=row.attempt + 1, desired_why=reason[:120]
     )
     wake_nodes([(row.node_id, row.deployment_id)])
 
 
-def next_attempt(row: Allocation) -> int:
+def compute_next_attempt_number(row: Allocation) -> int:
     """Return the number of an instance's next attempt. Those of one allocation share their numbers and log folders."""
     others = Allocation.objects.filter(deployment=row.deployment_id, name=row.name, node=row.node_id)
     return max(row.attempt, others.aggregate(last=Max("attempt"))["last"] or 0) + 1
 
 
-def attempt_again(row: Allocation, why: str, now: datetime, *, pause_s: float, scope: int | None) -> None:
+def schedule_next_attempt(
+    row: Allocation, reason: str, now: datetime, *, pause_s: float, scope: int | None
+) -> None:
     """Set the allocation back to pending for its next attempt. It keeps its resources and ports."""
-    row.attempt = next_attempt(row)
-    row.execution_id = execution_id(row)
+    row.attempt = compute_next_attempt_number(row)
+    row.execution_id = build_execution_id(row)
     Allocation.objects.filter(pk=row.pk).update(
         status=Status.PENDING,
         attempt=row.attempt,
         execution_id=row.execution_id,
-        desired_why=why[:120],
+        desired_why=reason[:120],
         restart_at=now + timedelta(seconds=pause_s),
         ended_at=None,
         exit_code=None,
@@ -168,20 +175,22 @@ def attempt_again(row: Allocation, why: str, now: datetime, *, pause_s: float, s
         health_failures=0,
         up_at=None,
         early_ends=row.early_ends,
-        progress=f"restarting: {why}"[:120],
+        progress=f"restarting: {reason}"[:120],
     )
-    attempts_open([row], why, scope)
+    create_attempt_rows([row], reason, scope)
     wake_nodes([(row.node_id, row.deployment_id)])
 
 
-def group_goes_on(deployment_id: str) -> None:
-    """Wake the nodes of the allocations that wait for others of their group. `in_turn` decides which may proceed."""
+def wake_restarting_group(deployment_id: str) -> None:
+    """Wake the nodes of the allocations that wait for others of their group. `build_restart_turn_filter` decides which may proceed."""
     waiting = Allocation.objects.filter(RESTARTING, deployment_id=deployment_id, node__site="")
     wake_nodes(waiting.order_by().values_list("node", "deployment"))
 
 
-def _spent(deployment: Deployment, row: Allocation, ensemble: Ensemble, cause: str) -> None:
-    text = f"{row} failed too often, most recently: {explain(cause)}"
-    record(deployment, EventKind.RECOVERY, text, allocation=row, cause=cause)
+def _handle_exhausted_restarts(
+    deployment: Deployment, row: Allocation, ensemble: Ensemble, cause: str
+) -> None:
+    text = f"{row} failed too often, most recently: {describe_cause(cause)}"
+    record_timeline_event(deployment, EventKind.RECOVERY, text, allocation=row, cause=cause)
     if ensemble.escalation_strategy == "teardown" and row.current and deployment.update_id is None:
-        fail_ask(deployment, text)
+        request_deployment_failure(deployment, text)

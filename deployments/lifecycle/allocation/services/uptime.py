@@ -16,18 +16,18 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 
 from capabilities.config.numbers import NUMBERS
-from deployments.models import DOCUMENTS, Allocation, AllocationAttempt, Deployment
+from deployments.models import RELATED_DEFERRED_FIELDS, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
-from deployments.rules.failures import OF_THE_MACHINE, explain, failed
+from deployments.rules.failures import MACHINE_CAUSES, describe_allocation_failure, describe_cause
 from deployments.rules.states import HealthState
-from deployments.services.timeline import announce
+from deployments.services.timeline import broadcast_deployment_change
 from deployments.spec.ensemble.model import AllocationType
 from node.pages.rules.formats import format_count
 
 Status = Allocation.Status
 
 
-def up_from(row: Allocation) -> datetime | None:
+def compute_earliest_up_at(row: Allocation) -> datetime | None:
     """Return from when a running allocation may count as up; None if it is up, or is not healthy yet."""
     if (
         row.up_at is not None
@@ -39,7 +39,7 @@ def up_from(row: Allocation) -> datetime | None:
     return row.started_at + timedelta(seconds=0 if row.health else after_s)
 
 
-def settling(node_id: UUID, now: datetime) -> QuerySet[Allocation]:
+def list_up_candidates(node_id: UUID, now: datetime) -> QuerySet[Allocation]:
     """Return the allocations on the node that have run for long enough, or are healthy, but are not marked as up."""
     first = Q(early_ends=0, started_at__lte=now - timedelta(seconds=NUMBERS.allocation_up_s))
     again = Q(started_at__lte=now - timedelta(seconds=NUMBERS.allocation_up_again_s))
@@ -47,57 +47,59 @@ def settling(node_id: UUID, now: datetime) -> QuerySet[Allocation]:
     return running.filter(Q(first | again, health=HealthState.NONE) | Q(health=HealthState.HEALTHY))
 
 
-def allocations_up(deployment_id: str, node_id: UUID, now: datetime, executions: Collection[str]) -> bool:
+def mark_allocations_up(
+    deployment_id: str, node_id: UUID, now: datetime, executions: Collection[str]
+) -> bool:
     """Mark the allocations with these executions as up, if they still settle. Return False if there are none."""
     with transaction.atomic():
-        locked = Deployment.objects.select_for_update(no_key=True).defer(*DOCUMENTS)
+        locked = Deployment.objects.select_for_update(no_key=True).defer(*RELATED_DEFERRED_FIELDS)
         deployment = locked.filter(pk=deployment_id).first()
         if deployment is None:
             return False
-        rows = settling(node_id, now).filter(deployment=deployment, execution_id__in=executions)
+        rows = list_up_candidates(node_id, now).filter(deployment=deployment, execution_id__in=executions)
         if not rows.update(up_at=now, early_ends=0, open_before=None, progress=""):
             return False
-        announce(deployment, [node_id])
+        broadcast_deployment_change(deployment, [node_id])
     return True
 
 
-def not_up(row: Allocation, why: str) -> None:
+def record_not_up_reason(row: Allocation, reason: str) -> None:
     """Tell people what a running instance still lacks."""
-    text = why[:120]
+    text = reason[:120]
     attempt = Allocation.objects.filter(pk=row.pk, attempt=row.attempt, status=Status.RUNNING, up_at=None)
     if row.progress != text and attempt.update(progress=text):
-        announce(row.deployment, [row.node_id])
+        broadcast_deployment_change(row.deployment, [row.node_id])
 
 
-def ended_early(row: Allocation, cause: str, now: datetime) -> bool:
+def has_ended_early(row: Allocation, cause: str, now: datetime) -> bool:
     """Return whether an attempt that has just ended by itself is a service that was not up, or not for long."""
-    if row.type != AllocationType.SERVICE or cause in OF_THE_MACHINE:
+    if row.type != AllocationType.SERVICE or cause in MACHINE_CAUSES:
         return False
     long_enough = timedelta(seconds=NUMBERS.allocation_up_again_s)
     return row.up_at is None or row.started_at is None or now - row.started_at < long_enough
 
 
-def trouble_of(deployment: Deployment) -> tuple[bool, str]:
+def find_worst_problem(deployment: Deployment) -> tuple[bool, str]:
     """Return whether an allocation ends repeatedly before it is up, and a sentence about the deployment's worst
     problem.
 
     The sentence is empty if there is no problem.
     """
-    restless = Q(early_ends__gt=0, up_at=None) & ~Q(status__in=states.ALLOCATION_TERMINAL)
-    ill = Q(status=Status.RUNNING, health=HealthState.UNHEALTHY)
+    crash_looping = Q(early_ends__gt=0, up_at=None) & ~Q(status__in=states.ALLOCATION_TERMINAL)
+    unhealthy = Q(status=Status.RUNNING, health=HealthState.UNHEALTHY)
     kept = deployment.allocations.exclude(desired=states.Desired.RETIRE)
-    rows = kept.filter(restless | ill | Q(status=Status.FAILED)).defer("spec")
-    found = list(rows.order_by("-early_ends", "level", "pk")[:100])
-    for row in found:
+    rows = kept.filter(crash_looping | unhealthy | Q(status=Status.FAILED)).defer("spec")
+    problem_rows = list(rows.order_by("-early_ends", "level", "pk")[:100])
+    for row in problem_rows:
         if row.early_ends and row.up_at is None and row.status not in states.ALLOCATION_TERMINAL:
-            return True, _restless(deployment, row)
-    for row in found:
+            return True, _describe_crash_loop(deployment, row)
+    for row in problem_rows:
         if row.status == Status.FAILED:
-            return False, failed(row, row.reason, row.detail)
-    return False, f"{found[0]} is unhealthy" if found else ""
+            return False, describe_allocation_failure(row, row.reason, row.detail)
+    return False, f"{problem_rows[0]} is unhealthy" if problem_rows else ""
 
 
-def _restless(deployment: Deployment, row: Allocation) -> str:
+def _describe_crash_loop(deployment: Deployment, row: Allocation) -> str:
     text = f"{row} has ended {format_count(row.early_ends, 'time')} in a row before it was up"
     if deployment.reason.startswith(f"{text}, most recently: "):
         return deployment.reason  # while the allocation runs, its row does not hold the cause of its last end
@@ -105,4 +107,4 @@ def _restless(deployment: Deployment, row: Allocation) -> str:
         AllocationAttempt.objects.filter(allocation=row).exclude(ended_at=None).order_by("-number").first()
     )
     cause, detail = (ended.cause, ended.detail) if ended else (row.reason, row.detail)
-    return f"{text}, most recently: {explain(cause, detail)}" if cause else text
+    return f"{text}, most recently: {describe_cause(cause, detail)}" if cause else text

@@ -17,13 +17,13 @@ from __future__ import annotations
 from datetime import datetime
 
 from deployments.billing.cost.services.meter import exclude_suspend
-from deployments.lifecycle.version.selectors import wanted_in
+from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.services.stop import ADVANCE
-from deployments.services.timeline import announce, record
-from deployments.services.unconfirmed_ends import confirm_ends_on
+from deployments.services.stop import ADVANCE_TASK
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.services.unconfirmed_ends import confirm_ends_on_node
 from node.models import Node
 from node.wake import enqueue_on_commit
 from node.workers.downtime import record_downtime
@@ -31,61 +31,61 @@ from node.workers.selectors import NODE_LOST_TIMEOUT
 from node.workers.services import mark_lost_nodes, record_heartbeat
 
 
-def note_lost_nodes(now: datetime) -> list[Node]:
+def record_lost_nodes(now: datetime) -> list[Node]:
     """Return the nodes that are newly lost, after noting that on the timelines of their deployments."""
-    found = mark_lost_nodes(now)
-    for node in found:
-        note_node_lost(node)
-    return found
+    lost_nodes = mark_lost_nodes(now)
+    for node in lost_nodes:
+        record_node_lost(node)
+    return lost_nodes
 
 
-def node_beat(node: Node, now: datetime, *, starting: bool = False) -> bool:
+def handle_node_heartbeat(node: Node, now: datetime, *, starting: bool = False) -> bool:
     """Note a report of the node's worker; return whether the node was lost before, which timelines then show."""
     if node.last_seen_at is not None and now - node.last_seen_at > NODE_LOST_TIMEOUT:
         if not starting:  # containers outlive a worker that is only stopped
             exclude_suspend(node, node.last_seen_at, now)
         record_downtime(node, node.last_seen_at, now)
-    back = record_heartbeat(node, now, starting=starting)
+    was_lost = record_heartbeat(node, now, starting=starting)
     node.last_seen_at = now
-    if back:
-        note_node_back(node)
-    if back or starting:
-        confirm_ends_on(node)
+    if was_lost:
+        record_node_return(node)
+    if was_lost or starting:
+        confirm_ends_on_node(node)
     if starting:
-        review_work_on(node)
-    return back
+        wake_deployments_on_node(node)
+    return was_lost
 
 
-def note_node_lost(node: Node) -> None:
+def record_node_lost(node: Node) -> None:
     """Note on the timelines of a node's deployments that it is lost; it may belong to another site."""
-    _tell(node, f"{node.name} is lost, so it is unknown whether this still runs")
+    _record_on_timelines(node, f"{node.name} is lost, so it is unknown whether this still runs")
 
 
-def note_node_back(node: Node) -> None:
+def record_node_return(node: Node) -> None:
     """Note on the timelines of a node's deployments that it is back."""
-    _tell(node, f"{node.name} is back")
+    _record_on_timelines(node, f"{node.name} is back")
 
 
-def _tell(node: Node, text: str) -> None:
+def _record_on_timelines(node: Node, text: str) -> None:
     running = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING)
     for deployment in Deployment.objects.filter(pk__in=running.values("deployment")):
         names = ", ".join(
             str(row) for row in running.filter(deployment=deployment).only("ensemble_node", "name")
         )
-        record(deployment, EventKind.NOTICE, f"{names}: {text}", node=node.name)
-        announce(deployment, [node.pk])
-    review_work_on(node)
+        record_timeline_event(deployment, EventKind.NOTICE, f"{names}: {text}", node=node.name)
+        broadcast_deployment_change(deployment, [node.pk])
+    wake_deployments_on_node(node)
 
 
-def review_work_on(node: Node) -> None:
+def wake_deployments_on_node(node: Node) -> None:
     """Have the engine look at the deployments on a node that has gone or come back, so that their reasons follow."""
     live = Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)
     # The caller may hold the lock of one of them, so this takes no locks.
     if keys := set(live.values_list("deployment", flat=True)):
-        enqueue_on_commit(ADVANCE, *sorted(keys), queue="orchestrator")
+        enqueue_on_commit(ADVANCE_TASK, *sorted(keys), queue="orchestrator")
 
 
-def not_redeployed(node: Node) -> set[str]:
+def list_unfenced_instances(node: Node) -> set[str]:
     """Return the allocations of a node that would not be redeployed if it were lost."""
     rows = (
         Allocation.objects.filter(node=node)
@@ -95,5 +95,5 @@ def not_redeployed(node: Node) -> set[str]:
     return {
         key
         for key, version, name in rows.values_list("pk", "version_id", "name")
-        if not wanted_in(version)[name].fenced
+        if not load_version_allocations(version)[name].fenced
     }

@@ -1,7 +1,7 @@
 """The notice with which a machine's owners take it back: at the end of guest hours or of a contract, or by a drain.
 
 The notice is a fact of each instance, so it reaches the orchestrator on any site. That moves the work away
-(`deployments.engine.rules.moving`). What is still there at the end is retired (`retiring.evicted`).
+(`deployments.engine.rules.relocation`). What is still there at the end is retired (`retirement.retire_evicted`).
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from deployments.models import Allocation, Contract, Deployment
 from deployments.remote.lending.pauses import find_evictions
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
-from deployments.services.timeline import announce, record
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble.model import AllocationType
 from node.capability.rules.preferences import GUEST_HOURS, find_next_closing
 from node.models import Node
 
 
 @dataclass(frozen=True, slots=True)
-class Notice:
+class EvictionNotice:
     """Which instances have to leave a node, why, and until when; without a time they may stay until they have moved."""
 
     whom: Q
@@ -31,51 +31,57 @@ class Notice:
     ends_at: datetime | None
 
 
-def _notices(node: Node, now: datetime) -> list[Notice]:
+def _list_active_notices(node: Node, now: datetime) -> list[EvictionNotice]:
     """Return the notices that hold now, the earliest end first."""
-    found = []
+    notices = []
     if node.vacating:
         until = f" until {node.vacate_by:%a %H:%M %Z}" if node.vacate_by else ""
         whom = Q() if node.vacate_by else Q(type=AllocationType.SERVICE)
-        found.append(
-            Notice(whom, f"{node.name} is being drained, and its work has to leave{until}", node.vacate_by)
+        notices.append(
+            EvictionNotice(
+                whom, f"{node.name} is being drained, and its work has to leave{until}", node.vacate_by
+            )
         )
     setting = node.preferences.get(GUEST_HOURS)
     ends_at = find_next_closing(setting, now) if setting else None
     if ends_at is not None and (ends_at - now).total_seconds() <= setting["notice_s"]:
         when = f"from {ends_at:%a %H:%M %Z}" if ends_at > now else "now"
-        found.append(
-            Notice(~Q(owner__did__in=setting["own"]), f"{node.name} is for its owners {when}", ends_at)
+        notices.append(
+            EvictionNotice(
+                ~Q(owner__did__in=setting["own"]), f"{node.name} is for its owners {when}", ends_at
+            )
         )
     live = Allocation.objects.filter(contract=OuterRef("pk"), node=node).exclude(
         status__in=states.ALLOCATION_TERMINAL
     )
     for contract in Contract.objects.filter(Exists(live), leave_at__lte=now).defer("document"):
         text = f"{contract} ends on {contract.ends_at:%a %H:%M %Z}"
-        found.append(Notice(Q(contract=contract), text, contract.ends_at))
-    return sorted(found, key=lambda one: (one.ends_at is None, one.ends_at))
+        notices.append(EvictionNotice(Q(contract=contract), text, contract.ends_at))
+    return sorted(notices, key=lambda notice: (notice.ends_at is None, notice.ends_at))
 
 
-def notices_give(node: Node, now: datetime) -> set[str]:
+def sync_eviction_notices(node: Node, now: datetime) -> set[str]:
     """Give notice to the instances on a node, or withdraw it. Return the deployments that have a step to take."""
-    here = Allocation.objects.filter(node=node, desired__in=states.WANTED)
-    here = here.exclude(status__in=states.ALLOCATION_TERMINAL)
-    holding: dict[str, Notice] = {}
-    for notice in reversed(_notices(node, now)):
-        holding |= dict.fromkeys(here.filter(notice.whom).values_list("pk", flat=True), notice)
-    due = {instance.deployment_id for instance, _ in find_evictions(here, now)}  # a pause gives no notice
-    told = Allocation.objects.filter(node=node, desired__in=(*states.WANTED, states.Desired.STOP))
-    for key, deployment_id, had in (here if holding else told.exclude(must_leave="")).values_list(
-        "pk", "deployment", "must_leave"
-    ):
-        if holds := holding.get(key):
+    on_node = Allocation.objects.filter(node=node, desired__in=states.WANTED)
+    on_node = on_node.exclude(status__in=states.ALLOCATION_TERMINAL)
+    by_instance: dict[str, EvictionNotice] = {}
+    for notice in reversed(_list_active_notices(node, now)):
+        by_instance |= dict.fromkeys(on_node.filter(notice.whom).values_list("pk", flat=True), notice)
+    due = {instance.deployment_id for instance, _ in find_evictions(on_node, now)}  # a pause gives no notice
+    notifiable = Allocation.objects.filter(node=node, desired__in=(*states.WANTED, states.Desired.STOP))
+    for key, deployment_id, stored_text in (
+        on_node if by_instance else notifiable.exclude(must_leave="")
+    ).values_list("pk", "deployment", "must_leave"):
+        if active_notice := by_instance.get(key):
             due.add(deployment_id)
-        if had != (holds.text if holds else ""):
-            _tell(deployment_id, key, node, holds, now)
+        if stored_text != (active_notice.text if active_notice else ""):
+            _store_notice(deployment_id, key, node, active_notice, now)
     return due
 
 
-def _tell(deployment_id: str, key: str, node: Node, notice: Notice | None, now: datetime) -> None:
+def _store_notice(
+    deployment_id: str, key: str, node: Node, notice: EvictionNotice | None, now: datetime
+) -> None:
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).filter(pk=deployment_id).first()
         if deployment is None:
@@ -87,5 +93,7 @@ def _tell(deployment_id: str, key: str, node: Node, notice: Notice | None, now: 
                 kind=EventKind.NOTICE, data__until=until, data__node=node.name
             ).exists():
                 text = f"{notice.text}: save until then; it goes on elsewhere or later"
-                record(deployment, EventKind.NOTICE, text, news=News.EVICTED, until=until, node=node.name)
-        announce(deployment)
+                record_timeline_event(
+                    deployment, EventKind.NOTICE, text, news=News.EVICTED, until=until, node=node.name
+                )
+        broadcast_deployment_change(deployment)

@@ -15,7 +15,7 @@ from node.machine.services.hardware import record_node_event
 from node.models import Node, PortReservation, Reservation
 
 
-def leftovers_mend(node: Node, now: datetime) -> list[str]:
+def repair_ledger(node: Node, now: datetime) -> list[str]:
     """Free ledger lines and ports of ended allocations, and add the missing lines of running ones.
 
     Return a sentence for each repair; each is also an event of the node. Lines younger than a minute are left alone,
@@ -36,14 +36,14 @@ def leftovers_mend(node: Node, now: datetime) -> list[str]:
     counted = Reservation.objects.filter(node=node).values("allocation_id")
     uncounted = alive.filter(status=Allocation.Status.RUNNING, started_at__lt=old).exclude(pk__in=counted)
     for allocation in uncounted:
-        _count(node, allocation)
+        _restore_reservation(node, allocation)
         repairs.append(f"{allocation.pk} runs without a line in the ledger: it is counted again")
     for text in repairs:
         record_node_event(node, "ledger", text)
     return repairs
 
 
-def _count(node: Node, allocation: Allocation) -> None:
+def _restore_reservation(node: Node, allocation: Allocation) -> None:
     granted = allocation.resources
     with transaction.atomic():
         Reservation.objects.get_or_create(

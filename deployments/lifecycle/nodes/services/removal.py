@@ -9,17 +9,20 @@ from django.db import transaction
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.lifecycle.allocation.rules.assignments import Ending
-from deployments.lifecycle.allocation.services.lifecycle import allocations_write_off, with_all
-from deployments.lifecycle.allocation.services.reports import allocation_ended
-from deployments.lifecycle.nodes.services.loss import not_redeployed
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
+from deployments.lifecycle.allocation.services.lifecycle import (
+    select_allocation_relations,
+    write_off_allocations,
+)
+from deployments.lifecycle.allocation.services.reports import record_allocation_end
+from deployments.lifecycle.nodes.services.loss import list_unfenced_instances
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
-from deployments.services.stop import ADVANCE, fail_ask
-from deployments.services.timeline import record
-from deployments.services.unconfirmed_ends import confirm_ends_on
+from deployments.services.stop import ADVANCE_TASK, request_deployment_failure
+from deployments.services.timeline import record_timeline_event
+from deployments.services.unconfirmed_ends import confirm_ends_on_node
 from node.actors.registry import Call
 from node.hosts.selectors import get_leader_node
 from node.hosts.services import remove_host
@@ -31,27 +34,32 @@ from node.workers.selectors import find_absence_start
 from node.workers.services import mark_node_offline
 
 
-def node_give_up(call: Call, *, force: bool) -> int:
+def remove_worker_node(call: Call, *, force: bool) -> int:
     """End all allocations of the node and return their number.
 
     Raise Refusal if its worker runs, or if it has work and `force` is false.
     """
     node = call.node
-    _refuse(node, call)
-    left = list(with_all(Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)))
-    if left and not force:
+    _require_removable(node, call)
+    remaining = list(
+        select_allocation_relations(
+            Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)
+        )
+    )
+    if remaining and not force:
         raise Refusal(
             "work_is_running",
-            f"{len(left)} allocations were on {node.name}: " + ", ".join(str(row) for row in left[:20]),
+            f"{len(remaining)} allocations were on {node.name}: "
+            + ", ".join(str(row) for row in remaining[:20]),
             status=409,
             hint="wait until it is back; or switch it off, and use Force (--force): "
             "what may move then starts elsewhere, and the other deployments fail",
-            reasons=tuple(Reason("running", f"{row} is {row.standing}", row.public_id) for row in left),
+            reasons=tuple(Reason("running", f"{row} is {row.standing}", row.public_id) for row in remaining),
         )
-    staying = not_redeployed(node)
-    for row in left:
-        _allocation_end(row, call, fails=row.pk in staying)
-    confirm_ends_on(node, f"it counts as stopped, because {node.name} was given up")
+    staying = list_unfenced_instances(node)
+    for row in remaining:
+        _end_allocation(row, call, fails=row.pk in staying)
+    confirm_ends_on_node(node, f"it counts as stopped, because {node.name} was given up")
     with transaction.atomic():
         remove_host(node)
         mark_node_offline(node, call.now)
@@ -60,35 +68,37 @@ def node_give_up(call: Call, *, force: bool) -> int:
         remove_kept_containers(node=node)
         record_node_event(node, "presence", "given up: it is not expected back", actor=call.invoker.did)
     # Only now may backups take the place of its volumes.
-    for key in {row.deployment_id for row in left}:
-        enqueue_on_commit(ADVANCE, key, queue="orchestrator")
-    return len(left)
+    for key in {row.deployment_id for row in remaining}:
+        enqueue_on_commit(ADVANCE_TASK, key, queue="orchestrator")
+    return len(remaining)
 
 
-def _allocation_end(row: Allocation, call: Call, *, fails: bool) -> None:
+def _end_allocation(row: Allocation, call: Call, *, fails: bool) -> None:
     """End an allocation with its deployment, or else as after the loss of its node, so that it gets another one."""
-    why, rows = f"its node {call.node.name} was given up", Allocation.objects.filter(pk=row.pk)
+    reason, rows = f"its node {call.node.name} was given up", Allocation.objects.filter(pk=row.pk)
     with transaction.atomic():
         if fails:
-            fail_ask(row.deployment, why)
-            record(row.deployment, EventKind.SHUTDOWN, f"shutdown because {why}", actor=call.invoker.did)
+            request_deployment_failure(row.deployment, reason)
+            record_timeline_event(
+                row.deployment, EventKind.SHUTDOWN, f"shutdown because {reason}", actor=call.invoker.did
+            )
             row.desired = states.Desired.RETIRE
             rows.update(desired=row.desired)
-            allocation_ended(row, Ending(Cause.GONE, why))
+            record_allocation_end(row, ExecutionEnd(Cause.GONE, reason))
         else:
             # This takes the deployment's lock, and lets the sweep make up for a wake-up that gets lost.
             Deployment.objects.filter(pk=row.deployment_id).update(unreconciled=True)
-            allocations_write_off(rows, Cause.NODE_LOST, why, call.now)
-            record(
+            write_off_allocations(rows, Cause.NODE_LOST, reason, call.now)
+            record_timeline_event(
                 row.deployment,
                 EventKind.RECOVERY,
-                f"{row}: {why}",
+                f"{row}: {reason}",
                 actor=call.invoker.did,
                 cause=Cause.NODE_LOST,
             )
 
 
-def _refuse(node: Node, call: Call) -> None:
+def _require_removable(node: Node, call: Call) -> None:
     if node.pk == get_leader_node().pk:
         raise Refusal(
             "own_site",

@@ -58,7 +58,7 @@ class WaveDocument(TypedDict, total=False):
     Rate: float
 
 
-class Answering(TypedDict, total=False):
+class BidderIdentity(TypedDict, total=False):
     """The machine that answers for the ensemble node `NodeID`, and its signature."""
 
     EnsembleID: str
@@ -69,14 +69,14 @@ class Answering(TypedDict, total=False):
     Signature: str
 
 
-class BidBody(Answering, total=False):
+class BidBody(BidderIdentity, total=False):
     """A bid in the form of the original."""
 
     PubAddress: str
     PromiseBid: bool
 
 
-class RefusalBody(Answering, total=False):
+class RefusalBody(BidderIdentity, total=False):
     """The reasons for which a machine does not bid."""
 
     Nonce: int

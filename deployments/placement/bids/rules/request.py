@@ -9,11 +9,10 @@ from typing import Any, Final, TypedDict
 from uuid import UUID
 
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.rules.confinement import allowances_needed
+from deployments.rules.confinement import list_needed_allowances
 from deployments.rules.cuda import find_declared_cuda
-from deployments.rules.runtime import lasts_s
-from deployments.spec.ensemble.effects import UNMOUNTED, unmounted
-from deployments.spec.ensemble.graph import far_dependencies, starts_sooner
+from deployments.rules.runtime import compute_max_duration_s
+from deployments.spec.ensemble.graph import has_early_start_condition, map_cross_node_dependencies
 from deployments.spec.ensemble.model import (
     EGRESS,
     IMAGE,
@@ -25,9 +24,10 @@ from deployments.spec.ensemble.model import (
     NodeSpec,
     ResourceSpec,
 )
-from deployments.spec.ensemble.secrets import secrets_of
-from deployments.spec.ensemble.workload.machine import KVM, UEFI
+from deployments.spec.ensemble.secrets import list_allocation_secrets
+from deployments.spec.ensemble.unsupported_fields import UNSUPPORTED_VOLUME_TYPES, list_unsupported_volumes
 from deployments.spec.ensemble.workload.model import CONTAINER_OPTIONS, FEATURES_SINCE
+from deployments.spec.ensemble.workload.virtual_machine import KVM, UEFI
 from deployments.storage.image.rules import FETCH
 from node.allowance.rules import UNNAMED, WITH_PATH, parse_allowance_name
 from node.capability.rules.money import InvalidSettingError, Money
@@ -170,11 +170,11 @@ class RequestedNode:
                 (f"{item}{UNNAMED}" if item in WITH_PATH else item, f"nodes.{name}")
                 for item in sorted(
                     (allowances | ({PRIVILEGED} if privileged else set()))
-                    - UNMOUNTED.keys()
+                    - UNSUPPORTED_VOLUME_TYPES.keys()
                     - LATER_FEATURES.keys()
                 )
             ),
-            contracts=_contracts_in(body),
+            contracts=_parse_contracts(body),
             later_features=allowances & LATER_FEATURES.keys(),
             platforms=tuple(
                 (str(item)[:40], f"nodes.{name}") for item in (body.get("Platforms") or ())[:ALLOWANCES_MAX]
@@ -182,7 +182,9 @@ class RequestedNode:
             abilities=tuple(
                 (str(item)[:40], f"nodes.{name}") for item in (body.get("Abilities") or ())[:ALLOWANCES_MAX]
             ),
-            unmounted=tuple((item, f"nodes.{name}") for item in sorted(allowances & UNMOUNTED.keys())),
+            unmounted=tuple(
+                (item, f"nodes.{name}") for item in sorted(allowances & UNSUPPORTED_VOLUME_TYPES.keys())
+            ),
         )
 
 
@@ -194,7 +196,7 @@ class OutdatedThere(TypedDict):
 
 
 @dataclass(frozen=True, slots=True)
-class Requested:
+class RequestedEnsemble:
     """The content of a bid request. `price` is the offered price per hour, None if there is none.
 
     `lasts_s`: the seconds after which everything has ended, None if nobody knows. Only who ends soon enough may start
@@ -214,29 +216,37 @@ class Requested:
     beside_others: bool = field(default=False, compare=False)
 
     @classmethod
-    def of(cls, ensemble: Ensemble, names: Sequence[str] | None = None) -> Requested:
+    def from_ensemble(cls, ensemble: Ensemble, names: Sequence[str] | None = None) -> RequestedEnsemble:
         """Return the request for all nodes of an ensemble, or only for the nodes with these names."""
         nodes = ensemble.nodes if names is None else {name: ensemble.nodes[name] for name in names}
-        across = len(ensemble.nodes) > 1 and (ensemble.spread_evenly or far_dependencies(ensemble))
-        common = frozenset({PRIVATE_NETWORK} if across else ()) | ({EGRESS} if ensemble.egress else set())
-        common |= {EGRESS_INTERNET} if ensemble.egress == PUBLIC_EGRESS else set()
+        spans_machines = len(ensemble.nodes) > 1 and (
+            ensemble.spread_evenly or map_cross_node_dependencies(ensemble)
+        )
+        common_features = frozenset({PRIVATE_NETWORK} if spans_machines else ()) | (
+            {EGRESS} if ensemble.egress else set()
+        )
+        common_features |= {EGRESS_INTERNET} if ensemble.egress == PUBLIC_EGRESS else set()
         return cls(
-            tuple(_requested(name, spec, ensemble, common) for name, spec in nodes.items()),
+            tuple(
+                _build_requested_node(name, spec, ensemble, common_features) for name, spec in nodes.items()
+            ),
             frozenset(ensemble.exclude_peers),
-            price_of(ensemble.metadata),
-            lasts_s(ensemble),
+            parse_offered_price(ensemble.metadata),
+            compute_max_duration_s(ensemble),
             beside_others=len(nodes) < len(ensemble.nodes),
         )
 
-    def require_feature(self, feature: str) -> Requested:
+    def with_required_feature(self, feature: str) -> RequestedEnsemble:
         """Return the request that only sites with this one of `LATER_FEATURES` bid for."""
         nodes = (replace(node, later_features=node.later_features | {feature}) for node in self.nodes)
         return replace(self, nodes=tuple(nodes))
 
-    def for_standby(self, taken: Iterable[str]) -> Requested:
+    def for_standby(self, taken_peer_ids: Iterable[str]) -> RequestedEnsemble:
         """Return the request for a standby, which goes to any node but those with these peer ids."""
-        nodes = (replace(one, peer="", later_features=one.later_features | {STANDBY}) for one in self.nodes)
-        return replace(self, nodes=tuple(nodes), excluded=self.excluded.union(taken))
+        nodes = (
+            replace(node, peer="", later_features=node.later_features | {STANDBY}) for node in self.nodes
+        )
+        return replace(self, nodes=tuple(nodes), excluded=self.excluded.union(taken_peer_ids))
 
     @property
     def later_features(self) -> frozenset[str]:
@@ -262,72 +272,78 @@ class Requested:
         } | ({"Price": str(self.price)} if self.price else {})
 
     @classmethod
-    def parse(cls, body: Mapping[str, Any]) -> Requested:
+    def parse(cls, body: Mapping[str, Any]) -> RequestedEnsemble:
         """Read an EnsembleBidRequest; raise Refusal `invalid_bid_request`, which names the wrong entry."""
-        listed = body.get("Request")
-        if not isinstance(listed, list) or not 0 < len(listed) <= NODES_MAX:
-            raise _invalid("Request", f"must be a list of 1 to {NODES_MAX} objects with a member V1")
+        entries = body.get("Request")
+        if not isinstance(entries, list) or not 0 < len(entries) <= NODES_MAX:
+            raise _build_invalid_refusal(
+                "Request", f"must be a list of 1 to {NODES_MAX} objects with a member V1"
+            )
         nodes: list[RequestedNode] = []
         parts = 0
-        for number, item in enumerate(listed):
+        for number, entry in enumerate(entries):
             try:
-                nodes.append(RequestedNode.parse(item["V1"]))
+                nodes.append(RequestedNode.parse(entry["V1"]))
                 parts += len(nodes[-1].parts)
                 if parts > PARTS_MAX:
                     raise ValueError(f"more than {PARTS_MAX} parts of all nodes together")
-            except (ValueError, TypeError, AttributeError, KeyError, ArithmeticError) as fault:
-                raise _invalid(f"Request[{number}].V1", f"{type(fault).__name__}: {fault}"[:200]) from None
+            except (ValueError, TypeError, AttributeError, KeyError, ArithmeticError) as error:
+                raise _build_invalid_refusal(
+                    f"Request[{number}].V1", f"{type(error).__name__}: {error}"[:200]
+                ) from None
         if len({node.name for node in nodes}) < len(nodes):
-            raise _invalid("Request", "two entries have the same NodeID")
+            raise _build_invalid_refusal("Request", "two entries have the same NodeID")
         excluded = body.get("PeerExclusion") or ()
         return cls(
             tuple(nodes),
             frozenset(map(str, excluded)),
-            price_of({"price": str(body.get("Price") or "")}),
-            runtime_of(body),
+            parse_offered_price({"price": str(body.get("Price") or "")}),
+            parse_max_runtime_s(body),
         )
 
-    def on(self, node_id: UUID) -> Requested:
+    def for_node(self, node_id: UUID) -> RequestedEnsemble:
         """Return the request for one node, without the named ports that new instances would share with others there."""
         if not self.kept_ports:
             return self
 
-        def rest(asked: RequestedNode) -> RequestedNode:
+        def drop_kept_ports(requested_node: RequestedNode) -> RequestedNode:
             ports = (
-                port for port in asked.static_ports if (node_id, asked.name, port) not in self.kept_ports
+                port
+                for port in requested_node.static_ports
+                if (node_id, requested_node.name, port) not in self.kept_ports
             )
-            return replace(asked, static_ports=tuple(ports))
+            return replace(requested_node, static_ports=tuple(ports))
 
-        return replace(self, nodes=tuple(map(rest, self.nodes)))
+        return replace(self, nodes=tuple(map(drop_kept_ports, self.nodes)))
 
-    def only(self, names: frozenset[str]) -> Requested:
+    def restrict_to_nodes(self, names: frozenset[str]) -> RequestedEnsemble:
         """Return the request for only the nodes with these names."""
         return replace(self, nodes=tuple(node for node in self.nodes if node.name in names))
 
 
-def _contracts_in(body: Mapping[str, Any]) -> dict[str, str]:
+def _parse_contracts(body: Mapping[str, Any]) -> dict[str, str]:
     named = list((body.get("Contracts") or {}).items())[:CONTRACTS_MAX]
-    return {name: str(one["did"]).replace("\x00", "")[:160] for name, one in named}
+    return {name: str(contract["did"]).replace("\x00", "")[:160] for name, contract in named}
 
 
-def contracts_of(body: Mapping[str, Any]) -> frozenset[str]:
+def parse_contract_dids(body: Mapping[str, Any]) -> frozenset[str]:
     """Return the DIDs of the contracts in a bid request of this site."""
-    return frozenset(did for item in body["Request"][:1] for did in _contracts_in(item["V1"]).values())
+    return frozenset(did for item in body["Request"][:1] for did in _parse_contracts(item["V1"]).values())
 
 
-def runtime_of(body: Mapping[str, Any]) -> float | None:
+def parse_max_runtime_s(body: Mapping[str, Any]) -> float | None:
     """Return the seconds after which everything in a bid request has ended; None if it does not say so."""
     limits = [item["V1"].get(MAX_RUNTIME) for item in body["Request"]]
-    known = [limit / 1e9 for limit in limits if isinstance(limit, int) and limit > 0]
-    return max(known) if len(known) == len(limits) else None
+    limits_s = [limit / 1e9 for limit in limits if isinstance(limit, int) and limit > 0]
+    return max(limits_s) if len(limits_s) == len(limits) else None
 
 
-def _invalid(path: str, why: str) -> Refusal:
-    reason = Reason("bid_request", why, path)
-    return Refusal("invalid_bid_request", f"{path}: {why}", status=400, reasons=(reason,))
+def _build_invalid_refusal(path: str, message: str) -> Refusal:
+    reason = Reason("bid_request", message, path)
+    return Refusal("invalid_bid_request", f"{path}: {message}", status=400, reasons=(reason,))
 
 
-def needed(spec: ResourceSpec) -> Resources:
+def to_ledger_resources(spec: ResourceSpec) -> Resources:
     """Return the resources that one allocation needs, in the units of the ledger."""
     return Resources.parse(spec.document())
 
@@ -337,7 +353,7 @@ def derive_bid_resources(spec: AllocationSpec) -> Resources:
 
     This is only an early form of the check at the start, so earlier releases may ignore it.
     """
-    resources = needed(spec.resources)
+    resources = to_ledger_resources(spec.resources)
     declared = resources.gpus and find_declared_cuda(spec.workload.image, spec.workload.environment)
     if not declared or any(gpu.vendor not in ("", NVIDIA) for gpu in resources.gpus):
         return resources
@@ -345,12 +361,14 @@ def derive_bid_resources(spec: AllocationSpec) -> Resources:
     return replace(resources, gpus=tuple(gpus))
 
 
-def needed_by_node(spec: NodeSpec, ensemble: Ensemble) -> Resources:
+def sum_node_resources(spec: NodeSpec, ensemble: Ensemble) -> Resources:
     """Return the resources that all allocations of an ensemble node need together."""
-    return sum_resource_amounts([needed(ensemble.allocations[name].resources) for name in spec.allocations])
+    return sum_resource_amounts(
+        [to_ledger_resources(ensemble.allocations[name].resources) for name in spec.allocations]
+    )
 
 
-def named_ports(spec: NodeSpec, allocation: str) -> tuple[int, ...]:
+def list_static_ports(spec: NodeSpec, allocation: str) -> tuple[int, ...]:
     """Return the public ports that an allocation names and holds.
 
     A port counts once, even with two protocols or addresses. If several allocations share its number, the first one
@@ -360,61 +378,61 @@ def named_ports(spec: NodeSpec, allocation: str) -> tuple[int, ...]:
     return tuple(port for port in named if spec.port_holders.get(port) == allocation)
 
 
-def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> Iterator[str]:
+def _iter_later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> Iterator[str]:
     if any(port.address for port in spec.ports):
         yield PORT_ADDRESS
     if len([port for port in spec.ports if port.public]) > len({port.public for port in spec.ports} - {0}):
         yield PORT_PROTOCOLS
-    specs = {item.name: item for item in allocations}
-    for item in specs.values():
-        yield from item.workload.later_features
-        if starts_sooner(item, specs):
+    specs = {allocation.name: allocation for allocation in allocations}
+    for allocation in specs.values():
+        yield from allocation.workload.required_features
+        if has_early_start_condition(allocation, specs):
             yield WAIT_FOR
-        if not item.in_ensemble_network:
+        if not allocation.in_ensemble_network:
             yield CONTAINER_OPTIONS
-        if item.workload.bundles:
+        if allocation.workload.bundles:
             yield BUNDLES
-        if item.workload.datasets:
+        if allocation.workload.datasets:
             yield DATASETS
-        if item.workload.image == FETCH:
+        if allocation.workload.image == FETCH:
             yield FETCH_IMAGE
-        if item.workload.downloads:
+        if allocation.workload.downloads:
             yield DOWNLOADS
-        if item.workload.build_secrets:
+        if allocation.workload.build_secrets:
             yield BUILD_SECRETS
-        if secrets_of(item):
+        if list_allocation_secrets(allocation):
             yield SECRETS
-        if item.group:
+        if allocation.group:
             yield GROUP
-        if item.keys:
+        if allocation.keys:
             yield KEYS
-        if any(gpu.has_minimums for gpu in item.resources.gpus):
+        if any(gpu.has_minimums for gpu in allocation.resources.gpus):
             yield GPU_MINIMUMS
-        if item.results:
+        if allocation.results:
             yield RESULTS
-        if any(LIMIT in details for details in item.resources.details.values()):
+        if any(LIMIT in details for details in allocation.resources.details.values()):
             yield RESOURCE_LIMITS
-        if item.healthcheck is not None and item.healthcheck.on_unhealthy == KEEP:
+        if allocation.healthcheck is not None and allocation.healthcheck.on_unhealthy == KEEP:
             yield ON_UNHEALTHY
-        if item.needs_mount_options:
+        if allocation.needs_mount_options:
             yield MOUNT_OPTIONS
-        if any(volume.create for volume in item.volumes):
+        if any(volume.create for volume in allocation.volumes):
             yield CONTAINER_OPTIONS
-        if item.healthcheck is not None and (
-            item.healthcheck.type == IMAGE or item.healthcheck.start_interval_ns
+        if allocation.healthcheck is not None and (
+            allocation.healthcheck.type == IMAGE or allocation.healthcheck.start_interval_ns
         ):
             yield HEALTHCHECK_OPTIONS
 
 
-def _abilities(item: AllocationSpec) -> Iterator[tuple[str, str]]:
-    if item.workload.links:
-        yield LINKS, f"allocations.{item.name}.execution.{LINKS}"
-    for index, volume in enumerate(item.volumes):
+def _iter_engine_abilities(allocation: AllocationSpec) -> Iterator[tuple[str, str]]:
+    if allocation.workload.links:
+        yield LINKS, f"allocations.{allocation.name}.execution.{LINKS}"
+    for index, volume in enumerate(allocation.volumes):
         if volume.subpath:
-            yield SUBPATHS, f"allocations.{item.name}.volume[{index}].subpath"
+            yield SUBPATHS, f"allocations.{allocation.name}.volume[{index}].subpath"
 
 
-def price_of(metadata: Mapping[str, str]) -> Money | None:
+def parse_offered_price(metadata: Mapping[str, str]) -> Money | None:
     """Return the offered price per hour (`price`, such as `0.50 EUR`); None if it is missing or invalid."""
     try:
         return Money.parse(str(metadata.get("price", "")))
@@ -422,24 +440,28 @@ def price_of(metadata: Mapping[str, str]) -> Money | None:
         return None
 
 
-def _requested(name: str, spec: NodeSpec, ensemble: Ensemble, common: frozenset[str]) -> RequestedNode:
+def _build_requested_node(
+    name: str, spec: NodeSpec, ensemble: Ensemble, common: frozenset[str]
+) -> RequestedNode:
     allocations = {item: ensemble.allocations[item] for item in spec.allocations}
     return RequestedNode(
         name=name,
         parts=tuple(map(derive_bid_resources, allocations.values())),
         executors=tuple((item.executor, f"allocations.{key}.executor") for key, item in allocations.items()),
-        static_ports=tuple(port for item in spec.allocations for port in named_ports(spec, item)),
+        static_ports=tuple(port for item in spec.allocations for port in list_static_ports(spec, item)),
         dynamic_ports=sum(1 for port in spec.ports if not port.public),
         location=spec.document().get("location", {}),
         peer=spec.peer,
         privileged=any(item.workload.privileged for item in allocations.values()),
-        allowances=allowances_needed(
+        allowances=list_needed_allowances(
             {"allocations": {key: item.document() for key, item in allocations.items()}}
         ),
-        unmounted=tuple((kind, path) for item in allocations.values() for _, kind, path in unmounted(item)),
+        unmounted=tuple(
+            (kind, path) for item in allocations.values() for _, kind, path in list_unsupported_volumes(item)
+        ),
         own=True,
         restores=spec.restores,
-        contracts={key: one.did for key, one in ensemble.contracts.items()},
+        contracts={key: contract.did for key, contract in ensemble.contracts.items()},
         platforms=tuple(
             (item.workload.platform, f"allocations.{key}.execution.platform")
             for key, item in allocations.items()
@@ -448,9 +470,9 @@ def _requested(name: str, spec: NodeSpec, ensemble: Ensemble, common: frozenset[
         + tuple(
             (need, f"allocations.{key}.execution.{need}")
             for key, item in allocations.items()
-            for need, asked in ((KVM, item.workload.kvm), (UEFI, item.workload.uefi))
-            if item.executor == "vm" and asked
+            for need, is_required in ((KVM, item.workload.kvm), (UEFI, item.workload.uefi))
+            if item.executor == "vm" and is_required
         ),
-        abilities=tuple(ability for item in allocations.values() for ability in _abilities(item)),
-        later_features=common.union(_later_features(spec, allocations.values())),
+        abilities=tuple(ability for item in allocations.values() for ability in _iter_engine_abilities(item)),
+        later_features=common.union(_iter_later_features(spec, allocations.values())),
     )

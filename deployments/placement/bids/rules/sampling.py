@@ -19,7 +19,7 @@ EVERYBODY: Final = 1.0
 _WIDE: Final = 2.0**64
 
 
-def lot(request_id: str, node_id: str) -> float:
+def compute_lot(request_id: str, node_id: str) -> float:
     """Return the lot of a provider for a request: from 0 to below 1, the same on every site that computes it."""
     key = hashlib.blake2b(request_id.encode(), digest_size=32).digest()
     drawn = hashlib.blake2b(node_id.encode(), key=key, digest_size=8).digest()
@@ -34,9 +34,9 @@ class Wave:
     above: float
     rate: float
 
-    def asks(self, request_id: str, node_id: str) -> bool:
+    def includes_provider(self, request_id: str, node_id: str) -> bool:
         """Return whether a provider should answer in this wave."""
-        return self.above <= lot(request_id, node_id) < self.rate
+        return self.above <= compute_lot(request_id, node_id) < self.rate
 
     def document(self) -> WaveDocument:
         """Return the wave as a request carries it."""
@@ -58,7 +58,7 @@ class Wave:
 
 
 @dataclass(frozen=True, slots=True)
-class Tally:
+class BidTally:
     """The orchestrator's count for a bid request.
 
     `wanted` is the number of bids that are enough, `known` about how many providers there are, `good` the number of
@@ -72,42 +72,44 @@ class Tally:
     answers: int = 0
 
     @property
-    def enough(self) -> bool:
+    def has_enough(self) -> bool:
         """Whether no further wave is needed."""
         return self.good >= self.wanted or self.wave.rate >= EVERYBODY
 
 
-def begin(wanted: int, known: int) -> Tally:
+def start_tally(wanted: int, provider_count: int) -> BidTally:
     """Return the tally with a request's first wave, which asks a few more providers than bids are wanted.
 
-    `known` is about how many providers there are. If it is too high, the first wave is too small, and later ones
+    `provider_count` is about how many providers there are. If it is too high, the first wave is too small, and later ones
     correct that. If it is too low, the first wave is too large by the same factor.
     """
     if wanted < 1:
         raise ValueError(f"{wanted} bids wanted; at least 1")
-    rate = min(EVERYBODY, wanted * NUMBERS.sample_first_factor / max(1, known))
-    return Tally(wanted, known, Wave(0, 0.0, rate))
+    rate = min(EVERYBODY, wanted * NUMBERS.sample_first_factor / max(1, provider_count))
+    return BidTally(wanted, provider_count, Wave(0, 0.0, rate))
 
 
-def answered(tally: Tally, *, good: bool) -> Tally:
+def count_response(tally: BidTally, *, good: bool) -> BidTally:
     """Return the tally with one more answer; `good` says whether it is a good bid."""
-    return Tally(tally.wanted, tally.known, tally.wave, tally.good + good, tally.answers + 1)
+    return BidTally(tally.wanted, tally.known, tally.wave, tally.good + good, tally.answers + 1)
 
 
-def widen(tally: Tally) -> Tally | None:
+def plan_next_wave(tally: BidTally) -> BidTally | None:
     """Return the tally with the next wave; None if there are enough bids or all providers were asked.
 
     The rate grows in proportion to the missing bids, and a little more to allow for chance. It grows at most by the
     factor `sample_growth_max`, because few answers say little about the number of providers.
     """
-    if tally.enough:
+    if tally.has_enough:
         return None
     last = tally.wave
     growth = NUMBERS.sample_growth_max
     if tally.good:
         growth = min(growth, max(NUMBERS.sample_growth, tally.wanted / tally.good))
     rate = min(EVERYBODY, last.rate * growth)
-    return Tally(tally.wanted, tally.known, Wave(last.number + 1, last.rate, rate), tally.good, tally.answers)
+    return BidTally(
+        tally.wanted, tally.known, Wave(last.number + 1, last.rate, rate), tally.good, tally.answers
+    )
 
 
 def entitled(request_id: str, node_id: str, wave: Wave, *, known_since: float | None, asked_at: float) -> str:
@@ -116,7 +118,7 @@ def entitled(request_id: str, node_id: str, wave: Wave, *, known_since: float | 
     An attacker could create new ids until one is drawn. So a bid counts only if this site knew the bidder before it
     sent the request.
     """
-    if not lot(request_id, node_id) < wave.rate:
+    if not compute_lot(request_id, node_id) < wave.rate:
         return "it was not asked: its lot is not within the waves so far"
     if known_since is None or known_since > asked_at:
         return "it became a member only after the request was sent"

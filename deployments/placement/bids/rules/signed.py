@@ -45,7 +45,7 @@ class GpuKind(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Terms:
+class BidTerms:
     """The bid terms; None or empty where the provider does not tell.
 
     `price`: `{amount, currency}` per hour.
@@ -92,7 +92,7 @@ class Terms:
             "DefaultRights": self.default_rights,
             "Router": self.router,
             "Contract": self.contract,
-            "OfflineLimitSeconds": _text(self.offline_limit_s),
+            "OfflineLimitSeconds": _format_number(self.offline_limit_s),
             "Interruptible": self.interruptible,
             # Release 0.4 refuses a bid whose rows in `GPUs` are longer.
             "GPUs": [list(map(str, kind[:GPU_ROW_LENGTH])) for kind in self.gpus],
@@ -103,18 +103,18 @@ class Terms:
         }
         return {
             "Price": dict(self.price),
-            "Load": _text(self.load),
-            "Speed": _text(self.speed),
-            "Share": _text(self.fraction),
+            "Load": _format_number(self.load),
+            "Speed": _format_number(self.speed),
+            "Share": _format_number(self.fraction),
             "Host": self.host,
             "ValidUntil": self.valid_until.isoformat() if self.valid_until else "",
             "Free": {name: str(count) for name, count in sorted(self.free.items())},
             "Beside": [dict(reason) for reason in self.beside],
-            "Coordinates": [_text(degrees) for degrees in self.coordinates or ()],
+            "Coordinates": [_format_number(degrees) for degrees in self.coordinates or ()],
         } | {name: value for name, value in optional.items() if value}
 
     @classmethod
-    def parse(cls, body: Mapping[str, Any]) -> Terms:
+    def parse(cls, body: Mapping[str, Any]) -> BidTerms:
         """Read the terms of a document; raise ValueError for an invalid one."""
         until = str(body.get("ValidUntil") or "")
         price, rates = (
@@ -125,26 +125,26 @@ class Terms:
         return cls(
             price=price,
             rates=rates,
-            load=_number(body.get("Load")),
-            speed=_number(body.get("Speed")),
-            fraction=_number(body.get("Share")),
+            load=_parse_number(body.get("Load")),
+            speed=_parse_number(body.get("Speed")),
+            fraction=_parse_number(body.get("Share")),
             host=str(body.get("Host") or "")[:255],
             valid_until=datetime.fromisoformat(until) if until else None,
-            free=_amounts(body.get("Free")),
-            beside=_reasons(body.get("Beside")),
+            free=_parse_amounts(body.get("Free")),
+            beside=_parse_reasons(body.get("Beside")),
             coordinates=parse_coordinates(body["Coordinates"]) if body.get("Coordinates") else None,
             guests=str(body.get("Guests") or "")[:40],
             default_rights=body.get("DefaultRights") is True,
             router=str(body.get("Router") or "").replace("\x00", "")[:64],
             contract=str(body.get("Contract") or "").replace("\x00", "")[:160],
             gpus=tuple(map(_read_gpu_kind, list(body.get("GPUs") or ())[:GPU_KINDS_MAX], gpu_details)),
-            offline_limit_s=_number(body.get("OfflineLimitSeconds")) or None,
+            offline_limit_s=_parse_number(body.get("OfflineLimitSeconds")) or None,
             interruptible=body.get("Interruptible") is True,
         )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer:
+class BidResponse:
     """One node's answer for one ensemble node: a bid with its terms, or a refusal with `reasons`."""
 
     ensemble_node: str
@@ -152,11 +152,11 @@ class Answer:
     handle: Handle
     location: Mapping[str, str]
     document: dict[str, Any]
-    terms: Terms = Terms()
+    terms: BidTerms = BidTerms()
     reasons: tuple[dict[str, str], ...] = ()
 
 
-def bid_sign(
+def sign_bid(
     key: PrivateKey,
     *,
     ensemble_id: str,
@@ -165,7 +165,7 @@ def bid_sign(
     peer: str,
     did: str,
     location: Mapping[str, Any],
-    terms: Terms,
+    terms: BidTerms,
 ) -> dict[str, Any]:
     """Return a signed bid: `{V1, Terms}`."""
     bid = {
@@ -178,13 +178,15 @@ def bid_sign(
         "PromiseBid": False,
         "Signature": "",
     }
-    first = bid | {"Signature": _signature(key, BID_PREFIX, {"V1": bid})}
-    more = terms.document() | {"Nonce": nonce, "Signature": ""}
-    signed = more | {"Signature": _signature(key, TERMS_PREFIX, {"V1": first, "Terms": more})}
-    return {"V1": first, "Terms": signed}
+    signed_bid = bid | {"Signature": _sign_document(key, BID_PREFIX, {"V1": bid})}
+    unsigned_terms = terms.document() | {"Nonce": nonce, "Signature": ""}
+    signed_terms = unsigned_terms | {
+        "Signature": _sign_document(key, TERMS_PREFIX, {"V1": signed_bid, "Terms": unsigned_terms})
+    }
+    return {"V1": signed_bid, "Terms": signed_terms}
 
 
-def refusal_sign(
+def sign_refusal(
     key: PrivateKey,
     *,
     ensemble_id: str,
@@ -206,10 +208,12 @@ def refusal_sign(
         "Reasons": reasons,
         "Signature": "",
     }
-    return {"Refusal": body | {"Signature": _signature(key, REFUSAL_PREFIX, {"Refusal": body})}}
+    return {"Refusal": body | {"Signature": _sign_document(key, REFUSAL_PREFIX, {"Refusal": body})}}
 
 
-def answer_read(document: Any, *, ensemble_id: str, nonce: int, keys: Mapping[str, PublicKey]) -> Answer:
+def parse_bid_response(
+    document: Any, *, ensemble_id: str, nonce: int, keys: Mapping[str, PublicKey]
+) -> BidResponse:
     """Read a bid or refusal and verify its signature with one of `keys`, which are by peer id.
 
     Raise Refusal `bad_bid`, which says what is wrong: the ensemble, the round, the peer, the signature or a member.
@@ -217,33 +221,33 @@ def answer_read(document: Any, *, ensemble_id: str, nonce: int, keys: Mapping[st
     try:
         if "Refusal" in document:
             body = document["Refusal"]
-            _check(body, ensemble_id, keys, REFUSAL_PREFIX, {"Refusal": body | {"Signature": ""}})
-            _round(body, nonce)
-            reasons = _reasons(body.get("Reasons")) or ({"check": "refused", "message": "refused"},)
-            return _answer(body, document, Terms(), reasons)
+            _verify_signature(body, ensemble_id, keys, REFUSAL_PREFIX, {"Refusal": body | {"Signature": ""}})
+            _require_round(body, nonce)
+            reasons = _parse_reasons(body.get("Reasons")) or ({"check": "refused", "message": "refused"},)
+            return _build_response(body, document, BidTerms(), reasons)
         body = document["V1"]
-        _check(body, ensemble_id, keys, BID_PREFIX, {"V1": body | {"Signature": ""}})
-        more = document.get("Terms")
-        if more is None:
-            return _answer(body, document, Terms(), ())
-        _check(
-            more | {"EnsembleID": ensemble_id, "Peer": body["Peer"]},
+        _verify_signature(body, ensemble_id, keys, BID_PREFIX, {"V1": body | {"Signature": ""}})
+        terms_document = document.get("Terms")
+        if terms_document is None:
+            return _build_response(body, document, BidTerms(), ())
+        _verify_signature(
+            terms_document | {"EnsembleID": ensemble_id, "Peer": body["Peer"]},
             ensemble_id,
             keys,
             TERMS_PREFIX,
-            {"V1": body, "Terms": more | {"Signature": ""}},
+            {"V1": body, "Terms": terms_document | {"Signature": ""}},
         )
-        _round(more, nonce)
-        return _answer(body, document, Terms.parse(more), ())
-    except (KeyError, TypeError, ValueError, AttributeError, HandleError) as fault:
-        raise _bad(f"{type(fault).__name__}: {fault}"[:200]) from None
+        _require_round(terms_document, nonce)
+        return _build_response(body, document, BidTerms.parse(terms_document), ())
+    except (KeyError, TypeError, ValueError, AttributeError, HandleError) as error:
+        raise _build_bad_bid_refusal(f"{type(error).__name__}: {error}"[:200]) from None
 
 
-def _answer(
-    body: Mapping[str, Any], document: dict[str, Any], terms: Terms, reasons: tuple[dict[str, str], ...]
-) -> Answer:
+def _build_response(
+    body: Mapping[str, Any], document: dict[str, Any], terms: BidTerms, reasons: tuple[dict[str, str], ...]
+) -> BidResponse:
     location = dict(body.get("Location") or {})
-    return Answer(
+    return BidResponse(
         ensemble_node=str(body["NodeID"])[:255],
         peer=str(body["Peer"]),
         handle=Handle.parse(body["Handle"]),
@@ -254,7 +258,7 @@ def _answer(
     )
 
 
-def _check(
+def _verify_signature(
     body: Mapping[str, Any],
     ensemble_id: str,
     keys: Mapping[str, PublicKey],
@@ -262,61 +266,63 @@ def _check(
     signed: Mapping[str, Any],
 ) -> None:
     if body["EnsembleID"] != ensemble_id:
-        raise _bad(f"it is for ensemble {str(body['EnsembleID'])[:64]}")
+        raise _build_bad_bid_refusal(f"it is for ensemble {str(body['EnsembleID'])[:64]}")
     key = keys.get(str(body["Peer"]))
     if key is None:
-        raise _bad(f"peer {str(body['Peer'])[:64]} is not a node of the site that sent the bid")
+        raise _build_bad_bid_refusal(
+            f"peer {str(body['Peer'])[:64]} is not a node of the site that sent the bid"
+        )
     try:
         signature = base64.b64decode(str(body["Signature"]), validate=True)
     except (binascii.Error, ValueError):
-        raise _bad("its signature is not base64") from None
+        raise _build_bad_bid_refusal("its signature is not base64") from None
     if not key.verify(prefix + gojson.dumpb(dict(signed)), signature):
-        raise _bad("its signature is not that of its peer")
+        raise _build_bad_bid_refusal("its signature is not that of its peer")
 
 
-def _round(body: Mapping[str, Any], nonce: int) -> None:
+def _require_round(body: Mapping[str, Any], nonce: int) -> None:
     if body.get("Nonce") != nonce:
-        raise _bad(f"it answers round {body.get('Nonce')}, not {nonce}")
+        raise _build_bad_bid_refusal(f"it answers round {body.get('Nonce')}, not {nonce}")
 
 
-def _bad(why: str) -> Refusal:
-    return Refusal("bad_bid", f"a bid cannot be used: {why}", status=400)
+def _build_bad_bid_refusal(reason: str) -> Refusal:
+    return Refusal("bad_bid", f"a bid cannot be used: {reason}", status=400)
 
 
-def _signature(key: PrivateKey, prefix: bytes, document: dict[str, Any]) -> str:
+def _sign_document(key: PrivateKey, prefix: bytes, document: dict[str, Any]) -> str:
     return base64.b64encode(key.sign(prefix + gojson.dumpb(document))).decode()
 
 
-def _reasons(listed: Any) -> tuple[dict[str, str], ...]:
+def _parse_reasons(documents: Any) -> tuple[dict[str, str], ...]:
     return tuple(
         {str(key)[:40]: str(value)[:2000] for key, value in dict(item).items()}
-        for item in list(listed or ())[:100]
+        for item in list(documents or ())[:100]
     )
 
 
-def _amounts(body: Any) -> dict[str, int]:
-    found = {str(name)[:40]: int(count) for name, count in dict(body or {}).items()}
-    if len(found) > UNITS_MAX:
-        raise ValueError(f"{len(found)} units of what is free, at most {UNITS_MAX}")
-    if any(not 0 <= count < 1 << 63 for count in found.values()):
+def _parse_amounts(body: Any) -> dict[str, int]:
+    amounts = {str(name)[:40]: int(count) for name, count in dict(body or {}).items()}
+    if len(amounts) > UNITS_MAX:
+        raise ValueError(f"{len(amounts)} units of what is free, at most {UNITS_MAX}")
+    if any(not 0 <= count < 1 << 63 for count in amounts.values()):
         raise ValueError(f"{body!r} is out of range")
-    return found
+    return amounts
 
 
 def _read_gpu_kind(row: Sequence[str], details: Mapping[str, str]) -> GpuKind:
     name, *numbers = row
     numbers += (details.get(key, "0") for key in ("used_by_owner", "faulty"))
-    vram_bytes, free, offered, used_by_owner, faulty = _amounts(dict(enumerate(numbers))).values()
+    vram_bytes, free, offered, used_by_owner, faulty = _parse_amounts(dict(enumerate(numbers))).values()
     texts = (name, *(details.get(key, "") for key in ("driver", "cuda", "compute_capability")))
     name, driver, cuda, capability = (str(text).replace("\x00", "")[:80] for text in texts)
     return GpuKind(name, vram_bytes, free, offered, used_by_owner, faulty, driver, cuda, capability)
 
 
-def _text(value: float | None) -> str:
+def _format_number(value: float | None) -> str:
     return "" if value is None else f"{value:.6g}"
 
 
-def _number(value: Any) -> float | None:
+def _parse_number(value: Any) -> float | None:
     number = None if value in (None, "") else float(value)
     if number is not None and not 0 <= number < 1e12:
         raise ValueError(f"{value!r} is out of range")

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from capabilities.models import Identity
-from deployments.placement.bids.rules.request import Requested, RequestedNode
+from deployments.placement.bids.rules.request import RequestedEnsemble, RequestedNode
 from deployments.placement.bids.services.preferences import OwnerPreferences
-from deployments.rules.reasons import Line
+from deployments.rules.reasons import ReasonLine
 from node.machine.rules.hardware import UsageDocument
 from node.machine.rules.resources import Resources
 from node.machine.services.capacity import CapacityChecker
@@ -21,8 +21,8 @@ from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
 from node.models import Node
 
 # Checks on amounts that a bid states as free.
-TOGETHER = frozenset({"cpu", "ram", "disk", "machine.ram", "machine.disk", "ports"})
-GPUS = frozenset({"gpus"})
+CAPACITY_CHECKS = frozenset({"cpu", "ram", "disk", "machine.ram", "machine.disk", "ports"})
+GPU_CHECKS = frozenset({"gpus"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,44 +36,65 @@ class Alternatives:
     gpu_nodes: int | None = None
 
 
-def alternatives(
+def compute_alternatives(
     node: Node,
-    requested: Requested,
+    requested: RequestedEnsemble,
     usage: UsageDocument | None,
-    found: Mapping[str, Sequence[Line]],
+    reasons_by_node: Mapping[str, Sequence[ReasonLine]],
     *,
     owner: Identity,
     ahead: QueueAhead = NOBODY_AHEAD,
 ) -> Alternatives:
-    """Return those ensemble nodes refused in `found` (from `bidding.offers`) that the node could run instead.
+    """Return those ensemble nodes refused in `reasons_by_node` (from `bidding.offers`) that the node could run instead.
 
     These are the ones that lack only cores, memory, disk, ports or GPUs beside the others. If the ensemble nodes need
     different GPUs, the GPUs have to suffice for all bids together, as do the owner's preferences always. A node that
     reserves resources for its bids (`lock_bids`) offers no alternatives.
     """
-    if node.preferences.get("lock_bids") or all(found.values()) or not any(found.values()):
+    if (
+        node.preferences.get("lock_bids")
+        or all(reasons_by_node.values())
+        or not any(reasons_by_node.values())
+    ):
         return Alternatives()
-    alike = len({_gpus(asked) for asked in requested.nodes if any(_gpus(asked))}) == 1
-    told = TOGETHER | GPUS if alike else TOGETHER
-    names, short = set(), False
+    same_gpus = (
+        len(
+            {
+                _list_requested_gpus(requested_node)
+                for requested_node in requested.nodes
+                if any(_list_requested_gpus(requested_node))
+            }
+        )
+        == 1
+    )
+    capacity_checks = CAPACITY_CHECKS | GPU_CHECKS if same_gpus else CAPACITY_CHECKS
+    names, lacks_gpus = set(), False
     fitting = CapacityChecker(node, usage, ahead=ahead, claimant=requested.claimant)
     preferences = OwnerPreferences(node, owner, requested)
-    for asked in requested.on(node.pk).nodes:
-        if refused := {one["check"] for one in found[asked.name]}:
-            if not refused <= told:
+    for requested_node in requested.for_node(node.pk).nodes:
+        if refused := {reason["check"] for reason in reasons_by_node[requested_node.name]}:
+            if not refused <= capacity_checks:
                 continue
-            if preferences.reasons(asked) or fitting.list_shortages(
-                asked.parts, asked.static_ports, asked.dynamic_ports, own=asked.own, asker=owner
+            if preferences.list_refusal_reasons(requested_node) or fitting.list_shortages(
+                requested_node.parts,
+                requested_node.static_ports,
+                requested_node.dynamic_ports,
+                own=requested_node.own,
+                asker=owner,
             ):
                 continue
-            names.add(asked.name)
-            short |= bool(refused & GPUS)
-        preferences.take(asked)
-        if not alike:
-            fitting.deduct_demands([Resources(gpus=part.gpus) for part in asked.parts if part.gpus])
-    fits = sum(1 for asked in requested.nodes if not found[asked.name] and any(_gpus(asked)))
-    return Alternatives(frozenset(names), fits if short else None)
+            names.add(requested_node.name)
+            lacks_gpus |= bool(refused & GPU_CHECKS)
+        preferences.take(requested_node)
+        if not same_gpus:
+            fitting.deduct_demands([Resources(gpus=part.gpus) for part in requested_node.parts if part.gpus])
+    fits = sum(
+        1
+        for requested_node in requested.nodes
+        if not reasons_by_node[requested_node.name] and any(_list_requested_gpus(requested_node))
+    )
+    return Alternatives(frozenset(names), fits if lacks_gpus else None)
 
 
-def _gpus(asked: RequestedNode) -> tuple[Any, ...]:
-    return tuple(part.gpus for part in asked.parts)
+def _list_requested_gpus(requested_node: RequestedNode) -> tuple[Any, ...]:
+    return tuple(part.gpus for part in requested_node.parts)

@@ -15,14 +15,14 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.key.custody import node_key
 from capabilities.rules.snapshot import read_once
-from deployments.billing.cost.rules.tariff import hour_under
-from deployments.lifecycle.rights.rules import Rights
+from deployments.billing.cost.rules.tariff import compute_contract_hour_price
+from deployments.lifecycle.rights.rules import ContainerRights
 from deployments.models import Contract
 from deployments.placement.bids.rules.request import RequestedNode
-from deployments.placement.bids.rules.signed import GpuKind, Terms, bid_sign, refusal_sign
-from deployments.placement.bids.services.locks import lock_s
-from deployments.rules.reasons import Line
-from deployments.spec.ensemble.workload.machine import KVM
+from deployments.placement.bids.rules.signed import BidTerms, GpuKind, sign_bid, sign_refusal
+from deployments.placement.bids.services.locks import get_bid_lock_s
+from deployments.rules.reasons import ReasonLine
+from deployments.spec.ensemble.workload.virtual_machine import KVM
 from node.capability.rules.money import Rates
 from node.capability.rules.preferences import is_interruptible
 from node.capability.services import find_node_coordinates, find_node_rates, place_of
@@ -37,7 +37,7 @@ from node.peers.rules.multiaddr import is_multiaddr
 from node.peers.services.peers import list_advertised_addresses
 from node.selectors import compute_cpu_busy_fraction, host_node
 
-# Units of `Terms.free` besides cores, memory and disk.
+# Units of `BidTerms.free` besides cores, memory and disk.
 PORTS = "ports"
 GPU_NODES = "gpu nodes"
 # Result of one core of an ordinary machine in sysbench's test of prime numbers, in events per second.
@@ -55,61 +55,63 @@ class Bidder:
         now: datetime,
         spare: SpareCapacity,
         host: str,
-        rights: Rights = Rights.TIGHT,
+        rights: ContainerRights = ContainerRights.TIGHT,
         contract: Contract | None = None,
         offline_limit_s: float | None = None,
         closed_gpus: bool = False,
     ) -> None:
-        """`host`: the host name or address of the node's public ports, from `hosts_of`.
+        """`host`: the host name or address of the node's public ports, from `resolve_public_hosts`.
 
         Under a `contract` the bids have its price, and of the node's rates only that for volumes.
         `closed_gpus`: a pause keeps the asking site from the node's cards, also from idle ones.
         """
         self.node, self.ensemble_id, self.nonce = node, ensemble_id, nonce
         self._until = now + timedelta(
-            seconds=min(NUMBERS.bid_lifetime_s, lock_s(node) or NUMBERS.bid_lifetime_s)
+            seconds=min(NUMBERS.bid_lifetime_s, get_bid_lock_s(node) or NUMBERS.bid_lifetime_s)
         )
         self._rates, self._contract = find_node_rates(node), contract
         if contract and (rates := self._rates):
             self._rates = Rates(currency=rates.currency, volume=rates.volume) if rates.volume else None
-        self._load = _load(node)
-        self._speed = _speed(node)
+        self._load = _read_load(node)
+        self._speed = _read_core_speed(node)
         self._free = spare.whole
-        self._spare = in_units(spare.free) | {PORTS: spare.ports}
+        self._spare = to_bid_units(spare.free) | {PORTS: spare.ports}
         self._gpus = count_gpu_kinds(map(_mark_used_by_owner, spare.gpus) if closed_gpus else spare.gpus)
         self._host = host
         self._rights = rights
         self._offline_limit_s = offline_limit_s
 
-    def offer(
-        self, asked: RequestedNode, beside: Sequence[Line] = (), gpu_nodes: int | None = None
-    ) -> tuple[dict[str, Any], Terms]:
+    def build_bid(
+        self, requested_node: RequestedNode, beside: Sequence[ReasonLine] = (), gpu_nodes: int | None = None
+    ) -> tuple[dict[str, Any], BidTerms]:
         """Return the signed bid for an ensemble node, and its bid terms."""
-        terms = self.terms(asked, beside, gpu_nodes)
-        return bid_sign(node_key(), **self._common(asked), terms=terms), terms
+        terms = self.build_terms(requested_node, beside, gpu_nodes)
+        return sign_bid(node_key(), **self._build_common_fields(requested_node), terms=terms), terms
 
-    def terms(self, asked: RequestedNode, beside: Sequence[Line] = (), gpu_nodes: int | None = None) -> Terms:
-        """Return the bid terms for an ensemble node; see `Terms.beside` and `Alternatives.gpu_nodes`."""
-        free = self._spare | port_units(asked.static_ports)
+    def build_terms(
+        self, asked: RequestedNode, beside: Sequence[ReasonLine] = (), gpu_nodes: int | None = None
+    ) -> BidTerms:
+        """Return the bid terms for an ensemble node; see `BidTerms.beside` and `Alternatives.gpu_nodes`."""
+        free = self._spare | to_port_units(asked.static_ports)
         if gpu_nodes is not None:
             free[GPU_NODES] = gpu_nodes
         needed = sum_resource_amounts(asked.parts)
         price = self._rates.compute_hourly_price(needed) if self._rates else None
         if self._contract:
-            price = hour_under(self._contract.paper.terms.payment_details, asked.parts)
-        return Terms(
+            price = compute_contract_hour_price(self._contract.paper.terms.payment_details, asked.parts)
+        return BidTerms(
             price=price.document() if price else {},
             contract=self._contract.did if self._contract else "",
             rates=self._rates.document() if self._rates else {},
             load=self._load,
             speed=self._speed,
-            fraction=fraction_of(needed, self._free),
+            fraction=compute_largest_fraction(needed, self._free),
             host=self._host,
             valid_until=self._until,
             free=free,
             beside=tuple(beside),
             coordinates=find_node_coordinates(self.node),
-            guests=_guests(self.node) if "vm" in dict(asked.executors) else "",
+            guests=_detect_vm_mode(self.node) if "vm" in dict(asked.executors) else "",
             default_rights=self._rights.are_default,
             router=self.node.router_engine,
             gpus=self._gpus,
@@ -117,14 +119,14 @@ class Bidder:
             interruptible=is_interruptible(self.node.preferences),
         )
 
-    def refusal(self, asked: RequestedNode, reasons: list[Line]) -> dict[str, Any]:
+    def build_refusal(self, requested_node: RequestedNode, reasons: list[ReasonLine]) -> dict[str, Any]:
         """Return the signed refusal of an ensemble node, with every reason."""
-        return refusal_sign(node_key(), **self._common(asked), reasons=reasons)
+        return sign_refusal(node_key(), **self._build_common_fields(requested_node), reasons=reasons)
 
-    def _common(self, asked: RequestedNode) -> dict[str, Any]:
+    def _build_common_fields(self, requested_node: RequestedNode) -> dict[str, Any]:
         return {
             "ensemble_id": self.ensemble_id,
-            "ensemble_node": asked.name,
+            "ensemble_node": requested_node.name,
             "nonce": self.nonce,
             "peer": self.node.peer_id,
             "did": self.node.identity.did,
@@ -136,7 +138,7 @@ def _mark_used_by_owner(state: GpuState) -> GpuState:
     return replace(state, status=GpuStatus.USED_BY_OWNER) if state.status is GpuStatus.FREE else state
 
 
-def _guests(node: Node) -> str:
+def _detect_vm_mode(node: Node) -> str:
     """Return how the node runs virtual machines."""
     return KVM if KVM in (node.executors.get("vm", {}).get("platforms") or ()) else "emulated"
 
@@ -163,50 +165,52 @@ def count_gpu_kinds(states: Iterable[GpuState]) -> tuple[GpuKind, ...]:
     )
 
 
-def in_units(amount: Resources) -> dict[str, int]:
-    """Return an amount in the units of `Terms.free`."""
+def to_bid_units(amount: Resources) -> dict[str, int]:
+    """Return an amount in the units of `BidTerms.free`."""
     return {name: getattr(amount, name) for name in UNITS}
 
 
-def port_units(ports: Iterable[int]) -> dict[str, int]:
-    """Return ports as units of `Terms.free`; there is one of each."""
+def to_port_units(ports: Iterable[int]) -> dict[str, int]:
+    """Return ports as units of `BidTerms.free`; there is one of each."""
     return {f"port {port}": 1 for port in ports}
 
 
-def fraction_of(needed: Resources, free: Resources) -> float | None:
+def compute_largest_fraction(needed: Resources, free: Resources) -> float | None:
     """Return the largest fraction of a free resource that `needed` takes, 0 to 1; None when nothing is free."""
     parts = [
         (needed.cpu_centicores, free.cpu_centicores),
         (needed.ram_bytes, free.ram_bytes),
         (needed.disk_bytes, free.disk_bytes),
     ]
-    found = [min(1.0, part / whole) for part, whole in parts if whole]
-    return max(found) if found else None
+    fractions = [min(1.0, part / whole) for part, whole in parts if whole]
+    return max(fractions) if fractions else None
 
 
-def hosts_of(nodes: Iterable[Node], host: Node | None = None) -> dict[UUID, str]:
+def resolve_public_hosts(nodes: Iterable[Node], host: Node | None = None) -> dict[UUID, str]:
     """Return the host name or address of each node's public ports; empty if unknown.
 
     For the host node it is the address that the site gives to other sites, if it gives one. Every worker node has its
     own. `host` is the host node, if the caller has read it.
     """
     host = host or host_node()
-    found = {node.pk: str(node.hardware.get("address") or "") for node in nodes}
+    hosts = {node.pk: str(node.hardware.get("address") or "") for node in nodes}
     if (
-        host.pk in found and not get_own_leader_term()
+        host.pk in hosts and not get_own_leader_term()
     ):  # the address of a site with several hosts is not one machine's
-        told = next((address for address in list_advertised_addresses() if not is_multiaddr(address)), "")
-        found[host.pk] = urlsplit(told).hostname or found[host.pk]
-    return found
+        advertised = next(
+            (address for address in list_advertised_addresses() if not is_multiaddr(address)), ""
+        )
+        hosts[host.pk] = urlsplit(advertised).hostname or hosts[host.pk]
+    return hosts
 
 
 @read_once
-def _load(node: Node) -> float | None:
+def _read_load(node: Node) -> float | None:
     return compute_cpu_busy_fraction(node, timezone.now())
 
 
 @read_once
-def _speed(node: Node) -> float | None:
+def _read_core_speed(node: Node) -> float | None:
     runs = BenchmarkRun.objects.filter(node=node, status=BenchmarkRun.Status.DONE).order_by("-asked_at")
     figure = (runs.values_list("results", flat=True).first() or {}).get("cpu_single") or {}
     return float(figure["value"]) / COMMON_CORE if "value" in figure else None

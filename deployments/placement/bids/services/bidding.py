@@ -14,21 +14,21 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from deployments.placement.bids.rules.request import (
-    Requested,
+    RequestedEnsemble,
     RequestedNode,
     derive_bid_resources,
-    needed,
-    needed_by_node,
+    sum_node_resources,
+    to_ledger_resources,
 )
 from deployments.placement.bids.services.preferences import OwnerPreferences
-from deployments.rules.confinement import lacking
+from deployments.rules.confinement import explain_missing_allowances
 from deployments.rules.demand import Demand
-from deployments.rules.reasons import PASSING, VOLUME_HERE, Line, line
-from deployments.rules.runtime import lasts_s
-from deployments.spec.ensemble.effects import UNMOUNTED
+from deployments.rules.reasons import TRANSIENT, VOLUME_HERE, ReasonLine, build_reason_line
+from deployments.rules.runtime import compute_max_duration_s
 from deployments.spec.ensemble.model import EGRESS, Ensemble
-from deployments.spec.ensemble.workload.machine import ALONE, KVM, UEFI
-from deployments.spec.ensemble.workload.options import architecture_of
+from deployments.spec.ensemble.unsupported_fields import UNSUPPORTED_VOLUME_TYPES
+from deployments.spec.ensemble.workload.options import parse_platform_architecture
+from deployments.spec.ensemble.workload.virtual_machine import ALONE, KVM, UEFI
 from node.allowance.services import build_allowance_hint, load_allowance_names
 from node.capability.rules.location import normalize_continent
 from node.capability.services import describe_location_source, place_of
@@ -39,10 +39,16 @@ from node.machine.services.capacity import CapacityChecker
 from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
 from node.models import Node
 
-__all__ = ["demand_of", "location_reasons", "needed", "needed_by_node", "offers"]
+__all__ = [
+    "compute_demand",
+    "list_location_mismatches",
+    "to_ledger_resources",
+    "sum_node_resources",
+    "offers",
+]
 
 
-def demand_of(ensemble: Ensemble) -> Demand:
+def compute_demand(ensemble: Ensemble) -> Demand:
     """Return the resources, ports, executors and time that all allocations of an ensemble need."""
     ports = [port for spec in ensemble.nodes.values() for port in spec.ports]
     return Demand(
@@ -53,74 +59,84 @@ def demand_of(ensemble: Ensemble) -> Demand:
         ),
         frozenset(port.public for port in ports if port.public),
         sum(1 for port in ports if not port.public),
-        frozenset(item.executor for item in ensemble.allocations.values()),
-        lasts_s(ensemble),
+        frozenset(allocation.executor for allocation in ensemble.allocations.values()),
+        compute_max_duration_s(ensemble),
         tuple(
-            one
+            standby_resources
             for spec in ensemble.nodes.values()
             if spec.redundancy
-            for one in [needed_by_node(spec, ensemble)] * spec.redundancy
+            for standby_resources in [sum_node_resources(spec, ensemble)] * spec.redundancy
         ),
     )
 
 
 def offers(
     node: Node,
-    requested: Requested,
+    requested: RequestedEnsemble,
     usage: UsageDocument | None,
     *,
     owner: Identity,
     ahead: QueueAhead = NOBODY_AHEAD,
     empty: bool = False,
     fitting: CapacityChecker | None = None,
-) -> dict[str, list[Line]]:
+) -> dict[str, list[ReasonLine]]:
     """Return for each ensemble node every reason why this node cannot run it; without a reason, the node bids.
 
     `usage`, `ahead` and `empty` are those of `CapacityChecker`; `fitting` is an unused one of this node, if the caller has one.
     A reason is marked as passing if an empty node would not give it.
     """
     fitting = fitting or CapacityChecker(node, usage, ahead=ahead, empty=empty, claimant=requested.claimant)
-    found = _offers(node, requested, fitting, owner=owner, empty=empty)
-    if any(found.values()) and not empty:
-        lasting = _offers(node, requested, CapacityChecker(node, empty=True), owner=owner, empty=True)
-        for name, lines in found.items():
-            stays = {(one["check"], one["path"]) for one in lasting[name]}
-            for one in lines:
-                one["passing"] = "" if (one["check"], one["path"]) in stays else PASSING
-    return found
+    reasons_by_node = _check_requested_nodes(node, requested, fitting, owner=owner, empty=empty)
+    if any(reasons_by_node.values()) and not empty:
+        reasons_if_empty = _check_requested_nodes(
+            node, requested, CapacityChecker(node, empty=True), owner=owner, empty=True
+        )
+        for name, lines in reasons_by_node.items():
+            permanent = {(reason["check"], reason["path"]) for reason in reasons_if_empty[name]}
+            for reason in lines:
+                reason["passing"] = "" if (reason["check"], reason["path"]) in permanent else TRANSIENT
+    return reasons_by_node
 
 
-def _offers(
+def _check_requested_nodes(
     node: Node,
-    requested: Requested,
+    requested: RequestedEnsemble,
     fitting: CapacityChecker,
     *,
     owner: Identity,
     empty: bool,
-) -> dict[str, list[Line]]:
+) -> dict[str, list[ReasonLine]]:
     preferences = OwnerPreferences(node, owner, requested, empty=empty)
-    found = {}
-    for asked in requested.on(node.pk).nodes:
-        reasons = _refusals(node, asked, requested.excluded, owner)
-        reasons += preferences.reasons(asked)
+    reasons_by_node = {}
+    for requested_node in requested.for_node(node.pk).nodes:
+        reasons = _check_constraints(node, requested_node, requested.excluded, owner)
+        reasons += preferences.list_refusal_reasons(requested_node)
         reasons += fitting.list_shortages(
-            asked.parts, asked.static_ports, asked.dynamic_ports, own=asked.own, asker=owner
+            requested_node.parts,
+            requested_node.static_ports,
+            requested_node.dynamic_ports,
+            own=requested_node.own,
+            asker=owner,
         )
         if (
-            asked.volume_reason
-            and asked.peer == node.peer_id
-            and {one.check for one in reasons} - {"executor"}
+            requested_node.volume_reason
+            and requested_node.peer == node.peer_id
+            and {reason.check for reason in reasons} - {"executor"}
         ):
-            reasons += (replace(asked.volume_reason, check=VOLUME_HERE),)
-        found[asked.name] = [line(item, subject=asked.name, peer=node.name) for item in reasons]
+            reasons += (replace(requested_node.volume_reason, check=VOLUME_HERE),)
+        reasons_by_node[requested_node.name] = [
+            build_reason_line(reason, subject=requested_node.name, peer=node.name) for reason in reasons
+        ]
         if not reasons:
-            fitting.deduct_demands(asked.parts, asked.static_ports, asked.dynamic_ports)
-            preferences.take(asked)
-    return found
+            fitting.deduct_demands(
+                requested_node.parts, requested_node.static_ports, requested_node.dynamic_ports
+            )
+            preferences.take(requested_node)
+    return reasons_by_node
 
 
-def _refusals(
-    node: Node, asked: RequestedNode, excluded: frozenset[str], owner: Identity
+def _check_constraints(
+    node: Node, requested_node: RequestedNode, excluded: frozenset[str], owner: Identity
 ) -> tuple[Reason, ...]:
     reasons: list[Reason] = []
     if node.peer_id in excluded:
@@ -128,40 +144,40 @@ def _refusals(
             Reason(
                 "exclusion",
                 "the ensemble excludes this peer",
-                f"nodes.{asked.name}",
+                f"nodes.{requested_node.name}",
                 needed="a peer that is not excluded",
                 available=node.peer_id,
                 hint="leave it out of exclude_peers",
             )
         )
-    if asked.volume_reason and asked.peer != node.peer_id:
-        reasons.append(asked.volume_reason)
-    elif asked.peer and asked.peer != node.peer_id:
+    if requested_node.volume_reason and requested_node.peer != node.peer_id:
+        reasons.append(requested_node.volume_reason)
+    elif requested_node.peer and requested_node.peer != node.peer_id:
         reasons.append(
             Reason(
                 "peer",
                 "the ensemble pins it to another peer",
-                f"nodes.{asked.name}.peer",
-                needed=asked.peer,
+                f"nodes.{requested_node.name}.peer",
+                needed=requested_node.peer,
                 available=node.peer_id,
                 hint="remove `peer`, or give the peer id of a node that is connected",
             )
         )
-    if unfit := asked.unfit.get(node.peer_id):
+    if unfit := requested_node.unfit.get(node.peer_id):
         reasons.append(unfit)
-    if not asked.peer or asked.volume_reason:
-        reasons += location_reasons(node, asked.name, asked.location)
-    if asked.allowances:
-        reasons += lacking(
-            asked.allowances, load_allowance_names(node, owner), build_allowance_hint(node, owner)
+    if not requested_node.peer or requested_node.volume_reason:
+        reasons += list_location_mismatches(node, requested_node.name, requested_node.location)
+    if requested_node.allowances:
+        reasons += explain_missing_allowances(
+            requested_node.allowances, load_allowance_names(node, owner), build_allowance_hint(node, owner)
         )
     reasons += list_firewall_decline_reasons(
-        node, owner, asked.executors, sealed=EGRESS in asked.later_features
+        node, owner, requested_node.executors, sealed=EGRESS in requested_node.later_features
     )
-    for kind, path in asked.unmounted:
-        why, instead = UNMOUNTED[kind]
-        reasons.append(Reason("volume", why, path, needed=kind, available="local", hint=instead))
-    for executor, path in asked.executors:
+    for kind, path in requested_node.unmounted:
+        reason, instead = UNSUPPORTED_VOLUME_TYPES[kind]
+        reasons.append(Reason("volume", reason, path, needed=kind, available="local", hint=instead))
+    for executor, path in requested_node.executors:
         state = node.executors.get(executor, {})
         if not state.get("available"):
             here = sorted(key for key, value in node.executors.items() if value.get("available"))
@@ -180,19 +196,21 @@ def _refusals(
             message = "this node runs sandboxes only for its own site"
             hint = f"{DMS} doctor on {node.name} tells its owner why"
             reasons.append(Reason("executor", message, path, needed=executor, hint=hint))
-    for ability, path in asked.abilities:
+    for ability, path in requested_node.abilities:
         if ability in node.executors.get("docker", {}).get("cannot", ()):
             lack = ENGINE_LIMITATIONS[ability]
             reasons.append(Reason("engine", lack.what, path, needed=ability, hint=lack.hint))
-    return (*reasons, *_platforms(node, asked))
+    return (*reasons, *_check_platforms(node, requested_node))
 
 
-def _platforms(node: Node, asked: RequestedNode) -> Iterator[Reason]:
+def _check_platforms(node: Node, requested_node: RequestedNode) -> Iterator[Reason]:
     """Yield a reason for each platform whose images the kernel of this node cannot run, and for what guests lack."""
-    known = node.executors.get("docker", {}).get("platforms")
+    architectures = node.executors.get("docker", {}).get("platforms")
     guests = node.executors.get("vm", {})
-    ports = asked.static_ports or asked.dynamic_ports
-    for executor, path in asked.executors if ports and ALONE in (guests.get("platforms") or ()) else ():
+    ports = requested_node.static_ports or requested_node.dynamic_ports
+    for executor, path in (
+        requested_node.executors if ports and ALONE in (guests.get("platforms") or ()) else ()
+    ):
         if executor == "vm":
             yield Reason(
                 "port",
@@ -200,7 +218,7 @@ def _platforms(node: Node, asked: RequestedNode) -> Iterator[Reason]:
                 path,
                 hint="leave the ports out, or install Docker on the node",
             )
-    for platform, path in asked.platforms:
+    for platform, path in requested_node.platforms:
         if platform == KVM and guests.get("available") and KVM not in (guests.get("platforms") or ()):
             yield Reason(
                 KVM,
@@ -213,29 +231,29 @@ def _platforms(node: Node, asked: RequestedNode) -> Iterator[Reason]:
         if platform == UEFI and guests.get("available") and UEFI not in (guests.get("platforms") or ()):
             hint = "install it there (Debian, Ubuntu: apt install ovmf), and restart the node"
             yield Reason(UEFI, "this machine has no UEFI firmware for virtual machines", path, hint=hint)
-    for platform, path in asked.platforms if known else ():
-        if (architecture := architecture_of(platform)) and architecture not in known:
+    for platform, path in requested_node.platforms if architectures else ():
+        if (architecture := parse_platform_architecture(platform)) and architecture not in architectures:
             yield Reason(
                 "platform",
                 f"this machine does not run images for {platform}",
                 path,
                 needed=platform,
-                available=", ".join(f"linux/{name}" for name in known),
+                available=", ".join(f"linux/{name}" for name in architectures),
                 hint="name one of its platforms, leave `platform` out, or install an emulator there (qemu-user-static)",
             )
 
 
-def _place(key: str, value: object) -> str:
+def _normalize_location(key: str, value: object) -> str:
     return normalize_continent(str(value)) if key == "continent" else str(value)
 
 
-def location_reasons(node: Node, name: str, constraint: Mapping[str, Any]) -> Sequence[Reason]:
+def list_location_mismatches(node: Node, name: str, constraint: Mapping[str, Any]) -> Sequence[Reason]:
     """Return why the place of a node does not meet the `location` of the ensemble node `name`."""
     place = place_of(node)
 
     def satisfies(item: Mapping[str, Any]) -> bool:
         return all(
-            str(place.get(key, "")).lower() == _place(key, value).lower()
+            str(place.get(key, "")).lower() == _normalize_location(key, value).lower()
             for key, value in item.items()
             if value
         )

@@ -23,29 +23,31 @@ from node.models import Node, Reservation
 PREFIX = "bid:"
 
 
-def lock_s(node: Node) -> float | None:
+def get_bid_lock_s(node: Node) -> float | None:
     """Return for how many seconds the node reserves resources for its bids; None when it reserves nothing."""
     value = node.preferences.get("lock_bids")
     return float(value) if value else None
 
 
-def bid_lock(
+def reserve_for_bid(
     node: Node,
     request: BidRequest,
-    asked: Sequence[RequestedNode],
+    requested_nodes: Sequence[RequestedNode],
     owner: Identity,
     now: datetime,
     predecessors: Predecessors = NO_PREDECESSORS,
 ) -> tuple[Reason, ...]:
     """Reserve what these ensemble nodes need, or nothing; return the reasons if it is not free."""
-    locked_s = lock_s(node)
-    if locked_s is None or not asked:
+    locked_s = get_bid_lock_s(node)
+    if locked_s is None or not requested_nodes:
         return ()
     items = []
-    for one in asked:
-        name = f"{PREFIX}{request.ensemble_id}:{request.round}:{node.pk}:{one.name}"
-        for number, part in enumerate(one.parts):
-            ports, dynamic = (tuple(one.static_ports), one.dynamic_ports) if number == 0 else ((), 0)
+    for requested_node in requested_nodes:
+        name = f"{PREFIX}{request.ensemble_id}:{request.round}:{node.pk}:{requested_node.name}"
+        for number, part in enumerate(requested_node.parts):
+            ports, dynamic = (
+                (tuple(requested_node.static_ports), requested_node.dynamic_ports) if number == 0 else ((), 0)
+            )
             items.append(LedgerItem(f"{name}:{number}", part, ports, dynamic))
     try:
         commit(
@@ -61,7 +63,7 @@ def bid_lock(
     return ()
 
 
-def bid_unlock(owner: Identity, ensemble_id: str) -> None:
+def release_bid_reservations(owner: Identity, ensemble_id: str) -> None:
     """Release what is reserved for an orchestrator's bids for this ensemble. Call it before new promises to them."""
     rows = Reservation.objects.filter(
         owner=owner, deployment_id=ensemble_id, allocation_id__startswith=PREFIX

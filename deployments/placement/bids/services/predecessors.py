@@ -10,7 +10,7 @@ from django.db.models import OuterRef, Q, Subquery
 
 from capabilities.models import Identity
 from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
-from deployments.placement.bids.rules.request import PREDECESSORS_MAX, OutdatedThere, Requested
+from deployments.placement.bids.rules.request import PREDECESSORS_MAX, OutdatedThere, RequestedEnsemble
 from deployments.rules import states
 from node.machine.rules.resources import Gpu, Resources
 from node.machine.rules.succession import Claimant, LedgerHolder, Predecessors
@@ -23,27 +23,27 @@ OUTDATED: Final = "Outdated"
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class OutdatedInstances:
     """The keys of a deployment's instances that give way to its new ones, and whether the update goes `back`."""
 
     outdated: frozenset[str] = frozenset()
     back: bool = False
 
 
-NO_CHANGE: Final = Change()
+NO_OUTDATED_INSTANCES: Final = OutdatedInstances()
 
 
-def replaced_by(deployment: Deployment) -> list[str]:
+def list_pending_predecessors(deployment: Deployment) -> list[str]:
     """Return the predecessors that a deployment has yet to replace. Once it runs, they are deployments like others."""
     return list(deployment.predecessors) if deployment.running_at is None else []
 
 
-def claimant_of(deployment: Deployment, outdated: frozenset[str] = frozenset()) -> Claimant:
+def build_deployment_claimant(deployment: Deployment, outdated: frozenset[str] = frozenset()) -> Claimant:
     """Return a deployment as one that seeks room, with the keys of its instances that give way."""
-    return claimant_for(deployment.owner_id, deployment.pk, replaced_by(deployment), outdated)
+    return build_claimant(deployment.owner_id, deployment.pk, list_pending_predecessors(deployment), outdated)
 
 
-def claimant_for(
+def build_claimant(
     owner_id: int, deployment_id: str, predecessors: Collection[str], outdated: frozenset[str] = frozenset()
 ) -> Claimant:
     """Return the claimant with these predecessors and outdated instances, and the newest samples of what they use."""
@@ -56,7 +56,7 @@ def claimant_for(
     running = Allocation.objects.filter(lending, status=Allocation.Status.RUNNING)
     samples = AllocationSample.objects.filter(pk__in=running.values(newest=Subquery(newest.values("pk")[:1])))
     in_use = {
-        key: Resources(ram_bytes=ram_bytes, gpus=tuple(_vram_in_use(granted or (), sampled)))
+        key: Resources(ram_bytes=ram_bytes, gpus=tuple(_iter_used_vram(granted or (), sampled)))
         for key, ram_bytes, sampled, granted in samples.values_list(
             "allocation_id", "ram_used_bytes", "gpus", "allocation__granted__gpus"
         )
@@ -66,13 +66,13 @@ def claimant_for(
     )
 
 
-def beside_own(
-    requested: Requested,
+def account_for_own_instances(
+    requested: RequestedEnsemble,
     owner_id: int,
     deployment_id: str,
     predecessors: Collection[str],
     outdated: frozenset[str],
-) -> Requested:
+) -> RequestedEnsemble:
     """Return the request of a deployment that may have instances here, of which the `outdated` ones give way."""
     rows = Allocation.objects.filter(deployment=deployment_id, owner=owner_id, node__site="").exclude(
         ports=[]
@@ -84,28 +84,30 @@ def beside_own(
         for port in row.bindings
     )
     return replace(
-        requested, claimant=claimant_for(owner_id, deployment_id, predecessors, outdated), kept_ports=kept
+        requested, claimant=build_claimant(owner_id, deployment_id, predecessors, outdated), kept_ports=kept
     )
 
 
-def _vram_in_use(granted: Sequence[Mapping[str, Any]], sampled: Sequence[Mapping[str, Any]]) -> Iterator[Gpu]:
+def _iter_used_vram(
+    granted: Sequence[Mapping[str, Any]], sampled: Sequence[Mapping[str, Any]]
+) -> Iterator[Gpu]:
     """Yield each granted GPU with the VRAM in use; with all that is granted where the driver does not tell."""
-    used = {one.get("index"): one.get("vram_used_bytes") for one in sampled}
+    used = {sample.get("index"): sample.get("vram_used_bytes") for sample in sampled}
     for gpu in map(Gpu.parse, granted):
         yield gpu if (size := used.get(gpu.index)) is None else replace(gpu, vram_bytes=size)
 
 
-def predecessors_at(owner: Identity, predecessors: Collection[str], peer: Peer) -> dict[str, Any]:
+def build_predecessor_fields(owner: Identity, predecessors: Collection[str], peer: Peer) -> dict[str, Any]:
     """Return the members of a bid request that name the predecessors on one site; empty if it has or knows none."""
     if not predecessors or not peer.has_min_release(PREDECESSORS_SINCE):
         return {}
     rows = Allocation.objects.filter(deployment__in=predecessors, owner=owner, node__site=peer.did)
-    there = rows.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("deployment_id", flat=True)
-    ids = sorted(set(there))[:PREDECESSORS_MAX]
+    live_ids = rows.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("deployment_id", flat=True)
+    ids = sorted(set(live_ids))[:PREDECESSORS_MAX]
     return {"Predecessors": ids, "Person": derive_person_key(owner.did, peer.did)} if ids else {}
 
 
-def outdated_at(outdated: Mapping[str, OutdatedThere], peer: Peer) -> dict[str, OutdatedThere]:
+def build_outdated_field(outdated: Mapping[str, OutdatedThere], peer: Peer) -> dict[str, OutdatedThere]:
     """Return the member of a bid request that names the outdated instances on a site, if that has and knows any."""
     return (
         {OUTDATED: outdated[peer.did]}
@@ -114,36 +116,38 @@ def outdated_at(outdated: Mapping[str, OutdatedThere], peer: Peer) -> dict[str, 
     )
 
 
-def predecessors_named(request: BidRequest, peer: Peer) -> dict[str, Any]:
-    """Return `predecessors_at` and `outdated_at` for a bid request of this site. Gossip never has these members."""
-    deployment, outdated = request.deployment, outdated_at(request.outdated, peer)
-    if deployment is None or not (predecessors := replaced_by(deployment)):
+def build_replacement_fields(request: BidRequest, peer: Peer) -> dict[str, Any]:
+    """Return `build_predecessor_fields` and `build_outdated_field` for a bid request of this site. Gossip never has these members."""
+    deployment, outdated = request.deployment, build_outdated_field(request.outdated, peer)
+    if deployment is None or not (predecessors := list_pending_predecessors(deployment)):
         return outdated
-    return predecessors_at(deployment.owner, predecessors, peer) | outdated
+    return build_predecessor_fields(deployment.owner, predecessors, peer) | outdated
 
 
-def sites_with_predecessors(request: BidRequest, peers: Sequence[Peer]) -> set[str]:
+def list_sites_with_predecessors(request: BidRequest, peers: Sequence[Peer]) -> set[str]:
     """Return the DIDs of those among `peers` for which a bid request of this site names what it replaces."""
-    named = replaced_by(request.deployment) if request.deployment else []
+    named = list_pending_predecessors(request.deployment) if request.deployment else []
     sites = {
         *Allocation.objects.filter(deployment__in=named).values_list("node__site", flat=True),
         *request.outdated,
     }
-    return {peer.did for peer in peers if peer.did in sites and predecessors_named(request, peer)}
+    return {peer.did for peer in peers if peer.did in sites and build_replacement_fields(request, peer)}
 
 
-def verified_outdated(request: BidRequest) -> Change:
+def verify_outdated_instances(request: BidRequest) -> OutdatedInstances:
     """Return the instances that a received request names as outdated, of the asking site's own job of that ensemble."""
     named: OutdatedThere | None = request.request.get(OUTDATED)
     if not named or not request.site:
-        return NO_CHANGE
+        return NO_OUTDATED_INSTANCES
     rows = Allocation.objects.filter(deployment=request.ensemble_id, deployment__site=request.site)
     live = rows.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("pk", "name", "round")
     names = set(named["Instances"])
-    return Change(frozenset(key for key, name, number in live if f"{name}~{number}" in names), named["Back"])
+    return OutdatedInstances(
+        frozenset(key for key, name, number in live if f"{name}~{number}" in names), named["Back"]
+    )
 
 
-def verified_predecessors(request: BidRequest, person: str) -> list[str]:
+def verify_predecessors(request: BidRequest, person: str) -> list[str]:
     """Return the predecessors in a received request that are unfinished jobs of the same site and of this person.
 
     A job without a person was committed by a release that names none, and counts for everybody of its site.

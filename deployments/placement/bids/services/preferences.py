@@ -8,9 +8,9 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason
-from deployments.billing.cost.services.cover import Cover
-from deployments.placement.bids.rules.request import Requested, RequestedNode
-from deployments.remote.lending.pauses import find_refusal_reason, list_pauses_for
+from deployments.billing.cost.services.coverage import ContractCoverage
+from deployments.placement.bids.rules.request import RequestedEnsemble, RequestedNode
+from deployments.remote.lending.pauses import find_refusal_reason, list_pauses_for_owner
 from node.capability.rules.preferences import WorkRequestFacts, compare
 from node.machine.rules.resources import Resources, sum_resource_amounts
 from node.machine.services.balance import build_ledger_account
@@ -23,12 +23,14 @@ from node.volume.services import sum_settled_volume_bytes
 class OwnerPreferences:
     """Checks ensemble nodes of one orchestrator against the preferences of a node's owner; reads the database once."""
 
-    def __init__(self, node: Node, owner: Identity, requested: Requested, *, empty: bool = False) -> None:
+    def __init__(
+        self, node: Node, owner: Identity, requested: RequestedEnsemble, *, empty: bool = False
+    ) -> None:
         """With `empty`, check as if nothing ran on the node, and for any time of day."""
         self._node, self._empty, self._taken = node, empty, Resources()
-        self._cover = Cover.of(owner, requested.contracts, timezone.now())
+        self._cover = ContractCoverage.for_request(owner, requested.contracts, timezone.now())
         self._giving_way = requested.claimant.predecessors
-        self._pauses = [] if empty else list_pauses_for(owner, timezone.now())
+        self._pauses = [] if empty else list_pauses_for_owner(owner, timezone.now())
         if node.preferences:
             used = []
             if not empty:
@@ -54,25 +56,29 @@ class OwnerPreferences:
                 now=timezone.now(),
             )
 
-    def reasons(self, asked: RequestedNode) -> tuple[Reason, ...]:
+    def list_refusal_reasons(self, requested_node: RequestedNode) -> tuple[Reason, ...]:
         """Return every preference and contract that excludes this ensemble node beside those taken before it."""
-        pinned = asked.peer == self._node.peer_id
-        needs_gpu = any(part.gpus for part in asked.parts)
+        pinned = requested_node.peer == self._node.peer_id
+        needs_gpu = any(part.gpus for part in requested_node.parts)
         paused = find_refusal_reason(self._pauses, self._node, timezone.now(), needs_gpu=needs_gpu)
-        found = (
+        reasons = (
             *filter(None, [paused]),
-            *self._cover.reasons(asked.parts, self._giving_way, pinned=pinned, empty=self._empty),
+            *self._cover.list_refusal_reasons(
+                requested_node.parts, self._giving_way, pinned=pinned, empty=self._empty
+            ),
         )
         if not self._node.preferences:
-            return found
-        executors = frozenset(name for name, _ in asked.executors)
+            return reasons
+        executors = frozenset(name for name, _ in requested_node.executors)
         facts = replace(
-            self._facts, needed=sum_resource_amounts([self._taken, *asked.parts]), executors=executors
+            self._facts,
+            needed=sum_resource_amounts([self._taken, *requested_node.parts]),
+            executors=executors,
         )
-        return (*found, *compare(self._node.preferences, facts, include_temporary=not self._empty))
+        return (*reasons, *compare(self._node.preferences, facts, include_temporary=not self._empty))
 
-    def take(self, asked: RequestedNode) -> None:
+    def take(self, requested_node: RequestedNode) -> None:
         """Count an ensemble node as taken, for the checks that follow."""
-        self._cover.take(asked.parts)
+        self._cover.take(requested_node.parts)
         if self._node.preferences:
-            self._taken = sum_resource_amounts([self._taken, *asked.parts])
+            self._taken = sum_resource_amounts([self._taken, *requested_node.parts])

@@ -16,25 +16,34 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.snapshot import read_once
-from deployments.billing.cost.services.cover import Cover, Providers
-from deployments.lifecycle.rights.services import rights_on
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.billing.cost.services.coverage import ContractCoverage, ContractProviders
+from deployments.lifecycle.rights.services import resolve_container_rights
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Bid, BidRequest, Deployment, Part
-from deployments.placement.bids.rules.request import LATER_FEATURES, PARTS_SINCE, Requested, contracts_of
-from deployments.placement.bids.rules.signed import answer_read
-from deployments.placement.bids.services.alternatives import alternatives
-from deployments.placement.bids.services.bid_terms import Bidder, hosts_of
+from deployments.placement.bids.rules.request import (
+    LATER_FEATURES,
+    PARTS_SINCE,
+    RequestedEnsemble,
+    parse_contract_dids,
+)
+from deployments.placement.bids.rules.signed import parse_bid_response
+from deployments.placement.bids.services.alternatives import compute_alternatives
+from deployments.placement.bids.services.bid_terms import Bidder, resolve_public_hosts
 from deployments.placement.bids.services.bidding import offers
-from deployments.placement.bids.services.locks import bid_lock
-from deployments.placement.bids.services.predecessors import predecessors_named
-from deployments.placement.bids.services.shortlist import answering, bids_enough, first_nodes
-from deployments.placement.consent.rules import CONSENT, AllowedSites, Offered, own_only_line
-from deployments.placement.consent.selectors import allowed_sites_of
-from deployments.remote.lending.pauses import list_pauses_for
+from deployments.placement.bids.services.locks import reserve_for_bid
+from deployments.placement.bids.services.predecessors import build_replacement_fields
+from deployments.placement.bids.services.shortlist import (
+    compute_bid_limit,
+    iter_candidate_nodes,
+    list_oldest_nodes,
+)
+from deployments.placement.consent.rules import CONSENT, AllowedSites, RemoteOffer, build_own_only_reason
+from deployments.placement.consent.selectors import resolve_deployment_sites
+from deployments.remote.lending.pauses import list_pauses_for_owner
 from deployments.remote.rules.offline import OFFLINE_SINCE
 from deployments.rules import states
 from deployments.rules.paths import COMMIT, PART
-from deployments.rules.reasons import Line, complete, line
+from deployments.rules.reasons import ReasonLine, build_reason_line, fill_reason_fields
 from node.capability.rules.money import parse_money_or_none
 from node.capability.rules.preferences import get_offline_limit_s
 from node.machine.rules.hardware import UsageDocument
@@ -54,12 +63,12 @@ EXCLUDED = "the ensemble excludes it"
 OWN_MACHINES = "`failure_recovery: restore` works only on the machines of this site"
 LATE = "it has not answered in time"
 UNASKED = "this site was too busy to ask it in time"
-LOOKING = (states.PREPARING, states.UPDATING)
+PLACING_STATUSES = (states.PREPARING, states.UPDATING)
 
 
-def round_open(
+def open_round(
     deployment: Deployment,
-    requested: Requested,
+    requested: RequestedEnsemble,
     usage: UsageDocument | None,
     now: datetime,
     ahead: QueueAhead = NOBODY_AHEAD,
@@ -70,18 +79,26 @@ def round_open(
 
     The round closes at once if there is no site to ask, none to reach by gossip and no edge to measure. In that case
     return the answers, which the decision about them stores. Otherwise the round's window begins when a worker starts
-    to collect bids (`round_begin`).
+    to collect bids (`start_round_window`).
     """
     # Before the second round, no site can have refused or lost anything.
-    without = refusers(deployment) if deployment.attempt > 1 else {}
-    asked, silent = sites_to_ask(requested, (_without_parts() if standby else {}) | without)
+    excluded_sites = list_excluded_sites(deployment) if deployment.attempt > 1 else {}
+    target_sites, skipped_sites = select_sites_for_bids(
+        requested, (_list_sites_without_parts() if standby else {}) | excluded_sites
+    )
     if standby:
-        silent = {did: why for did, why in silent.items() if why != EXCLUDED}  # it is there already
-    others = asked or (silent and OUTSIDE.network is not None and is_p2p_host_up())
-    own_only = allowed_sites_of(deployment).own_only if asked or silent else ""
+        skipped_sites = {
+            did: reason for did, reason in skipped_sites.items() if reason != EXCLUDED
+        }  # it is there already
+    stays_open = target_sites or (skipped_sites and OUTSIDE.network is not None and is_p2p_host_up())
+    own_only = resolve_deployment_sites(deployment).own_only if target_sites or skipped_sites else ""
     if own_only:
-        asked, silent, others = [], dict.fromkeys((*asked, *silent), own_only), False
-    others = others or _has_remote_edges(deployment)
+        target_sites, skipped_sites, stays_open = (
+            [],
+            dict.fromkeys((*target_sites, *skipped_sites), own_only),
+            False,
+        )
+    stays_open = stays_open or _has_remote_edges(deployment)
     row = BidRequest.objects.create(
         deployment=deployment,
         ensemble_id=deployment.pk,
@@ -89,14 +106,14 @@ def round_open(
         standby=standby,
         request=requested.document(deployment.pk, deployment.attempt),
         outdated=dict(requested.outdated),
-        asked=asked,
-        unanswered=silent,
+        asked=target_sites,
+        unanswered=skipped_sites,
         own_only=own_only,
-        closed_at=None if others else now,
-        decided=not others,
+        closed_at=None if stays_open else now,
+        decided=not stays_open,
     )
-    bids = own_answers(row, requested, usage, owner=deployment.owner, now=now, ahead=ahead)
-    if not others:
+    bids = build_local_bids(row, requested, usage, owner=deployment.owner, now=now, ahead=ahead)
+    if not stays_open:
         return row, bids
     Bid.objects.bulk_create(bids)
     return row, []
@@ -105,14 +122,14 @@ def round_open(
 def _has_remote_edges(deployment: Deployment) -> bool:
     """Return whether the deployment has edges and allocations on other sites: their connections must be measured."""
     return (
-        bool(ensemble_in(deployment.version_id).edges)
+        bool(load_version_ensemble(deployment.version_id).edges)
         and deployment.allocations.exclude(node__site="").exists()
     )
 
 
-def own_answers(
+def build_local_bids(
     request: BidRequest,
-    requested: Requested,
+    requested: RequestedEnsemble,
     usage: UsageDocument | None,
     *,
     owner: Identity,
@@ -120,17 +137,17 @@ def own_answers(
     ahead: QueueAhead = NOBODY_AHEAD,
 ) -> list[Bid]:
     """Return the signed bids and refusals of this site's nodes, not yet stored."""
-    oldest = first_nodes()
-    bids, enough = list[Bid](), bids_enough(requested, oldest)
-    contract = Cover.of(owner, requested.contracts, now).contract
+    oldest = list_oldest_nodes()
+    bids, enough = list[Bid](), compute_bid_limit(requested, oldest)
+    contract = ContractCoverage.for_request(owner, requested.contracts, now).contract
     asking_site = Peer.objects.filter(did=request.site).only("version").first() if request.site else None
     knows_limit = asking_site is not None and asking_site.has_min_release(OFFLINE_SINCE)
-    for node in answering(requested, oldest):
+    for node in iter_candidate_nodes(requested, oldest):
         host = oldest[0]
         # `usage` was measured on the host node; for the others the last sample counts.
         measured = (usage or usage_of(node)) if node == host else None
-        first = ahead if node == host else ahead.get_for_node(node)
-        fitting = CapacityChecker(node, measured, ahead=first, claimant=requested.claimant)
+        ahead_on_node = ahead if node == host else ahead.get_for_node(node)
+        fitting = CapacityChecker(node, measured, ahead=ahead_on_node, claimant=requested.claimant)
         spare = fitting.compute_spare_capacity(own=not request.site)
         bidder = Bidder(
             node,
@@ -138,24 +155,26 @@ def own_answers(
             request.round,
             now,
             spare,
-            hosts_of([node], host)[node.pk],
-            rights_on(node, owner),
+            resolve_public_hosts([node], host)[node.pk],
+            resolve_container_rights(node, owner),
             contract,
             get_offline_limit_s(node.preferences) if knows_limit else None,
             closed_gpus=bool(spare.gpus)
-            and any(pause.covers(node.pk) for pause in list_pauses_for(owner, now)),
+            and any(pause.covers(node.pk) for pause in list_pauses_for_owner(owner, now)),
         )
-        found = offers(node, requested, measured, owner=owner, fitting=fitting)
-        instead = alternatives(node, requested, measured, found, owner=owner, ahead=first)
+        reasons_by_node = offers(node, requested, measured, owner=owner, fitting=fitting)
+        node_alternatives = compute_alternatives(
+            node, requested, measured, reasons_by_node, owner=owner, ahead=ahead_on_node
+        )
         if request.site and request.pk:
-            _lock(node, request, requested, found, owner, now)
-        for asked in requested.nodes:
-            reasons = found[asked.name]
-            row = Bid(request=request, node=node, ensemble_node=asked.name, reasons=reasons)
-            if reasons and asked.name not in instead.names:
-                row.verdict, row.bid = Bid.Verdict.REFUSED, bidder.refusal(asked, reasons)
+            _reserve_offered(node, request, requested, reasons_by_node, owner, now)
+        for requested_node in requested.nodes:
+            reasons = reasons_by_node[requested_node.name]
+            row = Bid(request=request, node=node, ensemble_node=requested_node.name, reasons=reasons)
+            if reasons and requested_node.name not in node_alternatives.names:
+                row.verdict, row.bid = Bid.Verdict.REFUSED, bidder.build_refusal(requested_node, reasons)
             else:
-                row.bid, terms = bidder.offer(asked, reasons, instead.gpu_nodes)
+                row.bid, terms = bidder.build_bid(requested_node, reasons, node_alternatives.gpu_nodes)
                 row.verdict, row.valid_until = Bid.Verdict.OFFERED, terms.valid_until
             bids.append(row)
         if enough and sum(row.verdict == Bid.Verdict.OFFERED for row in bids) >= enough:
@@ -163,98 +182,106 @@ def own_answers(
     return bids
 
 
-def _lock(
+def _reserve_offered(
     node: Node,
     request: BidRequest,
-    requested: Requested,
-    found: dict[str, list[Line]],
+    requested: RequestedEnsemble,
+    reasons_by_node: dict[str, list[ReasonLine]],
     owner: Identity,
     now: datetime,
 ) -> None:
     """Reserve what the node offers to another site; turn bids into refusals if that fails."""
-    offered = [asked for asked in requested.on(node.pk).nodes if not found[asked.name]]
-    for reason in bid_lock(node, request, offered, owner, now, requested.claimant.predecessors):
-        for asked in offered:
-            found[asked.name].append(line(reason, subject=asked.name, peer=node.name))
+    offered = [
+        requested_node
+        for requested_node in requested.for_node(node.pk).nodes
+        if not reasons_by_node[requested_node.name]
+    ]
+    for reason in reserve_for_bid(node, request, offered, owner, now, requested.claimant.predecessors):
+        for requested_node in offered:
+            reasons_by_node[requested_node.name].append(
+                build_reason_line(reason, subject=requested_node.name, peer=node.name)
+            )
 
 
 @read_once
-def own_nodes() -> list[Node]:
+def list_local_nodes() -> list[Node]:
     """Return this site's nodes, the host node first."""
     return list(Node.objects.select_related("identity").order_by("created_at", "pk"))
 
 
 @read_once
-def _peers() -> list[Peer]:
+def _list_peers() -> list[Peer]:
     return list(Peer.objects.order_by("pk"))
 
 
-def sites_to_ask(
-    requested: Requested, without: Mapping[str, str] = MappingProxyType({})
+def select_sites_for_bids(
+    requested: RequestedEnsemble, without: Mapping[str, str] = MappingProxyType({})
 ) -> tuple[list[str], dict[str, str]]:
     """Return the DIDs of the sites to ask, and for each other known site the reason why it is not asked.
 
     `without` names sites to leave out, each with the reason.
     """
-    if not (peers := _peers()):
+    if not (peers := _list_peers()):
         return [], {}
     now_ns = time.time_ns()
     allowed = list_sites_allowing(REQUEST, now_ns)
     # Two sites without an agreement may work for each other if a third site let both into its network.
     by_others = has_portable_delegation(REQUEST, now_ns)
-    later = sorted(requested.later_features)
-    asked, silent = [], {}
+    features = sorted(requested.later_features)
+    target_sites, skipped_sites = [], {}
     pins = {node.peer for node in requested.nodes}
-    providers = Providers(requested.contracts)
+    providers = ContractProviders(requested.contracts)
     for peer in peers:
         ids = set(map_peer_signing_keys(peer))
         if "" not in pins and not pins & ids:
             continue
         if ids <= requested.excluded:
-            silent[peer.did] = EXCLUDED
+            skipped_sites[peer.did] = EXCLUDED
         elif not pins & ids and all(node.restores for node in requested.nodes if not node.peer):
-            silent[peer.did] = OWN_MACHINES
+            skipped_sites[peer.did] = OWN_MACHINES
         elif peer.did in without:
-            silent[peer.did] = without[peer.did]
-        elif why := providers.bars(peer.did, pinned=bool(pins & ids)):
-            silent[peer.did] = why
+            skipped_sites[peer.did] = without[peer.did]
+        elif reason := providers.explain_barred_site(peer.did, pinned=bool(pins & ids)):
+            skipped_sites[peer.did] = reason
         elif peer.greeted_at and (
-            unknown := [one for one in later if not peer.has_min_release(LATER_FEATURES[one])]
+            unknown := [feature for feature in features if not peer.has_min_release(LATER_FEATURES[feature])]
         ):
             runs = f"release {peer.version}" if peer.version else "an earlier release"
-            needed = ", ".join(f"{one} needs release {LATER_FEATURES[one]}" for one in unknown)
-            silent[peer.did] = f"it runs {runs}, and {needed}"
+            needed = ", ".join(f"{feature} needs release {LATER_FEATURES[feature]}" for feature in unknown)
+            skipped_sites[peer.did] = f"it runs {runs}, and {needed}"
         elif peer.did not in allowed and not by_others:
-            silent[peer.did] = f"this site has no token that allows it to call {REQUEST} there"
+            skipped_sites[peer.did] = f"this site has no token that allows it to call {REQUEST} there"
         else:
-            asked.append(peer.did)
-    return asked, silent
+            target_sites.append(peer.did)
+    return target_sites, skipped_sites
 
 
-def refusers(deployment: Deployment) -> dict[str, str]:
+def list_excluded_sites(deployment: Deployment) -> dict[str, str]:
     """Return the sites to leave out of a round, each with the reason."""
-    found = {}
+    reasons_by_site = {}
     for part in deployment.parts.order_by("pk"):
-        if _lately(part):
-            found[part.site] = f"it did not keep an earlier bid: {part.problem.get('detail', '')}"
+        if _was_refused_recently(part):
+            reasons_by_site[part.site] = f"it did not keep an earlier bid: {part.problem.get('detail', '')}"
         elif part.lost_at is not None:
-            found[part.site] = "it was lost, and has not been heard of since"
-        elif part.whole and part.state != states.PartState.ENDED and not changes_parts(part.site):
-            found[part.site] = "it has a part of this deployment, and its release cannot take a second one"
-    return found
+            reasons_by_site[part.site] = "it was lost, and has not been heard of since"
+        elif part.whole and part.state != states.PartState.ENDED and not can_change_parts(part.site):
+            reasons_by_site[part.site] = (
+                "it has a part of this deployment, and its release cannot take a second one"
+            )
+    return reasons_by_site
 
 
-def refused_lately(deployment: Deployment) -> bool:
+def has_recent_broken_bid(deployment: Deployment) -> bool:
     """Return whether a site is left out for a while because it broke a bid: it may bid again later."""
-    return any(map(_lately, deployment.parts.all()))
+    return any(map(_was_refused_recently, deployment.parts.all()))
 
 
-def _lately(part: Part) -> bool:
+def _was_refused_recently(part: Part) -> bool:
     since = timezone.now() - timedelta(seconds=NUMBERS.part_refused_s)
     return part.refused_at is not None and part.refused_at > since
 
 
-def changes_parts(site: str) -> bool:
+def can_change_parts(site: str) -> bool:
     """Say whether a site runs a release that can change a part, and this site's tokens let it ask for that."""
     peer = Peer.objects.filter(did=site).only("version").first()
     if peer is None or not peer.has_min_release(PARTS_SINCE):
@@ -266,125 +293,134 @@ def changes_parts(site: str) -> bool:
     )
 
 
-def _without_parts() -> dict[str, str]:
+def _list_sites_without_parts() -> dict[str, str]:
     """Return the sites that prepare nothing, as their tokens name only the messages of earlier releases."""
     now_ns = time.time_ns()
     sites = set(list_sites_allowing(COMMIT, now_ns)).difference(list_sites_allowing(PART, now_ns))
     return dict.fromkeys(sites, f"this site has no token that allows it to call {PART} there")
 
 
-def request_for(request: BidRequest, peer: Peer) -> dict[str, Any] | None:
+def build_site_bid_request(request: BidRequest, peer: Peer) -> dict[str, Any] | None:
     """Return the bid request for one site, without ensemble nodes pinned to others; None if none remains."""
     ids = map_peer_signing_keys(peer)
-    listed = [item for item in request.request["Request"] if item["V1"].get("Peer", "") in {"", *ids}]
-    return request.request | {"Request": listed} | predecessors_named(request, peer) if listed else None
+    entries = [item for item in request.request["Request"] if item["V1"].get("Peer", "") in {"", *ids}]
+    return (
+        request.request | {"Request": entries} | build_replacement_fields(request, peer) if entries else None
+    )
 
 
-def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
+def record_site_bids(request: BidRequest, peer: Peer, document: Any) -> None:
     """Store the valid bids and refusals of a site's answer, and note what is wrong with the others.
 
     The bid of a site that the deployment may not use is stored as a refusal, so no placement ever sees it.
     """
-    allowed = allowed_sites_of(request.deployment) if request.deployment else AllowedSites()
-    faults: list[str] = []
+    allowed = resolve_deployment_sites(request.deployment) if request.deployment else AllowedSites()
+    problems: list[str] = []
     names = {item["V1"]["NodeID"]: item["V1"].get("Peer", "") for item in request.request["Request"]}
-    keys, providers = map_peer_signing_keys(peer), Providers(contracts_of(request.request))
-    nodes = ensemble_in(request.deployment.version_id).nodes if request.deployment else {}
+    keys, providers = map_peer_signing_keys(peer), ContractProviders(parse_contract_dids(request.request))
+    nodes = load_version_ensemble(request.deployment.version_id).nodes if request.deployment else {}
     restoring = {name for name, spec in nodes.items() if spec.restores}
-    listed = document.get("Bids") if isinstance(document, dict) else None
-    if not isinstance(listed, list):
-        faults.append("its answer has no list of bids")
-        listed = []
-    for item in listed[: len(names) * NUMBERS.peer_addresses_max]:
+    bid_documents = document.get("Bids") if isinstance(document, dict) else None
+    if not isinstance(bid_documents, list):
+        problems.append("its answer has no list of bids")
+        bid_documents = []
+    for item in bid_documents[: len(names) * NUMBERS.peer_addresses_max]:
         try:
-            answer = answer_read(item, ensemble_id=request.ensemble_id, nonce=request.round, keys=keys)
-        except Refusal as fault:
-            faults.append(fault.detail)
-            continue
-        if answer.ensemble_node not in names:
-            faults.append(f"it bids for {answer.ensemble_node[:64]}, which was not requested")
-            continue
-        if answer.peer in request.request.get("PeerExclusion", ()):
-            faults.append(f"it bids for {answer.ensemble_node}, although the ensemble excludes it")
-            continue
-        if names[answer.ensemble_node] not in {"", answer.peer}:
-            faults.append(f"it bids for {answer.ensemble_node}, which is pinned to another peer")
-            continue
-        pinned = bool(names[answer.ensemble_node])
-        if not pinned and answer.ensemble_node in restoring:
-            faults.append(OWN_MACHINES)
-            continue
-        if not answer.reasons and (why := providers.bars_bid(peer.did, answer.terms.contract, pinned=pinned)):
-            faults.append(why)
-            continue
-        node = upsert_remote_node(peer, answer.peer, answer.handle, answer.location)
-        if not answer.reasons and node.router_engine != answer.terms.router:
-            node.router_engine = answer.terms.router
-            Node.known.filter(pk=node.pk).update(router_engine=node.router_engine)
-        told = answer.reasons or answer.terms.beside
-        reasons = [complete({"subject": answer.ensemble_node, **one, "peer": str(node)}) for one in told]
-        barred = not (answer.reasons or allowed.allows(peer.did))
-        if barred:
-            offer = Offered(
-                answer.ensemble_node, peer.did, str(node), parse_money_or_none(answer.terms.price)
+            response = parse_bid_response(
+                item, ensemble_id=request.ensemble_id, nonce=request.round, keys=keys
             )
-            reasons = [allowed.against(offer, get_site_name(peer.did))]
+        except Refusal as error:
+            problems.append(error.detail)
+            continue
+        if response.ensemble_node not in names:
+            problems.append(f"it bids for {response.ensemble_node[:64]}, which was not requested")
+            continue
+        if response.peer in request.request.get("PeerExclusion", ()):
+            problems.append(f"it bids for {response.ensemble_node}, although the ensemble excludes it")
+            continue
+        if names[response.ensemble_node] not in {"", response.peer}:
+            problems.append(f"it bids for {response.ensemble_node}, which is pinned to another peer")
+            continue
+        pinned = bool(names[response.ensemble_node])
+        if not pinned and response.ensemble_node in restoring:
+            problems.append(OWN_MACHINES)
+            continue
+        if not response.reasons and (
+            reason := providers.explain_barred_bid(peer.did, response.terms.contract, pinned=pinned)
+        ):
+            problems.append(reason)
+            continue
+        node = upsert_remote_node(peer, response.peer, response.handle, response.location)
+        if not response.reasons and node.router_engine != response.terms.router:
+            node.router_engine = response.terms.router
+            Node.known.filter(pk=node.pk).update(router_engine=node.router_engine)
+        reported_reasons = response.reasons or response.terms.beside
+        reasons = [
+            fill_reason_fields({"subject": response.ensemble_node, **reported, "peer": str(node)})
+            for reported in reported_reasons
+        ]
+        barred = not (response.reasons or allowed.allows(peer.did))
+        if barred:
+            offer = RemoteOffer(
+                response.ensemble_node, peer.did, str(node), parse_money_or_none(response.terms.price)
+            )
+            reasons = [allowed.explain_rejection(offer, get_site_name(peer.did))]
         Bid.objects.get_or_create(
             request=request,
             node=node,
-            ensemble_node=answer.ensemble_node,
+            ensemble_node=response.ensemble_node,
             defaults={
-                "verdict": Bid.Verdict.REFUSED if answer.reasons or barred else Bid.Verdict.OFFERED,
-                "bid": answer.document,
+                "verdict": Bid.Verdict.REFUSED if response.reasons or barred else Bid.Verdict.OFFERED,
+                "bid": response.document,
                 "reasons": reasons,
-                "valid_until": answer.terms.valid_until,
+                "valid_until": response.terms.valid_until,
             },
         )
-    if faults:
-        round_silent(request, peer.did, "; ".join(dict.fromkeys(faults)))
+    if problems:
+        record_unanswered_site(request, peer.did, "; ".join(dict.fromkeys(problems)))
     elif peer.did in request.unanswered:
-        _round_heard(request, peer.did)
+        _clear_unanswered(request, peer.did)
 
 
-def _round_heard(request: BidRequest, did: str) -> None:
+def _clear_unanswered(request: BidRequest, did: str) -> None:
     """Remove the note why a site was not asked: it has answered all the same."""
     with transaction.atomic():
         row = BidRequest.objects.select_for_update(no_key=True).get(pk=request.pk)
-        row.unanswered = {one: why for one, why in row.unanswered.items() if one != did}
+        row.unanswered = {site: reason for site, reason in row.unanswered.items() if site != did}
         row.save(update_fields=["unanswered"])
 
 
-def round_over(request: BidRequest) -> bool:
+def is_round_closed(request: BidRequest) -> bool:
     """Return whether a round takes no more answers."""
     return not BidRequest.objects.filter(pk=request.pk, closed_at=None).exists()
 
 
-def time_left_s(request: BidRequest) -> float:
+def compute_round_remaining_s(request: BidRequest) -> float:
     """Return for how many seconds a round still takes answers."""
     return (request.closes_at - timezone.now()).total_seconds() if request.closes_at else 0.0
 
 
-def round_silent(request: BidRequest, did: str, why: str) -> None:
+def record_unanswered_site(request: BidRequest, did: str, reason: str) -> None:
     """Note why a site has not answered, or what is wrong with its answer."""
     with transaction.atomic():
         row = BidRequest.objects.select_for_update(no_key=True).get(pk=request.pk)
-        row.unanswered |= {did: why[:500]}
+        row.unanswered |= {did: reason[:500]}
         row.save(update_fields=["unanswered"])
 
 
-def late_in(request: BidRequest) -> list[str]:
+def list_late_sites(request: BidRequest) -> list[str]:
     """Return the sites for which a round was too short. They have not refused."""
-    return [did for did, why in request.unanswered.items() if why.startswith((LATE, UNASKED))]
+    return [did for did, reason in request.unanswered.items() if reason.startswith((LATE, UNASKED))]
 
 
-def late_before(request: BidRequest) -> list[str]:
+def list_previously_late_sites(request: BidRequest) -> list[str]:
     """Return the sites that were late in the round before this one."""
     rows = BidRequest.objects.filter(deployment=request.deployment_id, round=request.round - 1)
     before = rows.only("unanswered").first() if request.round > 1 else None
-    return late_in(before) if before else []
+    return list_late_sites(before) if before else []
 
 
-def round_begin(request_id: int, now: datetime) -> BidRequest | None:
+def start_round_window(request_id: int, now: datetime) -> BidRequest | None:
     """Start the window of an open round, again if an earlier worker did not finish it.
 
     Return None if the round is closed or its deployment needs no bids any more.
@@ -393,30 +429,32 @@ def round_begin(request_id: int, now: datetime) -> BidRequest | None:
     request = rows.select_related("deployment").first()
     if request is None or request.deployment is None:
         return None
-    if request.deployment.stopping or not (request.standby or request.deployment.status in LOOKING):
-        round_close(request, now)
+    if request.deployment.stopping or not (request.standby or request.deployment.status in PLACING_STATUSES):
+        close_round(request, now)
         return None
-    window_s = NUMBERS.bid_window_s * (NUMBERS.bid_window_late_times if late_before(request) else 1)
+    window_s = NUMBERS.bid_window_s * (
+        NUMBERS.bid_window_late_times if list_previously_late_sites(request) else 1
+    )
     request.closes_at = now + timedelta(seconds=window_s)
     return request if rows.update(closes_at=request.closes_at) else None
 
 
-def round_let_go(request: BidRequest) -> None:
+def release_round(request: BidRequest) -> None:
     """Leave an open round to the next sweep, which need not wait for the end of its window."""
     BidRequest.objects.filter(pk=request.pk, closed_at=None).update(closes_at=None)
 
 
-def round_close(request: BidRequest, now: datetime) -> None:
+def close_round(request: BidRequest, now: datetime) -> None:
     """Close a round: it takes no more answers."""
     BidRequest.objects.filter(pk=request.pk, closed_at=None).update(closed_at=now)
 
 
-def round_end(request: BidRequest, now: datetime) -> None:
+def mark_round_decided(request: BidRequest, now: datetime) -> None:
     """Note that the placement has used a round's bids."""
     BidRequest.objects.filter(pk=request.pk).update(decided=True, closed_at=request.closed_at or now)
 
 
-def rounds_uncollected(now: datetime) -> QuerySet[BidRequest, int]:
+def list_uncollected_rounds(now: datetime) -> QuerySet[BidRequest, int]:
     """Return the open rounds that should be collected by now: their worker has died or was never told."""
     before = now - timedelta(seconds=NUMBERS.sites_sweep_s)
     late = Q(closes_at__lte=before) | Q(closes_at=None, created_at__lte=before)
@@ -424,39 +462,43 @@ def rounds_uncollected(now: datetime) -> QuerySet[BidRequest, int]:
     return rows.order_by("pk").values_list("pk", flat=True)
 
 
-def round_left_alone(request: BidRequest, now: datetime) -> bool:
+def is_round_abandoned(request: BidRequest, now: datetime) -> bool:
     """Return whether no worker has collected bids for an open round for a long time."""
     since = request.closes_at or request.created_at
     return now >= since + timedelta(seconds=NUMBERS.round_uncollected_s)
 
 
-def round_old(request: BidRequest, now: datetime) -> bool:
+def is_round_stale(request: BidRequest, now: datetime) -> bool:
     """Return whether the bids of this site's nodes in a round expire soon."""
     return now >= request.created_at + timedelta(seconds=NUMBERS.bid_lifetime_s / 2)
 
 
-def reasons_of(request: BidRequest) -> list[Line]:
+def list_round_reasons(request: BidRequest) -> list[ReasonLine]:
     """Return the reasons of all refusals, and of all sites that did not answer.
 
     Refusals of nodes other than the pinned one come last: they do not help the person who pinned it. A bid that
     only lacks the owner's consent comes first.
     """
-    found = [
+    refusal_reasons = [
         reason
         for reasons in request.bids.order_by("pk").values_list("reasons", flat=True)
         for reason in reasons or []
     ]
-    found.sort(key=lambda reason: (reason.get("check") == "peer", reason.get("check") != CONSENT))
-    silent = [own_only_line(request.own_only)] if request.own_only else silent_lines(request.unanswered)
-    first = [reason for reason in found if reason.get("check") != "peer"]
-    return first + silent + found[len(first) :]
+    refusal_reasons.sort(key=lambda reason: (reason.get("check") == "peer", reason.get("check") != CONSENT))
+    silent = (
+        [build_own_only_reason(request.own_only)]
+        if request.own_only
+        else describe_unanswered_sites(request.unanswered)
+    )
+    first = [reason for reason in refusal_reasons if reason.get("check") != "peer"]
+    return first + silent + refusal_reasons[len(first) :]
 
 
-def silent_lines(why: Mapping[str, str]) -> list[Line]:
+def describe_unanswered_sites(reasons_by_site: Mapping[str, str]) -> list[ReasonLine]:
     """Return why sites did not bid, by DID, as reasons."""
     names = SiteNames()
     return [
-        complete(
+        fill_reason_fields(
             {
                 "subject": "a bid",
                 "peer": names.name(did),
@@ -464,5 +506,5 @@ def silent_lines(why: Mapping[str, str]) -> list[Line]:
                 "message": f"{names.name(did)} did not bid: {text}",
             }
         )
-        for did, text in why.items()
+        for did, text in reasons_by_site.items()
     ]

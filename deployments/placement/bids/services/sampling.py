@@ -14,7 +14,7 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.limits.buckets import SharedBuckets
 from capabilities.rules.refusal import Refusal
 from deployments.models import Bid, BidRequest
-from deployments.placement.bids.rules.sampling import Tally, Wave, entitled
+from deployments.placement.bids.rules.sampling import BidTally, Wave, entitled
 from deployments.placement.bids.services.rounds import REQUEST
 from node.actors.actor import get_local_actor
 from node.actors.rules.handle import EMPTY
@@ -27,28 +27,28 @@ from node.peers.services.host import is_p2p_host_up
 _OWN = SharedBuckets("bid-waves", NUMBERS.gossip_author_per_s, NUMBERS.gossip_author_burst)
 
 
-def request_key(ensemble_id: str, nonce: int) -> str:
+def format_lot_key(ensemble_id: str, nonce: int) -> str:
     """Return the id of a bid request for `lot`."""
     return f"{ensemble_id}:{nonce}"
 
 
-def key_of_request(request: BidRequest) -> str:
+def format_request_lot_key(request: BidRequest) -> str:
     """Return the id of a stored bid request for `lot`."""
-    return request_key(request.ensemble_id, request.round)
+    return format_lot_key(request.ensemble_id, request.round)
 
 
-def open_names(request: BidRequest) -> list[str]:
+def list_unpinned_nodes(request: BidRequest) -> list[str]:
     """Return the ensemble nodes that any site may bid for: those that are not pinned."""
     return [item["V1"]["NodeID"] for item in request.request["Request"] if not item["V1"].get("Peer")]
 
 
-def wave_publish(request: BidRequest, wave: Wave, now: datetime) -> bool:
+def publish_wave(request: BidRequest, wave: Wave, now: datetime) -> bool:
     """Publish a wave of a bid request by gossip; return False if that is not possible now."""
-    names = set(open_names(request))
+    names = set(list_unpinned_nodes(request))
     if not names or OUTSIDE.network is None or not is_p2p_host_up() or _OWN.spend(needs=1) is None:
         return False
-    listed = [item for item in request.request["Request"] if item["V1"]["NodeID"] in names]
-    payload = request.request | {"Request": listed, "Sample": wave.document()}
+    entries = [item for item in request.request["Request"] if item["V1"]["NodeID"] in names]
+    payload = request.request | {"Request": entries, "Sample": wave.document()}
     left_s = (request.closes_at - now).total_seconds() if request.closes_at else NUMBERS.bid_window_s
     if left_s <= 0:
         return False
@@ -63,9 +63,9 @@ def wave_publish(request: BidRequest, wave: Wave, now: datetime) -> bool:
     return True
 
 
-def tallied(tally: Tally, request: BidRequest) -> Tally:
+def recount_tally(tally: BidTally, request: BidRequest) -> BidTally:
     """Return the tally with its number of good bids: those for the ensemble node that has fewest."""
-    offers: dict[str, set[Any]] = {name: set() for name in open_names(request)}
+    offers: dict[str, set[Any]] = {name: set() for name in list_unpinned_nodes(request)}
     rows = request.bids.filter(verdict=Bid.Verdict.OFFERED, ensemble_node__in=offers)
     for name, node in rows.values_list("ensemble_node", "node_id"):
         offers[name].add(node)
@@ -76,33 +76,33 @@ def tallied(tally: Tally, request: BidRequest) -> Tally:
 def lacks_bids(request: BidRequest) -> bool:
     """Return whether an ensemble node that is not pinned has no bid yet."""
     offered = request.bids.filter(verdict=Bid.Verdict.OFFERED).values_list("ensemble_node", flat=True)
-    return bool(set(open_names(request)) - set(offered))
+    return bool(set(list_unpinned_nodes(request)) - set(offered))
 
 
-def answered_by(request: BidRequest) -> set[str]:
+def list_responding_sites(request: BidRequest) -> set[str]:
     """Return the DIDs of the other sites that have answered a bid request."""
     return set(request.bids.exclude(node__site="").values_list("node__site", flat=True))
 
 
-def silent(request: BidRequest, drawn: Iterable[str]) -> None:
+def record_sampled_sites(request: BidRequest, sampled_sites: Iterable[str]) -> None:
     """Store which sites were asked, and note those that have not answered."""
-    came = answered_by(request)
+    responders = list_responding_sites(request)
     row = BidRequest.objects.get(pk=request.pk)
-    row.asked = sorted({*drawn, *came})
-    row.unanswered = {did: why for did, why in row.unanswered.items() if did not in came}
-    for did in set(row.asked) - came:
+    row.asked = sorted({*sampled_sites, *responders})
+    row.unanswered = {did: reason for did, reason in row.unanswered.items() if did not in responders}
+    for did in set(row.asked) - responders:
         row.unanswered.setdefault(did, "it has not answered")
     row.save(update_fields=["asked", "unanswered"])
 
 
-def unentitled(request: BidRequest, peer: Peer) -> str:
+def explain_unsolicited_bid(request: BidRequest, peer: Peer) -> str:
     """Return why a bid of a site that was not asked directly does not count; empty if it counts."""
     if not request.gossip:
         return "this site was not asked"
     if peer.blocked_at is not None:
         return "this site is blocked"
     return entitled(
-        key_of_request(request),
+        format_request_lot_key(request),
         peer.did,
         Wave.parse(request.gossip),
         known_since=peer.since.timestamp(),
@@ -110,7 +110,7 @@ def unentitled(request: BidRequest, peer: Peer) -> str:
     )
 
 
-def wave_ends(request: BidRequest, wave: Wave, now: datetime) -> datetime:
+def compute_wave_deadline(request: BidRequest, wave: Wave, now: datetime) -> datetime:
     """Return until when to wait for a wave's answers: for the last wave, nearly until the window closes."""
     closes_at = request.closes_at or now
     if wave.rate >= 1.0:

@@ -14,33 +14,33 @@ from django.db.models.functions import Cast, Coalesce, NullIf
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.snapshot import read_once
-from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.rules.request import RequestedEnsemble
 from node.models import Node
 
 
 @read_once
-def first_nodes() -> list[Node]:
+def list_oldest_nodes() -> list[Node]:
     """Return the nodes of a small site, or one more than that of a large one. The host node is the first."""
     nodes = Node.objects.select_related("identity").order_by("created_at", "pk")
     return list(nodes[: NUMBERS.bid_all_nodes_max + 1])
 
 
-def bids_enough(requested: Requested, first: Sequence[Node]) -> int | None:
-    """Return after how many bids no further node is asked; None if all are. `first` is `first_nodes()`.
+def compute_bid_limit(requested: RequestedEnsemble, oldest_nodes: Sequence[Node]) -> int | None:
+    """Return after how many bids no further node is asked; None if all are. `oldest_nodes` is `list_oldest_nodes()`.
 
     Several ensemble nodes may need particular pairs of machines, which only the whole placement knows.
     """
-    if len(first) <= NUMBERS.bid_all_nodes_max or len(requested.nodes) != 1:
+    if len(oldest_nodes) <= NUMBERS.bid_all_nodes_max or len(requested.nodes) != 1:
         return None
     if requested.nodes[0].peer:
         return 1
     return None if requested.beside_others else NUMBERS.bid_offers_enough
 
 
-def answering(requested: Requested, first: Sequence[Node]) -> Iterator[Node]:
+def iter_candidate_nodes(requested: RequestedEnsemble, oldest_nodes: Sequence[Node]) -> Iterator[Node]:
     """Yield the nodes in the order in which they are asked. Rows are read only as far as the caller goes."""
-    if len(first) <= NUMBERS.bid_all_nodes_max:
-        yield from first
+    if len(oldest_nodes) <= NUMBERS.bid_all_nodes_max:
+        yield from oldest_nodes
         return
     taken = Cast(Coalesce(Sum("reservations__cpu_centicores"), 0), FloatField())
     ranked = Node.objects.annotate(

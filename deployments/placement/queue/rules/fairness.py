@@ -31,13 +31,13 @@ DEMANDS_KEPT: Final = 10_000
 EQUAL: Final = 0.05
 
 
-def faded(used: float, age_s: float) -> float:
+def decay_usage(used: float, age_s: float) -> float:
     """Return what is left of a use after this time."""
     return used * math.pow(0.5, max(0.0, age_s) / HALF_LIFE_S)
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class HeldResources:
     """Resources that were held, each multiplied by the time, or for a moment."""
 
     cpu: float = 0.0
@@ -45,7 +45,7 @@ class Held:
     gpus: float = 0.0
 
     @classmethod
-    def of(cls, demand: Mapping[str, Any]) -> Held:
+    def from_demand(cls, demand: Mapping[str, Any]) -> HeldResources:
         """Return what a stored demand holds: cores times 100, bytes and GPUs."""
         parts = [Resources.parse(part) for part in demand.get("parts") or ()]
         return cls(
@@ -54,7 +54,7 @@ class Held:
             float(sum(len(part.gpus) for part in parts)),
         )
 
-    def part_of(self, whole: Held) -> float:
+    def compute_dominant_share(self, whole: HeldResources) -> float:
         """Return the largest part that this is of any resource: a job with all GPUs leaves the cores to nobody."""
         return max(
             self.cpu / whole.cpu if whole.cpu > 0 else 0.0,
@@ -64,17 +64,17 @@ class Held:
 
 
 @lru_cache(maxsize=DEMANDS_KEPT)
-def demanded(text: str) -> tuple[Held, float | None]:
+def parse_demand_json(text: str) -> tuple[HeldResources, float | None]:
     """Return what a demand in JSON holds, and its longest time if known.
 
     Lists ask for the demands of the whole queue and of all running deployments, most of which were read before.
     """
     demand = json.loads(text)
-    return Held.of(demand), demand.get("lasts_s")
+    return HeldResources.from_demand(demand), demand.get("lasts_s")
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class FairShareGroup:
     """The name of a group, its weight, and the hours for which it has used the whole site."""
 
     name: str = ""
@@ -82,7 +82,7 @@ class Group:
     weight: float = USUAL_WEIGHT
 
 
-class Asking(NamedTuple):
+class FairShareRequest(NamedTuple):
     """A deployment in the queue. `part`: the part of the site that it needs; `lasts_s`: its longest time, if known."""
 
     key: str
@@ -93,10 +93,12 @@ class Asking(NamedTuple):
 
 
 # A deployment with its place in the order of arrival.
-Arrived = tuple[int, Asking]
+NumberedRequest = tuple[int, FairShareRequest]
 
 
-def _in_group(people: Mapping[Hashable, list[Arrived]], held: Mapping[Any, float]) -> Iterator[Arrived]:
+def _order_within_group(
+    people: Mapping[Hashable, list[NumberedRequest]], held: Mapping[Any, float]
+) -> Iterator[NumberedRequest]:
     """Yield the deployments of one group: next comes one of the person who holds the least."""
     if len(people) == 1:
         yield from next(iter(people.values()))
@@ -105,37 +107,37 @@ def _in_group(people: Mapping[Hashable, list[Arrived]], held: Mapping[Any, float
     heap = [(holds, *next(queue), queue) for holds, queue in queues]
     heapq.heapify(heap)
     while heap:
-        holds, place, one, queue = heapq.heappop(heap)
-        yield place, one
+        holds, place, request, queue = heapq.heappop(heap)
+        yield place, request
         if following := next(queue, None):
-            heapq.heappush(heap, (holds + one.part, *following, queue))
+            heapq.heappush(heap, (holds + request.part, *following, queue))
 
 
-def in_turn(
-    queue: Iterable[Asking],
-    groups: Mapping[Any, Group],
+def order_by_fair_share(
+    queue: Iterable[FairShareRequest],
+    groups: Mapping[Any, FairShareGroup],
     held: Mapping[Any, Mapping[Any, float]] | None = None,
 ) -> list[str]:
     """Return the keys of a queue, given in the order of arrival, in the order of their turns.
 
     `held`: the part of the site that each person of a group holds now.
     """
-    waiting: dict[Hashable, dict[Hashable, list[Arrived]]] = defaultdict(lambda: defaultdict(list))
-    for place, one in enumerate(queue):
-        waiting[one.group][one.person].append((place, one))
+    waiting: dict[Hashable, dict[Hashable, list[NumberedRequest]]] = defaultdict(lambda: defaultdict(list))
+    for place, request in enumerate(queue):
+        waiting[request.group][request.person].append((place, request))
 
     def turns(key: Hashable) -> Iterator[tuple[float, int, str]]:
         """Yield a group's deployments, each with what the group has used for its weight before it."""
-        group = groups.get(key, Group())
+        group = groups.get(key, FairShareGroup())
         used = group.used_h
-        for place, one in _in_group(waiting[key], (held or {}).get(key, {})):
-            yield used / group.weight, place, one.key
-            used += one.part * min(HOUR_S, one.lasts_s or HOUR_S) / HOUR_S
+        for place, request in _order_within_group(waiting[key], (held or {}).get(key, {})):
+            yield used / group.weight, place, request.key
+            used += request.part * min(HOUR_S, request.lasts_s or HOUR_S) / HOUR_S
 
     return [key for _, _, key in heapq.merge(*map(turns, waiting))]
 
 
-def used_of_entitlement(groups: Mapping[Any, Group]) -> dict[Any, float]:
+def compute_entitlement_use(groups: Mapping[Any, FairShareGroup]) -> dict[Any, float]:
     """Return how much of its entitlement each group has used: 1 is what its weight gives it of all use."""
     total = sum(group.used_h for group in groups.values())
     weights = sum(group.weight for group in groups.values())
@@ -144,7 +146,7 @@ def used_of_entitlement(groups: Mapping[Any, Group]) -> dict[Any, float]:
     return {key: group.used_h / total / (group.weight / weights) for key, group in groups.items()}
 
 
-def why(group: Group, used: float) -> str:
+def describe_entitlement_use(group: FairShareGroup, used: float) -> str:
     """Return why a deployment of this group has its place in the queue."""
     if not used:
         return f"{group.name} has used nothing in the last weeks"

@@ -9,25 +9,27 @@ from uuid import UUID
 
 from capabilities.config.numbers import NUMBERS
 from deployments.models import Allocation
-from deployments.placement.queue.rules.backfill import Ending
+from deployments.placement.queue.rules.backfill import ExpectedRelease
 from deployments.placement.queue.services.holdings import Holdings
 from deployments.rules import states
 from deployments.rules.demand import LASTS
 from node.machine.rules.succession import LedgerEntry
 
 
-def endings(holdings: Mapping[UUID, Holdings], now: datetime) -> dict[UUID, list[Ending]]:
+def forecast_releases(holdings: Mapping[UUID, Holdings], now: datetime) -> dict[UUID, list[ExpectedRelease]]:
     """Return for each node what is freed there at which time, without workloads that may run for ever.
 
     Jobs of other sites count, too. The number of queries does not depend on that of the nodes.
     """
-    ends = dict(_ends(list(holdings), now))
+    ends = dict(_iter_allocation_deadlines(list(holdings), now))
     soon = now + timedelta(seconds=NUMBERS.allocation_stop_grace_s)
-    return {node_id: list(_endings_of(held, ends, soon)) for node_id, held in holdings.items()}
+    return {node_id: list(_iter_node_releases(held, ends, soon)) for node_id, held in holdings.items()}
 
 
-def _endings_of(held: Holdings, ends: Mapping[str, datetime | None], soon: datetime) -> Iterator[Ending]:
-    def end_of(entry: LedgerEntry) -> float:
+def _iter_node_releases(
+    held: Holdings, ends: Mapping[str, datetime | None], soon: datetime
+) -> Iterator[ExpectedRelease]:
+    def compute_end(entry: LedgerEntry) -> float:
         # A line without an allocation is kept for a bid, until it expires.
         at = ends.get(entry.allocation_id, held.expiries[entry.allocation_id])
         return math.inf if at is None else max(at, soon).timestamp()
@@ -36,16 +38,16 @@ def _endings_of(held: Holdings, ends: Mapping[str, datetime | None], soon: datet
     sharing = set(account.lenders).union(*account.lenders.values())
     sharing |= {entry.holder for entry in account.list_entries(account.entries) if entry.lenders}
     for entry in account.list_entries(account.entries.keys() - sharing):
-        if (at := end_of(entry)) < math.inf:
-            yield Ending(at, entry.amount, frozenset(held.ports.get(entry.allocation_id, ())))
+        if (at := compute_end(entry)) < math.inf:
+            yield ExpectedRelease(at, entry.amount, frozenset(held.ports.get(entry.allocation_id, ())))
     # In a succession, an end frees only what no other needs.
-    for at, holder in sorted((max(map(end_of, account.entries[one])), one) for one in sharing):
+    for at, holder in sorted((max(map(compute_end, account.entries[sharer])), sharer) for sharer in sharing):
         if at < math.inf:
-            yield Ending(at, *held.freed_by({holder}))
+            yield ExpectedRelease(at, *held.compute_freed({holder}))
             held = held.without({holder})
 
 
-def _ends(nodes: Sequence[UUID], now: datetime) -> Iterator[tuple[str, datetime | None]]:
+def _iter_allocation_deadlines(nodes: Sequence[UUID], now: datetime) -> Iterator[tuple[str, datetime | None]]:
     """Yield for each allocation on the nodes when it has ended, None if nobody knows."""
     rows = Allocation.objects.filter(node__in=nodes).exclude(status__in=states.ALLOCATION_TERMINAL)
     of_whole = f"deployment__demand__{LASTS}"
@@ -58,6 +60,6 @@ def _ends(nodes: Sequence[UUID], now: datetime) -> Iterator[tuple[str, datetime 
             continue
         # The limit of a task that is tried again counts from its first attempt.
         began = created_at if attempt > 1 else started_at or now
-        known = [began + timedelta(seconds=own_s)] if own_s else []
-        known += [(running_at or now) + timedelta(seconds=whole_s)] if whole_s else []
-        yield name, min(known, default=None)
+        deadlines = [began + timedelta(seconds=own_s)] if own_s else []
+        deadlines += [(running_at or now) + timedelta(seconds=whole_s)] if whole_s else []
+        yield name, min(deadlines, default=None)

@@ -25,25 +25,25 @@ class Holdings:
         """Return the holdings once these deployments have ended."""
         return replace(self, account=self.account.without_holders(holders))
 
-    def freed_by(self, holders: Collection[LedgerHolder]) -> tuple[Resources, frozenset[int]]:
+    def compute_freed(self, holders: Collection[LedgerHolder]) -> tuple[Resources, frozenset[int]]:
         """Return the amount and the ports that become free when these deployments end: not what others inherit."""
         rest = self.without(holders)
         return compute_resource_excess(
             self.account.compute_peak_held(), rest.account.compute_peak_held()
-        ), self.taken() - rest.taken()
+        ), self.list_taken_ports() - rest.list_taken_ports()
 
-    def lent_to(self, claimant: Claimant) -> tuple[Resources, frozenset[int]] | None:
+    def find_lent_resources(self, claimant: Claimant) -> tuple[Resources, frozenset[int]] | None:
         """Return the amount and the ports that are free only for the claimant; None if there are none."""
         apart = self.account.list_never_concurrent(claimant)
-        return self.freed_by(apart) if apart else None
+        return self.compute_freed(apart) if apart else None
 
-    def taken(self) -> frozenset[int]:
+    def list_taken_ports(self) -> frozenset[int]:
         """Return the ports that have a holder or an heir."""
         entries = self.account.list_entries(self.account.entries)
         return frozenset(port for entry in entries for port in self.ports.get(entry.allocation_id, ()))
 
 
-def holdings_on(nodes: Sequence[Node], now: datetime) -> dict[UUID, Holdings]:
+def load_holdings(nodes: Sequence[Node], now: datetime) -> dict[UUID, Holdings]:
     """Return the holdings of each node, with two queries."""
     ports: dict[str, set[int]] = {}
     for name, port in PortReservation.objects.filter(node__in=nodes).values_list("allocation_id", "port"):

@@ -16,21 +16,21 @@ from capabilities.rules.snapshot import invalidate_cached_reads, read_once
 from capabilities.rules.supplies import Supply
 from capabilities.services import authorize
 from deployments.models import AcceptedSite, BidRequest, Deployment
-from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.services import bidding
-from deployments.placement.bids.services.rounds import refused_lately, sites_to_ask
+from deployments.placement.bids.services.rounds import has_recent_broken_bid, select_sites_for_bids
 from deployments.placement.consent.rules import Machines
 from deployments.placement.queue.rules.fairness import ARRIVAL
-from deployments.placement.queue.services.fairness import DEMAND, key_of, order_of
-from deployments.placement.queue.services.turns import BEHIND, SHORTAGES, Turns
+from deployments.placement.queue.services.fairness import DEMAND, build_group_key, compute_queue_order
+from deployments.placement.queue.services.turns import BEHIND, SHORTAGES, QueueSnapshot
 from deployments.rules import states
 from deployments.rules.demand import Demand
 from deployments.rules.events import EventKind, News
-from deployments.rules.reasons import Line, line, may_pass, queued_for
-from deployments.selectors import in_queue
-from deployments.services.timeline import announce, record
+from deployments.rules.reasons import ReasonLine, build_reason_line, can_waiting_help, format_queue_reason
+from deployments.selectors import build_queued_filter
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from deployments.spec.ensemble.model import Ensemble
-from deployments.storage.volume.places import request_of
+from deployments.storage.volume.homes import build_deployment_bid_request
 from node.machine.rules.hardware import UsageDocument
 from node.machine.rules.ledger import annotate_queue_gaps
 from node.machine.services.ledger import NOBODY_AHEAD, QueueAhead
@@ -47,18 +47,18 @@ PLACES = Supply(
 )
 
 
-def waiting(node: Node) -> QuerySet[Deployment]:
+def list_queued_deployments(node: Node) -> QuerySet[Deployment]:
     """Return the deployments in the node's queue, in the order of arrival."""
-    return Deployment.objects.filter(in_queue(), orchestrator=node).order_by("created_at", "pk")
+    return Deployment.objects.filter(build_queued_filter(), orchestrator=node).order_by("created_at", "pk")
 
 
 @read_once
-def anybody_waits() -> bool:
+def has_queued_deployments() -> bool:
     """Return whether a deployment is in the queue of any node of this site."""
-    return Deployment.objects.filter(in_queue()).exists()
+    return Deployment.objects.filter(build_queued_filter()).exists()
 
 
-def ahead_of(
+def compute_queue_ahead(
     node: Node, demand: Demand, *, owner: Identity | None, deployment: Deployment | None = None
 ) -> QueueAhead:
     """Return the queued deployments that come before one with this demand, and what is kept for them.
@@ -66,25 +66,25 @@ def ahead_of(
     These are all in the queue, or those before `deployment` if it queues too. `owner`: who reads about them, None for
     another site.
     """
-    if not anybody_waits():
+    if not has_queued_deployments():
         return NOBODY_AHEAD
     queues = deployment is not None and deployment.queue_wanted
-    keys: Sequence[str] = order_of(node.pk, deployment if queues else None).keys
+    keys: Sequence[str] = compute_queue_order(node.pk, deployment if queues else None).keys
     if deployment is not None and deployment.pk in keys:
         place = keys.index(deployment.pk)
         keys = keys[:place] if queues else [*keys[:place], *keys[place + 1 :]]
-    turns = Turns.of(node, keys, None)
+    turns = QueueSnapshot.from_queue(node, keys, None)
     if turns is None:
         return NOBODY_AHEAD
     team_id = deployment.team_id if deployment is not None else None
-    found = {key: turns.ahead(key, demand, owner, team_id) for key in turns.of_node}
-    here = found.pop(node.pk, NOBODY_AHEAD)
-    others = {key: ahead for key, ahead in found.items() if ahead != NOBODY_AHEAD}
+    ahead_by_node = {key: turns.compute_ahead(key, demand, owner, team_id) for key in turns.of_node}
+    here = ahead_by_node.pop(node.pk, NOBODY_AHEAD)
+    others = {key: ahead for key, ahead in ahead_by_node.items() if ahead != NOBODY_AHEAD}
     return replace(here, others=others) if others else here
 
 
-def executors_awaited(
-    ensemble: Ensemble, missing: Collection[str], reasons: Collection[Line], now: datetime
+def is_awaiting_executors(
+    ensemble: Ensemble, missing: Collection[str], reasons: Collection[ReasonLine], now: datetime
 ) -> bool:
     """Return whether each missing ensemble node has a node of this site that lacks only executors that may be back."""
 
@@ -119,24 +119,28 @@ def _may_be_back(node: Node, executors: Iterable[str], now: datetime) -> bool:
 
 
 def can_wait(
-    deployment: Deployment, ensemble: Ensemble, missing: Collection[str], reasons: Collection[Line]
+    deployment: Deployment, ensemble: Ensemble, missing: Collection[str], reasons: Collection[ReasonLine]
 ) -> bool:
     """Return whether waiting can help: the deployment would fit if this node, or those that refused, were empty.
 
     It can also help if a site refused to keep its bid, because it is asked again later. A deployment that is already in
     the queue also waits for an executor that has become unavailable.
     """
-    if may_pass(missing, reasons) or refused_lately(deployment):
+    if can_waiting_help(missing, reasons) or has_recent_broken_bid(deployment):
         return True
-    requested = request_of(deployment, ensemble)
-    if _volumes_away(requested, missing, reasons):
+    requested = build_deployment_bid_request(deployment, ensemble)
+    if _is_awaiting_volumes(requested, missing, reasons):
         return True
-    found = bidding.offers(deployment.orchestrator, requested, None, owner=deployment.owner, empty=True)
-    checks = {reason["check"] for reasons in found.values() for reason in reasons}
+    reasons_by_node = bidding.offers(
+        deployment.orchestrator, requested, None, owner=deployment.owner, empty=True
+    )
+    checks = {reason["check"] for reasons in reasons_by_node.values() for reason in reasons}
     return not (checks - {"executor"} if deployment.queued_at is not None else checks)
 
 
-def _volumes_away(requested: Requested, missing: Collection[str], reasons: Collection[Line]) -> bool:
+def _is_awaiting_volumes(
+    requested: RequestedEnsemble, missing: Collection[str], reasons: Collection[ReasonLine]
+) -> bool:
     """Return whether an ensemble node waits for its volumes: their node does not answer, or somebody has to decide."""
     held = {node.name: node.peer for node in requested.nodes if node.volume_reason and node.name in missing}
     names = dict(Node.known.filter(peer_id__in=held.values()).values_list("peer_id", "name"))
@@ -144,12 +148,12 @@ def _volumes_away(requested: Requested, missing: Collection[str], reasons: Colle
     return any((name, names.get(peer)) not in answered for name, peer in held.items())
 
 
-def asks_others(deployment: Deployment, requested: Requested) -> bool:
+def has_other_providers(deployment: Deployment, requested: RequestedEnsemble) -> bool:
     """Return whether other nodes or sites could run the deployment."""
-    return Node.objects.count() > 1 or bool(sites_to_ask(requested)[0])
+    return Node.objects.count() > 1 or bool(select_sites_for_bids(requested)[0])
 
 
-def _pausing() -> QuerySet[BidRequest]:
+def _list_backoff_requests() -> QuerySet[BidRequest]:
     """Return the bid requests that a pause follows, the newest first.
 
     The pause ends when the owner accepts a site, because the bids of that site did not count in the round.
@@ -161,32 +165,39 @@ def _pausing() -> QuerySet[BidRequest]:
     return BidRequest.objects.exclude(ended).order_by("-created_at")
 
 
-def pause_ended(deployment: Deployment) -> bool:
+def is_backoff_cancelled(deployment: Deployment) -> bool:
     """Return whether the owner of a deployment has ended its pause by accepting a site."""
-    return deployment.machines == Machines.ACCEPTED and not _pausing().filter(deployment=deployment).exists()
+    return (
+        deployment.machines == Machines.ACCEPTED
+        and not _list_backoff_requests().filter(deployment=deployment).exists()
+    )
 
 
-def ask_again_s(waited: timedelta) -> float:
+def compute_rebid_delay_s(waited: timedelta) -> float:
     """Return the pause before the next bid request of a queued deployment, which grows with the time it has waited."""
     tenth = waited.total_seconds() / 10
     return min(max(NUMBERS.queue_ask_again_s, tenth), NUMBERS.queue_ask_again_max_s)
 
 
-def ask_again(now: datetime) -> list[str]:
+def list_due_for_rebid(now: datetime) -> list[str]:
     """Return the queued deployments whose next bid request is due, in the order of their turns."""
-    due = {key for key, queued_at, asked in _queued() if ask_due(now, queued_at, asked)}
+    due = {
+        key
+        for key, queued_at, requested_at in _load_queue_times()
+        if is_rebid_due(now, queued_at, requested_at)
+    }
     if not due or not (Node.objects.count() > 1 or Peer.objects.exists()):
         return []
     nodes = Deployment.objects.filter(pk__in=due).order_by().values_list("orchestrator_id", flat=True)
-    return [key for node_id in sorted(set(nodes)) for key in order_of(node_id).keys if key in due]
+    return [key for node_id in sorted(set(nodes)) for key in compute_queue_order(node_id).keys if key in due]
 
 
-def first_to_ask(node_id: UUID) -> list[str]:
+def select_first_for_rebid(node_id: UUID) -> list[str]:
     """Return, for each of the first few demands in a node's queue, the first deployment without an open round.
 
     The first of all may not fit where there is room, and those behind it with the same demand would pass it.
     """
-    keys = order_of(node_id).keys[: NUMBERS.queue_scan_max]
+    keys = compute_queue_order(node_id).keys[: NUMBERS.queue_scan_max]
     asking = BidRequest.objects.filter(deployment__in=keys, decided=False).values("deployment")
     demands = dict(Deployment.objects.filter(pk__in=keys).exclude(pk__in=asking).values_list("pk", DEMAND))
     first: dict[str, str] = {}
@@ -196,51 +207,53 @@ def first_to_ask(node_id: UUID) -> list[str]:
     return list(first.values())[:DEMANDS_ASKING]
 
 
-def _queued() -> QuerySet[Deployment, tuple[str, datetime | None, datetime | None]]:
-    newest = _pausing().filter(deployment=OuterRef("pk")).values("created_at")[:1]
+def _load_queue_times() -> QuerySet[Deployment, tuple[str, datetime | None, datetime | None]]:
+    newest = _list_backoff_requests().filter(deployment=OuterRef("pk")).values("created_at")[:1]
     rows = Deployment.objects.filter(
         status=states.PREPARING, desired=states.Desired.RUN, queued_at__isnull=False
     )
-    found = rows.annotate(asked_at=Subquery(newest)).order_by("created_at", "pk")
-    return found.values_list("pk", "queued_at", "asked_at")[: NUMBERS.queue_scan_max]
+    annotated = rows.annotate(asked_at=Subquery(newest)).order_by("created_at", "pk")
+    return annotated.values_list("pk", "queued_at", "asked_at")[: NUMBERS.queue_scan_max]
 
 
-def ask_due(now: datetime, queued_at: datetime | None, asked: datetime | None) -> bool:
-    """Return whether the pause after the bid request at `asked` is over for a deployment queued since `queued_at`."""
-    if queued_at is None or asked is None:
+def is_rebid_due(now: datetime, queued_at: datetime | None, requested_at: datetime | None) -> bool:
+    """Return whether the pause after the bid request at `requested_at` is over for a deployment queued since `queued_at`."""
+    if queued_at is None or requested_at is None:
         return True
-    return (now - asked).total_seconds() >= ask_again_s(now - queued_at)
+    return (now - requested_at).total_seconds() >= compute_rebid_delay_s(now - queued_at)
 
 
-def refuse_full(node: Node, owner: Identity) -> None:
+def require_queue_capacity(node: Node, owner: Identity) -> None:
     """Raise Refusal if the owner has their whole part of the node's queue."""
-    rows = waiting(node)
+    rows = list_queued_deployments(node)
     PLACES.require_capacity(own=rows.filter(owner=owner).count(), used=rows.count())
 
 
-def enter(deployment: Deployment, reasons: list[Line], *, most_s: float | None = None) -> None:
+def enqueue_deployment(
+    deployment: Deployment, reasons: list[ReasonLine], *, max_wait_s: float | None = None
+) -> None:
     """Put a deployment into the queue, or update its reason there; its deadline is paused while it waits.
 
-    `most_s` limits the time in the queue for a deployment that did not ask to wait.
+    `max_wait_s` limits the time in the queue for a deployment that did not ask to wait.
     """
-    reason = queued_for(reasons)
+    reason = format_queue_reason(reasons)
     first = deployment.queued_at is None
     if not first and reason == deployment.reason:
         return
     queued_at = deployment.queued_at or timezone.now()
-    if most_s is not None and deployment.queue_until is None:
-        deployment.queue_until = queued_at + timedelta(seconds=most_s)
+    if max_wait_s is not None and deployment.queue_until is None:
+        deployment.queue_until = queued_at + timedelta(seconds=max_wait_s)
     Deployment.objects.filter(pk=deployment.pk).update(
         queued_at=queued_at, reason=reason, reasons=reasons, queue_until=deployment.queue_until
     )
     invalidate_cached_reads()
     deployment.queued_at, deployment.reason, deployment.reasons = queued_at, reason, reasons
     if first:
-        record(deployment, EventKind.QUEUE, reason, status="queued")
-    announce(deployment)
+        record_timeline_event(deployment, EventKind.QUEUE, reason, status="queued")
+    broadcast_deployment_change(deployment)
 
 
-def right_lost(deployment: Deployment) -> str:
+def explain_lost_permission(deployment: Deployment) -> str:
     """Return why the person whose deployment waits in the queue may no longer deploy; empty if they may."""
     if deployment.queued_at is None or not deployment.queue_wanted or deployment.owner.user_id is None:
         return ""
@@ -248,7 +261,7 @@ def right_lost(deployment: Deployment) -> str:
     return "" if decision.allowed else f"{deployment.owner} lost the right to deploy while it waited"
 
 
-def leave(deployment: Deployment) -> None:
+def dequeue_deployment(deployment: Deployment) -> None:
     """Take a deployment out of the queue; its deadline continues."""
     if deployment.queued_at is None:
         return
@@ -265,18 +278,20 @@ def leave(deployment: Deployment) -> None:
         deadline_at=deployment.deadline_at,
         queue_until=deployment.queue_until,
     )
-    record(
+    record_timeline_event(
         deployment,
         EventKind.QUEUE,
         f"left the queue after {format_time_span(waited.total_seconds())}",
         news=News.TURN,
     )
-    behind = waiting(deployment.orchestrator).values_list("pk", flat=True)[: NUMBERS.queue_told_max]
+    behind = list_queued_deployments(deployment.orchestrator).values_list("pk", flat=True)[
+        : NUMBERS.queue_told_max
+    ]
     publish_live_update(*(f"deployment.{pk}" for pk in behind))  # they have another place now
 
 
 @dataclass(frozen=True, slots=True)
-class Next:
+class NextInQueue:
     """The queued deployments to advance: those that fit on `node` or another node of the site now, and others.
 
     `fitting`: it is their turn. `doubtful`: they no longer fit even on an empty node, or a node with room for them has
@@ -287,42 +302,44 @@ class Next:
     doubtful: tuple[str, ...] = ()
 
 
-def next_ones(node: Node, usage: UsageDocument | None) -> Next:
+def select_next_in_queue(node: Node, usage: UsageDocument | None) -> NextInQueue:
     """Return the deployments in the queue of `node` whose turn it is.
 
     The number of queries does not depend on the length of the queue.
     """
-    turns = Turns.of(node, order_of(node.pk).keys, usage)
+    turns = QueueSnapshot.from_queue(node, compute_queue_order(node.pk).keys, usage)
     if turns is None:
-        return Next()
-    _tell(node, turns)
+        return NextInQueue()
+    _update_wait_reasons(node, turns)
     free = {key: turn.starts_at is not None for key, turn in turns.found.items() if not turn.lacks}
-    return Next(
+    return NextInQueue(
         tuple(key for key, planned in free.items() if planned),
         (*turns.lost, *(key for key, planned in free.items() if not planned)),
     )
 
 
-def _tell(node: Node, turns: Turns) -> None:
+def _update_wait_reasons(node: Node, turns: QueueSnapshot) -> None:
     """Update the reasons of the deployments that keep waiting, because the free resources change."""
     for row in list(turns.rows.values())[: NUMBERS.queue_told_max]:
         turn = turns.found.get(row.pk)
         if turn is None or not turn.lacks:
             continue
         gaps = annotate_queue_gaps(
-            turn.lacks, turn.missing, turns.whom(turn.behind, row.owner, row.team_id), BEHIND
+            turn.lacks, turn.missing, turns.describe_ahead(turn.behind, row.owner, row.team_id), BEHIND
         )
-        lines = [line(reason, subject=reason.path, peer=turns.nodes[row.pk].name) for reason in gaps]
-        text = queued_for(lines)
+        lines = [
+            build_reason_line(reason, subject=reason.path, peer=turns.nodes[row.pk].name) for reason in gaps
+        ]
+        text = format_queue_reason(lines)
         # Other reasons of a node still count.
         lines += [reason for reason in row.reasons if not reason["check"].startswith(SHORTAGES)]
         if row.reason != text:
-            waiting(node).filter(pk=row.pk).update(reason=text, reasons=lines)
+            list_queued_deployments(node).filter(pk=row.pk).update(reason=text, reasons=lines)
             publish_live_update(f"deployment.{row.pk}")
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class QueuePosition:
     """The place of a deployment in the queue, the length of the queue, and why it has this place."""
 
     number: int
@@ -330,19 +347,19 @@ class Position:
     why: str = ARRIVAL
 
 
-def standing(rows: Iterable[Deployment]) -> dict[str, Position]:
+def compute_queue_positions(rows: Iterable[Deployment]) -> dict[str, QueuePosition]:
     """Return the place of each queued deployment of `rows`, with a fixed number of queries for each node."""
     queued = {row.pk: row for row in rows if row.queued_at is not None and row.status == states.PREPARING}
-    found: dict[str, Position] = {}
+    positions: dict[str, QueuePosition] = {}
     for node_id in {row.orchestrator_id for row in queued.values()}:
-        order = order_of(node_id)
+        order = compute_queue_order(node_id)
         for place, key in enumerate(order.keys, 1):
             if row := queued.get(key):
-                why = order.whys.get(key_of(row.team_id, row.owner_id), ARRIVAL)
-                found[key] = Position(place, len(order.keys), why)
-    return {key: found[key] for key in queued if key in found}
+                reason = order.whys.get(build_group_key(row.team_id, row.owner_id), ARRIVAL)
+                positions[key] = QueuePosition(place, len(order.keys), reason)
+    return {key: positions[key] for key in queued if key in positions}
 
 
-def places(rows: Iterable[Deployment]) -> dict[str, tuple[int, int]]:
+def compute_queue_ranks(rows: Iterable[Deployment]) -> dict[str, tuple[int, int]]:
     """Return the place in the queue and its length for each queued deployment of `rows`."""
-    return {key: (place.number, place.of) for key, place in standing(rows).items()}
+    return {key: (place.number, place.of) for key, place in compute_queue_positions(rows).items()}

@@ -12,12 +12,12 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.services import can_see_all_deployments
 from deployments.models import Deployment
-from deployments.placement.bids.services.predecessors import replaced_by
-from deployments.placement.bids.services.rounds import own_nodes
-from deployments.placement.queue.rules.backfill import Outlook, Waiting, look
-from deployments.placement.queue.services.endings import endings
-from deployments.placement.queue.services.holdings import holdings_on
-from deployments.rules.demand import Demand, FreeCapacity, impossible
+from deployments.placement.bids.services.predecessors import list_pending_predecessors
+from deployments.placement.bids.services.rounds import list_local_nodes
+from deployments.placement.queue.rules.backfill import CapacityForecast, QueuedDemand, schedule_queue
+from deployments.placement.queue.services.endings import forecast_releases
+from deployments.placement.queue.services.holdings import load_holdings
+from deployments.rules.demand import Demand, FreeCapacity, exceeds_total_capacity
 from deployments.rules.reasons import VOLUME_HERE
 from node.machine.rules.hardware import UsageDocument
 from node.machine.rules.resources import Resources
@@ -31,7 +31,7 @@ SHORTAGES: Final = ("cpu", "ram", "disk", "gpus", "ports", "machine.")
 BEHIND: Final = "wait behind them in the queue (--queue)"
 
 
-class Turns:
+class QueueSnapshot:
     """The turns of the deployments in `rows` on the nodes of this site.
 
     `lost`: those that would not fit even on one of the empty nodes. `of_node`: the outlook of each node that accepts
@@ -45,14 +45,14 @@ class Turns:
         open_nodes = [node for node in site if node.pk in nodes]
         self.rows = {row.pk: row for row in rows}
         self.free = nodes
-        holdings = holdings_on(open_nodes, now)
-        ends = endings(holdings, now)
+        holdings = load_holdings(open_nodes, now)
+        ends = forecast_releases(holdings, now)
         self.of_node = {
-            node.pk: Outlook(
+            node.pk: CapacityForecast(
                 nodes[node.pk],
                 ends[node.pk],
                 now=now.timestamp(),
-                patience_s=NUMBERS.queue_patience_s,
+                starvation_s=NUMBERS.queue_patience_s,
             )
             for node in open_nodes
         }
@@ -65,7 +65,7 @@ class Turns:
                 too_small[demand] = {
                     number
                     for number, node in enumerate(open_nodes)
-                    if impossible(nodes[node.pk].view, demand)
+                    if exceeds_total_capacity(nodes[node.pk].view, demand)
                 }
             small = too_small[demand]
             if len(small) == len(open_nodes):
@@ -73,7 +73,9 @@ class Turns:
                 continue
             # Nothing is kept for deployments where they cannot run.
             barred = {
-                number for number, node in enumerate(open_nodes) if not demand.executors <= executors_of(node)
+                number
+                for number, node in enumerate(open_nodes)
+                if not demand.executors <= list_available_executors(node)
             }
             refusing = {
                 reason["peer"]
@@ -86,20 +88,24 @@ class Turns:
                 if node.name in refusing or nodes[node.pk].awaits_unavailable_gpu(demand)
             }
             waited_s = (now - (row.queued_at or now)).total_seconds()
-            claimant = Claimant(LedgerHolder(row.owner_id, row.pk), Predecessors(frozenset(replaced_by(row))))
+            claimant = Claimant(
+                LedgerHolder(row.owner_id, row.pk), Predecessors(frozenset(list_pending_predecessors(row)))
+            )
             less = {
-                number: nodes[node.pk].still_needed(demand, *lent)
+                number: nodes[node.pk].compute_remaining_demand(demand, *lent)
                 for number, node in enumerate(open_nodes)
-                if (lent := holdings[node.pk].lent_to(claimant))
+                if (lent := holdings[node.pk].find_lent_resources(claimant))
             }
-            queue.append(Waiting(row.pk, demand, waited_s, frozenset(small | barred), frozenset(held), less))
-        found = look(list(self.of_node.values()), queue, planned_max=NUMBERS.queue_planned_max)
-        self.found = {key: turn for key, (_, turn) in found.items()}
-        self.nodes = {key: open_nodes[number] for key, (number, _) in found.items()}
+            queue.append(
+                QueuedDemand(row.pk, demand, waited_s, frozenset(small | barred), frozenset(held), less)
+            )
+        schedule = schedule_queue(list(self.of_node.values()), queue, planned_max=NUMBERS.queue_planned_max)
+        self.found = {key: turn for key, (_, turn) in schedule.items()}
+        self.nodes = {key: open_nodes[number] for key, (number, _) in schedule.items()}
         self._seeing: dict[int, bool] = {}
 
     @classmethod
-    def of(cls, node: Node, keys: Sequence[str], usage: UsageDocument | None) -> Self | None:
+    def from_queue(cls, node: Node, keys: Sequence[str], usage: UsageDocument | None) -> Self | None:
         """Return the turns of the queued deployments with these keys, in this order.
 
         `usage` was measured on `node`; for the other nodes of the site the last sample counts. Return None if nobody
@@ -120,15 +126,20 @@ class Turns:
         )
         first = keys[: NUMBERS.queue_scan_max]
         rows = Deployment.objects.filter(pk__in=first).select_related("owner").only(*fields)
-        found = {row.pk: row for row in rows}
-        site = [node, *(one for one in own_nodes() if one.pk != node.pk)]
-        free = {one.pk: find_free_capacity(one, usage if one.pk == node.pk else None) for one in site}
+        rows_by_key = {row.pk: row for row in rows}
+        site = [node, *(site_node for site_node in list_local_nodes() if site_node.pk != node.pk)]
+        free = {
+            site_node.pk: find_free_capacity(site_node, usage if site_node.pk == node.pk else None)
+            for site_node in site
+        }
         capacities = {key: FreeCapacity(*parts) for key, parts in free.items() if parts is not None}
-        if not found or not capacities:
+        if not rows_by_key or not capacities:
             return None
-        return cls(capacities, site, [found[key] for key in first if key in found])
+        return cls(capacities, site, [rows_by_key[key] for key in first if key in rows_by_key])
 
-    def whom(self, ahead: Sequence[str], reader: Identity | None, team_id: int | None = None) -> str:
+    def describe_ahead(
+        self, ahead: Sequence[str], reader: Identity | None, team_id: int | None = None
+    ) -> str:
         """Return for whom resources are kept, and what the first of them waits for.
 
         `reader` gets only the names of deployments that they may see; None is another site. If the text is for a
@@ -153,30 +164,38 @@ class Turns:
             self._seeing[reader.pk] = can_see_all_deployments(reader)
         return self._seeing[reader.pk]
 
-    def hint(self, outlook: Outlook, demand: Demand) -> str:
+    def suggest_backfill(self, forecast: CapacityForecast, demand: Demand) -> str:
         """Return how a deployment can start on a node although others come first there."""
-        most_s = outlook.passes_s()
-        if most_s < 60 or (demand.lasts_s or most_s + 1) <= most_s or outlook.room(most_s).lacks(demand):
+        window_s = forecast.compute_backfill_window_s()
+        if (
+            window_s < 60
+            or (demand.lasts_s or window_s + 1) <= window_s
+            or forecast.compute_capacity(window_s).list_shortages(demand)
+        ):
             return BEHIND
-        return f"let it end within {format_time_span(most_s)} (max_runtime) to start now, or {BEHIND}"
+        return f"let it end within {format_time_span(window_s)} (max_runtime) to start now, or {BEHIND}"
 
-    def ahead(
+    def compute_ahead(
         self, node_id: UUID, demand: Demand, reader: Identity | None, team_id: int | None
     ) -> QueueAhead:
         """Return who comes before a deployment with this demand on a node, and what is kept for them there."""
-        outlook = self.of_node.get(node_id)
-        if outlook is None:
+        forecast = self.of_node.get(node_id)
+        if forecast is None:
             return NOBODY_AHEAD
-        first, left = outlook.ahead(demand.lasts_s), outlook.room(demand.lasts_s)
+        first, left = forecast.list_ahead(demand.lasts_s), forecast.compute_capacity(demand.lasts_s)
         free = self.free[node_id]
-        kept, ports = free.beyond(left), left.taken - free.taken
+        kept, ports = free.compute_surplus(left), left.taken - free.taken
         if kept == Resources() and not ports:
             return NOBODY_AHEAD
         return QueueAhead(
-            len(first), kept, ports, self.whom(first, reader, team_id), self.hint(outlook, demand)
+            len(first),
+            kept,
+            ports,
+            self.describe_ahead(first, reader, team_id),
+            self.suggest_backfill(forecast, demand),
         )
 
 
-def executors_of(node: Node) -> frozenset[str]:
+def list_available_executors(node: Node) -> frozenset[str]:
     """Return the node's executors that are available now; no resources are kept for deployments that need others."""
     return frozenset(name for name, state in node.executors.items() if state.get("available"))

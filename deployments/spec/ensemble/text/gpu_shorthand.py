@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from deployments.spec.ensemble.text.shorthand import Unclear
+from deployments.spec.ensemble.text.shorthand import ShorthandError
 
 # The memory of work that names none. Loading CUDA alone takes more than a gigabyte.
 RAM_WITH_GPU: Final = "4GiB"
@@ -24,18 +24,18 @@ _VENDORS: Final = {"nvidia": "NVIDIA", "amd": "AMD", "intel": "Intel"}
 
 
 def parse_gpus(text: str) -> list[dict[str, str]]:
-    """Return the list `resources.gpus` of an ensemble for a short form. Raise Unclear."""
+    """Return the list `resources.gpus` of an ensemble for a short form. Raise ShorthandError."""
     if len(text) > TEXT_MAX:
-        raise Unclear(f"it has more than {TEXT_MAX} characters: write {EXAMPLES}")
+        raise ShorthandError(f"it has more than {TEXT_MAX} characters: write {EXAMPLES}")
     fields: dict[str, str] = {}
     for part in text.split(":"):
         name, value = _parse_part(part.strip())
         if name in fields:
-            raise Unclear(f"{fields[name]!r} and {value!r} exclude each other: write {EXAMPLES}")
+            raise ShorthandError(f"{fields[name]!r} and {value!r} exclude each other: write {EXAMPLES}")
         fields[name] = value
     count = int(fields.pop("count", 1))
     if count > COUNT_MAX:
-        raise Unclear(f"{count} GPUs are too many: ask for up to {COUNT_MAX}")
+        raise ShorthandError(f"{count} GPUs are too many: ask for up to {COUNT_MAX}")
     return [dict(fields) for _ in range(count)]
 
 
@@ -57,4 +57,4 @@ def _parse_part(part: str) -> tuple[str, str]:
         return "vendor", vendor
     if _MODEL.fullmatch(part):
         return "model", part
-    raise Unclear(f"{part!r} names no GPUs: write {EXAMPLES}")
+    raise ShorthandError(f"{part!r} names no GPUs: write {EXAMPLES}")

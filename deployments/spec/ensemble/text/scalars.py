@@ -16,12 +16,12 @@ _FLOAT = re.compile(r"[-+]?(?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:[eE][-+]?[0-9]{1,6
 _NOT_FINITE = re.compile(r"[-+]?\.(?:inf|Inf|INF)|\.(?:nan|NaN|NAN)")
 
 
-class NotFinite(ValueError):
+class NotFiniteError(ValueError):
     """The scalar is infinity or NaN."""
 
 
-def resolve(text: str) -> None | bool | int | Decimal | str:
-    """Return the value of the plain scalar `text`; fractions are exact Decimals. Raise NotFinite."""
+def resolve_scalar(text: str) -> None | bool | int | Decimal | str:
+    """Return the value of the plain scalar `text`; fractions are exact Decimals. Raise NotFiniteError."""
     if not text or text[0].isalpha() or text[0] == "~":
         if text in _NULLS:
             return None
@@ -35,5 +35,5 @@ def resolve(text: str) -> None | bool | int | Decimal | str:
     if _FLOAT.fullmatch(text):
         return Decimal(text)
     if _NOT_FINITE.fullmatch(text):
-        raise NotFinite(text)
+        raise NotFiniteError(text)
     return text

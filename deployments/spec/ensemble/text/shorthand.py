@@ -11,28 +11,30 @@ _PORT: Final = re.compile(
 )
 
 
-class Unclear(ValueError):
+class ShorthandError(ValueError):
     """A typed value cannot be read. The message says what to write."""
 
 
-def port_of(text: str, allocation: str) -> dict[str, object]:
-    """Return the port for `[[ADDRESS:]PUBLIC:]PRIVATE[/udp]`. Without PUBLIC, the node chooses one. Raise Unclear."""
-    found = _PORT.fullmatch(text)
-    if found is None:
-        raise Unclear(f"{text}: write [[ADDRESS:]PUBLIC:]PRIVATE[/udp], such as 8080, 20000:8080 or 53/udp")
+def parse_port_shorthand(text: str, allocation: str) -> dict[str, object]:
+    """Return the port for `[[ADDRESS:]PUBLIC:]PRIVATE[/udp]`. Without PUBLIC, the node chooses one. Raise ShorthandError."""
+    match = _PORT.fullmatch(text)
+    if match is None:
+        raise ShorthandError(
+            f"{text}: write [[ADDRESS:]PUBLIC:]PRIVATE[/udp], such as 8080, 20000:8080 or 53/udp"
+        )
     return {
-        "public": found["address"] + found["public"] if found["address"] else int(found["public"] or 0),
-        "private": int(found["private"]),
+        "public": match["address"] + match["public"] if match["address"] else int(match["public"] or 0),
+        "private": int(match["private"]),
         "allocation": allocation,
-        "protocol": found["protocol"] or "tcp",
+        "protocol": match["protocol"] or "tcp",
     }
 
 
-def volume_of(text: str) -> dict[str, object]:
-    """Return the volume for `NAME:/path[:ro]`. NAME may be an absolute path on the host. Raise Unclear."""
+def parse_volume_shorthand(text: str) -> dict[str, object]:
+    """Return the volume for `NAME:/path[:ro]`. NAME may be an absolute path on the host. Raise ShorthandError."""
     name, _, rest = text.partition(":")
     destination, _, mode = rest.partition(":")
     if not name or not destination.startswith("/") or mode not in ("", "ro", "rw"):
-        raise Unclear(f"{text}: write NAME:/path, or NAME:/path:ro for a read-only volume")
-    found: dict[str, object] = {"type": "local", "src": name, "mount_destination": destination}
-    return found | ({"read_only": True} if mode == "ro" else {})
+        raise ShorthandError(f"{text}: write NAME:/path, or NAME:/path:ro for a read-only volume")
+    volume: dict[str, object] = {"type": "local", "src": name, "mount_destination": destination}
+    return volume | ({"read_only": True} if mode == "ro" else {})

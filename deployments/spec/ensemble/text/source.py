@@ -13,80 +13,83 @@ from pathlib import Path
 from typing import BinaryIO
 
 from capabilities.rules.text import detect_encoding
-from deployments.spec.ensemble.problems import Mark, Report
+from deployments.spec.ensemble.problems import ProblemReport, SourcePosition
 
-SPLIT = "use templates or anchors for what repeats, or split the ensemble"
+SPLIT_HINT = "use templates or anchors for what repeats, or split the ensemble"
 # YAML allows only printable characters, tabs and line breaks; this matches all others.
 _CONTROL = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
-def too_large(report: Report, max_bytes: int) -> None:
+def report_too_large(report: ProblemReport, max_bytes: int) -> None:
     """Report that the document exceeds `max_bytes`."""
     report.error(
         "",
-        Mark(1, 1),
+        SourcePosition(1, 1),
         f"the document is larger than {max_bytes >> 10} KiB",
-        SPLIT,
+        SPLIT_HINT,
     )
 
 
-def read(path: Path, report: Report, *, max_bytes: int) -> bytes | None:
+def read_source_file(path: Path, report: ProblemReport, *, max_bytes: int) -> bytes | None:
     """Return the file's bytes; a file larger than `max_bytes` is refused unread. Raises OSError."""
     with path.open("rb") as file:
-        facts = os.fstat(file.fileno())
-        if stat.S_ISREG(facts.st_mode) and facts.st_size > max_bytes:
-            too_large(report, max_bytes)
+        file_stat = os.fstat(file.fileno())
+        if stat.S_ISREG(file_stat.st_mode) and file_stat.st_size > max_bytes:
+            report_too_large(report, max_bytes)
             return None
         return read_stream(file, report, max_bytes=max_bytes)
 
 
-def read_stream(stream: BinaryIO, report: Report, *, max_bytes: int) -> bytes | None:
+def read_stream(stream: BinaryIO, report: ProblemReport, *, max_bytes: int) -> bytes | None:
     """Return the bytes of `stream`, or None if there are more than `max_bytes`; it reads only one byte more."""
     data = stream.read(max_bytes + 1)
     if len(data) > max_bytes:
-        too_large(report, max_bytes)
+        report_too_large(report, max_bytes)
         return None
     return data
 
 
-def decode(source: str | bytes, report: Report, *, max_bytes: int) -> str | None:
+def decode_source(source: str | bytes, report: ProblemReport, *, max_bytes: int) -> str | None:
     """Return the text of `source` without a byte order mark; report an error and return None if it is no text."""
     if len(source) > max_bytes:
-        too_large(report, max_bytes)
+        report_too_large(report, max_bytes)
         return None
-    text = _text_of(source, report) if isinstance(source, bytes) else source
+    text = _decode_bytes(source, report) if isinstance(source, bytes) else source
     if text is None:
         return None
     text = text.removeprefix("\ufeff")
     if (bad := _CONTROL.search(text)) is not None:
         line = text.count("\n", 0, bad.start()) + 1
-        mark = Mark(line, bad.start() - text.rfind("\n", 0, bad.start()))
+        mark = SourcePosition(line, bad.start() - text.rfind("\n", 0, bad.start()))
         hint = "remove it, or escape it in quotes"
         if bad[0] == "\0" and text.count("\0") * 3 > len(text):
             hint = "the file looks like UTF-16 without its mark: save it as UTF-8"
         report.error("", mark, f"the character U+{ord(bad[0]):04X} is not allowed", hint)
         return None
     if len(text) * 4 > max_bytes and len(text.encode("utf-8")) > max_bytes:
-        too_large(report, max_bytes)
+        report_too_large(report, max_bytes)
         return None
     return text
 
 
-def _text_of(source: bytes, report: Report) -> str | None:
+def _decode_bytes(source: bytes, report: ProblemReport) -> str | None:
     encoding = detect_encoding(source)
     try:
         return source.decode(encoding)
-    except UnicodeDecodeError as fault:
+    except UnicodeDecodeError as error:
         if encoding != "utf-8":
             report.error(
-                "", Mark(1, 1), f"the file begins as {encoding.upper()} but is broken", "save it as UTF-8"
+                "",
+                SourcePosition(1, 1),
+                f"the file begins as {encoding.upper()} but is broken",
+                "save it as UTF-8",
             )
             return None
-        before = source[: fault.start]
-        mark = Mark(before.count(b"\n") + 1, fault.start - before.rfind(b"\n"))
-        letter = bytes([source[fault.start]]).decode("cp1252", "replace")
+        before = source[: error.start]
+        mark = SourcePosition(before.count(b"\n") + 1, error.start - before.rfind(b"\n"))
+        letter = bytes([source[error.start]]).decode("cp1252", "replace")
         seen = f" ({letter} in Windows-1252)" if letter.isprintable() and letter != "\ufffd" else ""
         report.error(
-            "", mark, f"byte 0x{source[fault.start]:02x}{seen} is no UTF-8", "save the file as UTF-8"
+            "", mark, f"byte 0x{source[error.start]:02x}{seen} is no UTF-8", "save the file as UTF-8"
         )
         return None

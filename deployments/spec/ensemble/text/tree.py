@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any, Final
 
-from deployments.spec.ensemble.problems import Mark
+from deployments.spec.ensemble.problems import SourcePosition
 
 
 class Unfilled:
@@ -31,7 +31,7 @@ class Scalar:
 
     text: str
     value: Value
-    mark: Mark
+    mark: SourcePosition
     units: int = 1
     depth: int = 0
     tag: str = ""
@@ -42,7 +42,7 @@ class Sequence:
     """A list. `units` is its size with all aliases expanded, `depth` the number of levels in it."""
 
     items: list[Tree]
-    mark: Mark
+    mark: SourcePosition
     units: int = 1
     depth: int = 1
     tag: str = ""
@@ -53,13 +53,13 @@ class Mapping:
     """A map with text keys; `marks` holds the place of each key."""
 
     items: dict[str, Tree]
-    mark: Mark
-    marks: dict[str, Mark] = field(default_factory=dict)
+    mark: SourcePosition
+    marks: dict[str, SourcePosition] = field(default_factory=dict)
     units: int = 1
     depth: int = 1
     tag: str = ""
 
-    def mark_of(self, key: str) -> Mark:
+    def locate_key(self, key: str) -> SourcePosition:
         """Return where `key` is written, or where the map begins."""
         return self.marks.get(key, self.mark)
 
@@ -67,7 +67,7 @@ class Mapping:
 Tree = Scalar | Sequence | Mapping
 
 
-def kind(node: Tree) -> str:
+def describe_node_type(node: Tree) -> str:
     """Return the kind of the node in words for people: a map, a list, the number 5, ..."""
     if isinstance(node, Mapping):
         return "a map"
@@ -82,46 +82,46 @@ def kind(node: Tree) -> str:
     return "empty text" if not node.text else "text"
 
 
-def values_in(node: Tree) -> int:
+def count_tree_values(node: Tree) -> int:
     """Return the size of a tree, counted as the loader counts it. After a merge, `units` does not have it."""
     if isinstance(node, Mapping):
-        return 1 + sum(units_of(key) + values_in(item) for key, item in node.items.items())
+        return 1 + sum(count_text_units(key) + count_tree_values(item) for key, item in node.items.items())
     if isinstance(node, Sequence):
-        return 1 + sum(map(values_in, node.items))
-    return units_of(node.text)
+        return 1 + sum(map(count_tree_values, node.items))
+    return count_text_units(node.text)
 
 
-def units_of(text: str) -> int:
+def count_text_units(text: str) -> int:
     """Return as how many values a text counts."""
     return 1 + len(text) // CHARACTERS_PER_UNIT
 
 
-def plain(node: Tree) -> Any:
+def tree_to_json(node: Tree) -> Any:
     """Return the node as JSON values: whole numbers as int, others as float."""
     if isinstance(node, Mapping):
-        return {key: plain(value) for key, value in node.items.items()}
+        return {key: tree_to_json(value) for key, value in node.items.items()}
     if isinstance(node, Sequence):
-        return [plain(value) for value in node.items]
+        return [tree_to_json(value) for value in node.items]
     if isinstance(node.value, Decimal):
         return float(node.value)
     return None if isinstance(node.value, Unfilled) else node.value
 
 
-def grow(value: Any, mark: Mark | None = None) -> Tree:
+def json_to_tree(value: Any, mark: SourcePosition | None = None) -> Tree:
     """Return JSON values as a tree without places. Raise ValueError for values that JSON cannot hold, such as NaN."""
-    mark = mark or Mark()
+    mark = mark or SourcePosition()
     if isinstance(value, MappingABC):
-        children = {str(key): grow(item, mark) for key, item in value.items()}
+        children = {str(key): json_to_tree(item, mark) for key, item in value.items()}
         units = 1 + sum(child.units for child in children.values())
         return Mapping(children, mark, {}, units, 1 + max((c.depth for c in children.values()), default=0))
     if isinstance(value, list | tuple):
-        items = [grow(item, mark) for item in value]
+        items = [json_to_tree(item, mark) for item in value]
         units = 1 + sum(child.units for child in items)
         return Sequence(items, mark, units, 1 + max((child.depth for child in items), default=0))
     if value is None or isinstance(value, bool):
         return Scalar({None: "null", True: "true", False: "false"}[value], value, mark)
     if isinstance(value, int | str):
-        return Scalar(str(value), value, mark, units_of(str(value)))
+        return Scalar(str(value), value, mark, count_text_units(str(value)))
     if isinstance(value, float):
         number = Decimal(repr(value))
         if not number.is_finite():

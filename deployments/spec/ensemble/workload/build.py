@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final, Self
 
-from deployments.spec.ensemble import fragments
-from deployments.spec.ensemble.members import forms
-from deployments.spec.ensemble.members.fields import Fields, fields
-from deployments.spec.ensemble.members.forms import Rule
-from deployments.spec.ensemble.members.records import Form, Record, member
+from deployments.spec.ensemble import schema_fragments
+from deployments.spec.ensemble.fields import field_types
+from deployments.spec.ensemble.fields.field_types import TextRule
+from deployments.spec.ensemble.fields.reader import FieldReader, open_field_reader
+from deployments.spec.ensemble.fields.records import FieldType, Record, declare_field
 from deployments.spec.ensemble.names import VARIABLE
-from deployments.spec.ensemble.problems import join
+from deployments.spec.ensemble.problems import join_field_path
 from deployments.spec.ensemble.text import tree
 from deployments.spec.ensemble.workload import options
 from deployments.spec.ensemble.workload.files import SECRET_NAME
@@ -22,12 +22,12 @@ from deployments.spec.formats.entries import is_digest
 BUILD, CONTEXT, SECRETS = "build", "context", "secrets"
 DOCKERFILE: Final = "Dockerfile"
 DOCKERFILE_MAX_BYTES: Final = 1 << 20
-_INSIDE: Final = Rule(
+_INSIDE: Final = TextRule(
     lambda path: not path.startswith("/") and ".." not in path.split("/"),
     "such as docker/Dockerfile",
     "does not lie in the folder",
 )
-_STAGE: Final = Rule(
+_STAGE: Final = TextRule(
     "[A-Za-z0-9][A-Za-z0-9_.-]{0,127}", "the name after AS in the Dockerfile", "is no name of a stage"
 )
 
@@ -38,24 +38,27 @@ class BuildSecret(Record):
 
     WHAT, REQUIRED = "a secret of a build", ("id",)
 
-    id: str = member(
-        forms.text(required="its name in `RUN --mount=type=secret,id=NAME`"), "its name in the Dockerfile"
+    id: str = declare_field(
+        field_types.text(required="its name in `RUN --mount=type=secret,id=NAME`"),
+        "its name in the Dockerfile",
     )
-    secret: str = member(forms.text(SECRET_NAME), "the name of a secret of the site")
-    content: str | None = member(forms.CONTENT, "the value itself, which the ensemble then keeps")
+    secret: str = declare_field(field_types.text(SECRET_NAME), "the name of a secret of the site")
+    content: str | None = declare_field(
+        field_types.CONTENT, "the value itself, which the ensemble then keeps"
+    )
     # The value of `secret`. Only the node that builds fills it in, so people cannot write it.
-    base64: str = member(forms.text(schema={}))
+    base64: str = declare_field(field_types.text(schema={}))
 
-    def checked(self, written: Fields) -> Self:
+    def check_and_normalize(self, reader: FieldReader) -> Self:
         """Report one that has no value, or two."""
-        if (written.find("secret") is None) == (written.find("content") is None):
-            written.error(
+        if (reader.find("secret") is None) == (reader.find("content") is None):
+            reader.error(
                 "secret", "it needs either `secret` or `content`", "name a secret of the site: `secret: NAME`"
             )
         return self
 
 
-def _argument_fault(name: str, text: str) -> tuple[str, str] | None:
+def _find_argument_problem(name: str, text: str) -> tuple[str, str] | None:
     return (
         None
         if VARIABLE.fullmatch(name)
@@ -64,61 +67,70 @@ def _argument_fault(name: str, text: str) -> tuple[str, str] | None:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Build(Record):
+class BuildSpec(Record):
     """How an image is made."""
 
     WHAT, REQUIRED = "a build", (CONTEXT,)
 
-    context: str = member(
-        forms.text(required="the folder with the Dockerfile, such as `build: .`"),
+    context: str = declare_field(
+        field_types.text(required="the folder with the Dockerfile, such as `build: .`"),
         "the folder with the files; the command line uploads it and writes its digest here",
     )
-    dockerfile: str = member(
-        forms.text(_INSIDE, schema=fragments.TEXT | {"default": DOCKERFILE}),
+    dockerfile: str = declare_field(
+        field_types.text(_INSIDE, schema=schema_fragments.TEXT | {"default": DOCKERFILE}),
         "the path of the Dockerfile in the folder",
     )
-    dockerfile_inline: str = member(forms.text(), "the Dockerfile itself")
-    args: Mapping[str, str] = member(
-        forms.pairs(_argument_fault), "values for its ARG instructions, which the image keeps: no secrets"
+    dockerfile_inline: str = declare_field(field_types.text(), "the Dockerfile itself")
+    args: Mapping[str, str] = declare_field(
+        field_types.text_map(_find_argument_problem),
+        "values for its ARG instructions, which the image keeps: no secrets",
     )
-    target: str = member(forms.text(_STAGE), "the stage whose image is used; default: the last one")
-    labels: Mapping[str, str] = member(options.LABELS, "labels of the image")
-    network: str = member(
-        forms.choice(options.NO_NETWORK, options.HOST),
+    target: str = declare_field(
+        field_types.text(_STAGE), "the stage whose image is used; default: the last one"
+    )
+    labels: Mapping[str, str] = declare_field(options.LABELS, "labels of the image")
+    network: str = declare_field(
+        field_types.optional_choice(options.NO_NETWORK, options.HOST),
         "default: the network of the deployment; the node's owner must allow host",
     )
-    extra_hosts: tuple[str, ...] = member(options.HOSTS, "entries of /etc/hosts during the build")
-    shm_size: int = member(forms.size("size of /dev/shm during the build"))
-    secrets: tuple[BuildSecret, ...] = member(
-        forms.records(BuildSecret, hint="write `- {id: npmrc, secret: NAME}`", unique="id"),
+    extra_hosts: tuple[str, ...] = declare_field(options.HOSTS, "entries of /etc/hosts during the build")
+    shm_size: int = declare_field(field_types.byte_size("size of /dev/shm during the build"))
+    secrets: tuple[BuildSecret, ...] = declare_field(
+        field_types.record_list(BuildSecret, hint="write `- {id: npmrc, secret: NAME}`", unique="id"),
         "what `RUN --mount=type=secret` can read",
     )
-    pull: bool = member(forms.flag(), "ask the registry for newer base images, once a deployment")
-    no_cache: bool = member(forms.flag(), "repeat every step, once a deployment")
+    pull: bool = declare_field(
+        field_types.flag(), "ask the registry for newer base images, once a deployment"
+    )
+    no_cache: bool = declare_field(field_types.flag(), "repeat every step, once a deployment")
 
     @property
     def path(self) -> str:
         """The path of its Dockerfile in the folder; empty for an inline one."""
         return "" if self.dockerfile_inline else self.dockerfile or DOCKERFILE
 
-    def checked(self, written: Fields) -> Self:
+    def check_and_normalize(self, reader: FieldReader) -> Self:
         """Report a folder that nobody has uploaded, and a second Dockerfile."""
         if self.context and not is_digest(self.context):
             hint = "name a folder beside this file, and deploy it with the command line, which uploads the folder"
-            written.error(CONTEXT, f"the folder {self.context[:80]!r} is not here", hint)
+            reader.error(CONTEXT, f"the folder {self.context[:80]!r} is not here", hint)
         if self.dockerfile and self.dockerfile_inline:
-            written.error("dockerfile_inline", "it excludes `dockerfile`", "leave one of them out")
+            reader.error("dockerfile_inline", "it excludes `dockerfile`", "leave one of them out")
         return self
 
 
-def _read(written: Fields, key: str) -> Build | None:
-    if isinstance(node := written.find(key), tree.Scalar):
+def _read_build(reader: FieldReader, key: str) -> BuildSpec | None:
+    if isinstance(node := reader.find(key), tree.Scalar):
         node = tree.Mapping({CONTEXT: node}, node.mark, {})
-    inner = node and fields(written.context, Build.shape(), node, join(written.path, key))
-    return Build.read(inner) if inner else None
+    inner = node and open_field_reader(
+        reader.context, BuildSpec.get_shape(), node, join_field_path(reader.path, key)
+    )
+    return BuildSpec.read(inner) if inner else None
 
 
 # The folder alone, or a map with more.
-FOLDER_OR_BUILD: Final[Form[Build | None]] = replace(
-    forms.record(Build), read=_read, schema={"anyOf": [fragments.TEXT, forms.record(Build).schema]}
+FOLDER_OR_BUILD: Final[FieldType[BuildSpec | None]] = replace(
+    field_types.nested_record(BuildSpec),
+    read=_read_build,
+    schema={"anyOf": [schema_fragments.TEXT, field_types.nested_record(BuildSpec).schema]},
 )

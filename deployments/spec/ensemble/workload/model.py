@@ -7,29 +7,29 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from deployments.spec.ensemble import fragments
-from deployments.spec.ensemble.members import forms
-from deployments.spec.ensemble.members.fields import Fields
-from deployments.spec.ensemble.members.forms import Rule
-from deployments.spec.ensemble.members.records import DOCKER, Record, member, option
+from deployments.spec.ensemble import schema_fragments
+from deployments.spec.ensemble.fields import field_types
+from deployments.spec.ensemble.fields.field_types import TextRule
+from deployments.spec.ensemble.fields.reader import FieldReader
+from deployments.spec.ensemble.fields.records import DOCKER, Record, declare_engine_option, declare_field
 from deployments.spec.ensemble.workload import options
-from deployments.spec.ensemble.workload.build import FOLDER_OR_BUILD, Build, BuildSecret
-from deployments.spec.ensemble.workload.files import File
+from deployments.spec.ensemble.workload.build import FOLDER_OR_BUILD, BuildSecret, BuildSpec
+from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.spec.ensemble.workload.hooks import (
     POST_START,
     PRE_START,
     PRE_STOP,
     SHELL,
-    Hook,
+    LifecycleHook,
     PreStartHook,
-    hooks,
+    make_hook_list_type,
 )
-from deployments.spec.ensemble.workload.machine import Disk
-from deployments.spec.ensemble.workload.networks import ENTRIES, Attachment, NetworkEntry
+from deployments.spec.ensemble.workload.networks import ENTRIES, NetworkAttachment, NetworkEntry
 from deployments.spec.ensemble.workload.options import HOST, NO_NETWORK, SHARED_NETWORK, RegistryLogin, Ulimit
+from deployments.spec.ensemble.workload.virtual_machine import VmDiskSpec
 
 EXECUTORS: Final = (DOCKER, "process", "vm", "firecracker", "containerd", "null")
-AnyHook = TypeVar("AnyHook", bound=Hook)
+AnyHook = TypeVar("AnyHook", bound=LifecycleHook)
 # Members that queries, the translator and the command line name.
 KEEP, UNNAMED, EXPOSE, GRACE = "keep_container", "unnamed_volumes", "expose", "stop_grace_period"
 GRACE_MAX_S: Final = 600.0
@@ -40,12 +40,12 @@ CONTAINER_OPTIONS: Final = "container_options"
 _CONTAINERS: Final = (DOCKER, "containerd")
 _COMMANDS: Final = (*_CONTAINERS, "process")
 _VM: Final = ("vm",)
-_ID: Final = Rule("[0-9a-f]{64}", "all its 64 characters", "is no id of a deployment")
-_of_0_2 = partial(member, since="0.2.0", feature=CONTAINER_OPTIONS)
-_option_of_0_2 = partial(option, since="0.2.0", feature=CONTAINER_OPTIONS)
+_ID: Final = TextRule("[0-9a-f]{64}", "all its 64 characters", "is no id of a deployment")
+_field_since_0_2 = partial(declare_field, since="0.2.0", feature=CONTAINER_OPTIONS)
+_option_since_0_2 = partial(declare_engine_option, since="0.2.0", feature=CONTAINER_OPTIONS)
 
 
-def _namespace(what: str) -> str:
+def _describe_namespace(what: str) -> str:
     return f"docker: the node's own {what}, which its owner must allow"
 
 
@@ -61,237 +61,286 @@ class Workload(Record):
     other: Mapping[str, object] = field(default_factory=dict)
 
     # The image
-    image: str = member(
-        forms.text(),
+    image: str = declare_field(
+        field_types.text(),
         "docker, containerd: registry/name:tag, also with a digest; with `build` only a name for people; "
         "vm: its disk, as an uploaded file or a path",
         of=(*_CONTAINERS, *_VM),
     )
-    build: Build | None = member(
+    build: BuildSpec | None = declare_field(
         FOLDER_OR_BUILD,
         "docker: the folder from which the node makes the image, or a map with more",
         since="0.2.0",
         feature="builds",
     )
-    platform: str = _of_0_2(
-        forms.text(options.PLATFORM),
+    platform: str = _field_since_0_2(
+        field_types.text(options.PLATFORM),
         "docker: the platform of the image, such as linux/arm64",
         as_in_compose=True,
     )
-    pull_policy: str = member(
-        forms.choice("missing", "always", "never", default="missing"),
+    pull_policy: str = declare_field(
+        field_types.optional_choice("missing", "always", "never", default="missing"),
         "docker: when the registry is asked",
         since="0.2.0",
     )
-    registry_login: RegistryLogin | None = member(
-        forms.record(RegistryLogin), "docker: for an image that is not public", since="0.2.0"
+    registry_login: RegistryLogin | None = declare_field(
+        field_types.nested_record(RegistryLogin), "docker: for an image that is not public", since="0.2.0"
     )
 
     # The program
-    entrypoint: tuple[str, ...] = member(
-        forms.words('["/bin/tool"]'), "the program, word by word", of=_COMMANDS
+    entrypoint: tuple[str, ...] = declare_field(
+        field_types.command_list('["/bin/tool"]'), "the program, word by word", of=_COMMANDS
     )
     # An empty `entrypoint` has always meant the image's, so leaving that out needs a member of its own.
-    image_entrypoint: bool = member(
-        forms.flag(default=True),
+    image_entrypoint: bool = declare_field(
+        field_types.flag(default=True),
         "docker: without `entrypoint`, that of the image runs; default: true",
         since="0.3.0",
     )
-    cmd: tuple[str, ...] = member(
-        forms.words(SHELL), "the command or the program's arguments, word by word", of=_COMMANDS
+    cmd: tuple[str, ...] = declare_field(
+        field_types.command_list(SHELL), "the command or the program's arguments, word by word", of=_COMMANDS
     )
-    environment: tuple[str, ...] = member(options.VARIABLES, "KEY=VALUE entries", of=_COMMANDS)
-    secret_environment: tuple[str, ...] = member(
+    environment: tuple[str, ...] = declare_field(options.VARIABLES, "KEY=VALUE entries", of=_COMMANDS)
+    secret_environment: tuple[str, ...] = declare_field(
         options.SECRET_VARIABLES,
         "docker: entries of `environment` with ${secret:NAME}, as the site stores them",
     )
-    working_directory: str = member(forms.text(), of=_COMMANDS, engine="WorkingDir")
-    user: str = member(options.USER, of=_CONTAINERS, engine="User")
-    group_add: tuple[str, ...] = _option_of_0_2(
-        forms.texts(options.GROUP, {"type": ["integer", "string"]}),
+    working_directory: str = declare_field(field_types.text(), of=_COMMANDS, engine="WorkingDir")
+    user: str = declare_field(options.USER, of=_CONTAINERS, engine="User")
+    group_add: tuple[str, ...] = _option_since_0_2(
+        field_types.validated_text_list(options.GROUP, {"type": ["integer", "string"]}),
         "docker: further groups of its user, by number or name",
         engine="HostConfig.GroupAdd",
     )
-    init: bool | None = _of_0_2(forms.STATED_FLAG, "docker: a small init is process 1; default: true")
-    tty: bool = member(
-        forms.flag(), "docker: its program runs in a terminal; default: false", since="0.3.0", engine="Tty"
+    init: bool | None = _field_since_0_2(
+        field_types.STATED_FLAG, "docker: a small init is process 1; default: true"
     )
-    stdin_open: bool = _of_0_2(forms.flag(), "docker: standard input stays open; default: false")
-    stdin_once: bool = _of_0_2(
-        forms.flag(), "docker: standard input comes from one session and ends with it; default: false"
+    tty: bool = declare_field(
+        field_types.flag(),
+        "docker: its program runs in a terminal; default: false",
+        since="0.3.0",
+        engine="Tty",
     )
-    labels: Mapping[str, str] = _of_0_2(options.LABELS, "docker: labels of the container, for other programs")
+    stdin_open: bool = _field_since_0_2(
+        field_types.flag(), "docker: standard input stays open; default: false"
+    )
+    stdin_once: bool = _field_since_0_2(
+        field_types.flag(), "docker: standard input comes from one session and ends with it; default: false"
+    )
+    labels: Mapping[str, str] = _field_since_0_2(
+        options.LABELS, "docker: labels of the container, for other programs"
+    )
 
     # Its start and its end
-    restart_policy: str = member(forms.choice("no", "on-failure", "always", "unless-stopped"), "docker's own")
-    keep_container: bool | None = member(
-        forms.STATED_FLAG, "docker: restarts use the same container, so its files stay; default: false"
+    restart_policy: str = declare_field(
+        field_types.optional_choice("no", "on-failure", "always", "unless-stopped"), "docker's own"
     )
-    pre_start: tuple[PreStartHook, ...] = member(
-        hooks(PreStartHook), "docker: commands before each start, in containers of their own", since="0.3.0"
+    keep_container: bool | None = declare_field(
+        field_types.STATED_FLAG, "docker: restarts use the same container, so its files stay; default: false"
     )
-    post_start: tuple[Hook, ...] = member(
-        hooks(Hook), "docker: commands inside the container after each start", since="0.3.0"
+    pre_start: tuple[PreStartHook, ...] = declare_field(
+        make_hook_list_type(PreStartHook),
+        "docker: commands before each start, in containers of their own",
+        since="0.3.0",
     )
-    pre_stop: tuple[Hook, ...] = member(
-        hooks(Hook), "docker: commands inside the container before its stop signal", since="0.3.0"
+    post_start: tuple[LifecycleHook, ...] = declare_field(
+        make_hook_list_type(LifecycleHook),
+        "docker: commands inside the container after each start",
+        since="0.3.0",
     )
-    stop_signal: str = _option_of_0_2(
-        forms.text(options.SIGNAL),
+    pre_stop: tuple[LifecycleHook, ...] = declare_field(
+        make_hook_list_type(LifecycleHook),
+        "docker: commands inside the container before its stop signal",
+        since="0.3.0",
+    )
+    stop_signal: str = _option_since_0_2(
+        field_types.text(options.SIGNAL),
         "docker: the signal that asks it to end; default: the image's",
         engine="StopSignal",
     )
-    stop_grace_period: int | None = _of_0_2(
-        forms.duration("docker: the time to end by itself, at most 10m; default: 10s", most_s=GRACE_MAX_S),
+    stop_grace_period: int | None = _field_since_0_2(
+        field_types.optional_duration(
+            "docker: the time to end by itself, at most 10m; default: 10s", max_s=GRACE_MAX_S
+        ),
         of=(DOCKER, *_VM),
     )
-    drain_period: int | None = member(
-        forms.duration("docker: the time for open answers when it is replaced, at most 1h", most_s=3_600),
+    drain_period: int | None = declare_field(
+        field_types.optional_duration(
+            "docker: the time for open answers when it is replaced, at most 1h", max_s=3_600
+        ),
         since="0.4.0",
     )
 
     # Its files
-    files: tuple[File, ...] = _of_0_2(
-        forms.records(File),
+    files: tuple[FileSpec, ...] = _field_since_0_2(
+        field_types.record_list(FileSpec),
         "docker: files that are put into the container before it starts",
         of=(DOCKER, *_VM),
     )
-    read_only: bool | None = _of_0_2(
-        forms.STATED_FLAG, "docker: the image's files cannot be changed", engine="HostConfig.ReadonlyRootfs"
+    read_only: bool | None = _field_since_0_2(
+        field_types.STATED_FLAG,
+        "docker: the image's files cannot be changed",
+        engine="HostConfig.ReadonlyRootfs",
     )
-    unnamed_volumes: tuple[str, ...] = member(
-        forms.texts(options.VOLUME), "docker: folders that are volumes, as if the image declared them"
+    unnamed_volumes: tuple[str, ...] = declare_field(
+        field_types.validated_text_list(options.VOLUME),
+        "docker: folders that are volumes, as if the image declared them",
     )
-    tmpfs: tuple[str, ...] = _of_0_2(
-        forms.texts(options.IN_MEMORY), "docker: folders in memory, such as /run or /run:size=64m"
+    tmpfs: tuple[str, ...] = _field_since_0_2(
+        field_types.validated_text_list(options.IN_MEMORY),
+        "docker: folders in memory, such as /run or /run:size=64m",
     )
-    shm_size: int = _of_0_2(
-        forms.size("docker: size of /dev/shm, which counts as memory"), engine="HostConfig.ShmSize"
+    shm_size: int = _field_since_0_2(
+        field_types.byte_size("docker: size of /dev/shm, which counts as memory"), engine="HostConfig.ShmSize"
     )
 
     # Its network
-    network_mode: str = member(
-        forms.text(schema=fragments.text("", f"{HOST}|{NO_NETWORK}|{SHARED_NETWORK}.+")),
+    network_mode: str = declare_field(
+        field_types.text(
+            schema=schema_fragments.build_text_schema("", f"{HOST}|{NO_NETWORK}|{SHARED_NETWORK}.+")
+        ),
         "docker: service:NAME, the network of another allocation; none; or host, which the node's owner must allow",
     )
-    in_networks: tuple[NetworkEntry, ...] = member(
+    in_networks: tuple[NetworkEntry, ...] = declare_field(
         ENTRIES, "docker: the networks that it is in; default: only `default`", since="0.3.0"
     )
-    deployment_network: str = member(
-        forms.text(_ID, schema=fragments.text("", "[0-9a-f]{64}")),
+    deployment_network: str = declare_field(
+        field_types.text(_ID, schema=schema_fragments.build_text_schema("", "[0-9a-f]{64}")),
         "docker: the id of another deployment of its owner, whose network on the same node it joins",
         since="0.3.0",
     )
-    expose: tuple[int, ...] = _of_0_2(
+    expose: tuple[int, ...] = _field_since_0_2(
         options.PORTS,
         "TCP ports inside that people can open; vm: also those that other allocations and health checks reach",
         of=(DOCKER, *_VM),
     )
-    hostname: str = _of_0_2(forms.text(options.HOST_NAME), "docker: its own host name; default: its dns_name")
-    domainname: str = _option_of_0_2(
-        forms.text(options.DOMAIN), "docker: the domain of its host name", engine="Domainname"
+    hostname: str = _field_since_0_2(
+        field_types.text(options.HOST_NAME), "docker: its own host name; default: its dns_name"
     )
-    mac_address: str = _of_0_2(
-        forms.text(options.MAC), "docker: its hardware address in the ensemble's network", as_in_compose=True
+    domainname: str = _option_since_0_2(
+        field_types.text(options.DOMAIN), "docker: the domain of its host name", engine="Domainname"
     )
-    network_aliases: tuple[str, ...] = _of_0_2(
-        forms.texts(options.NAME), "docker: further names by which others find it"
+    mac_address: str = _field_since_0_2(
+        field_types.text(options.MAC),
+        "docker: its hardware address in the ensemble's network",
+        as_in_compose=True,
     )
-    links: tuple[str, ...] = _of_0_2(
-        forms.texts(options.LINK),
+    network_aliases: tuple[str, ...] = _field_since_0_2(
+        field_types.validated_text_list(options.NAME), "docker: further names by which others find it"
+    )
+    links: tuple[str, ...] = _field_since_0_2(
+        field_types.validated_text_list(options.LINK),
         "docker: names by which only it finds others on the same node, such as db:mysql",
     )
-    extra_hosts: tuple[str, ...] = _of_0_2(
+    extra_hosts: tuple[str, ...] = _field_since_0_2(
         options.HOSTS, "docker: entries of /etc/hosts, such as db:10.0.0.5"
     )
-    dns: tuple[str, ...] = _option_of_0_2(
-        forms.texts(options.ADDRESS), "docker: addresses of its name servers", engine="HostConfig.Dns"
+    dns: tuple[str, ...] = _option_since_0_2(
+        field_types.validated_text_list(options.ADDRESS),
+        "docker: addresses of its name servers",
+        engine="HostConfig.Dns",
     )
-    dns_search: tuple[str, ...] = _of_0_2(
-        forms.texts(options.SEARCHED),
+    dns_search: tuple[str, ...] = _field_since_0_2(
+        field_types.validated_text_list(options.SEARCHED),
         "docker: domains in which short names are looked up",
         as_in_compose=True,
     )
-    dns_opt: tuple[str, ...] = _option_of_0_2(
-        forms.texts(options.RESOLVER),
+    dns_opt: tuple[str, ...] = _option_since_0_2(
+        field_types.validated_text_list(options.RESOLVER),
         "docker: options of name lookups, such as ndots:1",
         engine="HostConfig.DnsOptions",
     )
 
     # Its limits
-    ulimits: Mapping[str, Ulimit] = _of_0_2(options.ULIMITS, "docker: limits such as nofile: 65536")
-    pids_limit: int = _of_0_2(
-        forms.number(options.NO_LIMIT), "docker: number of processes", as_in_compose=True
+    ulimits: Mapping[str, Ulimit] = _field_since_0_2(options.ULIMITS, "docker: limits such as nofile: 65536")
+    pids_limit: int = _field_since_0_2(
+        field_types.number(options.NO_LIMIT), "docker: number of processes", as_in_compose=True
     )
-    cpuset: str = option(
-        forms.text(options.CORES),
+    cpuset: str = declare_engine_option(
+        field_types.text(options.CORES),
         "docker: the only cores on which it runs, such as 0-3,6",
         since="0.4.0",
         engine="HostConfig.CpusetCpus",
     )
-    oom_score_adj: int = _of_0_2(
-        forms.number(-1000, 1000),
+    oom_score_adj: int = _field_since_0_2(
+        field_types.number(-1000, 1000),
         "docker: above 0, it ends sooner when memory is short; below 0 the node's owner must allow",
         as_in_compose=True,
     )
 
     # Its rights
-    privileged: bool = member(forms.flag(), "refused unless the node's owner allows it", of=_CONTAINERS)
-    cap_add: tuple[str, ...] = member(
-        forms.listed(Fields.texts, fragments.TEXT),
+    privileged: bool = declare_field(
+        field_types.flag(), "refused unless the node's owner allows it", of=_CONTAINERS
+    )
+    cap_add: tuple[str, ...] = declare_field(
+        field_types.custom_text_list(FieldReader.read_texts, schema_fragments.TEXT),
         "docker: kernel capabilities that the node's owner must allow",
     )
-    cap_drop: tuple[str, ...] = _of_0_2(
-        forms.texts(options.CAPABILITY),
+    cap_drop: tuple[str, ...] = _field_since_0_2(
+        field_types.validated_text_list(options.CAPABILITY),
         "docker: kernel capabilities that it does without, or ALL",
         as_in_compose=True,
     )
-    security_opt: tuple[str, ...] = _of_0_2(
-        forms.texts(options.SECURITY),
+    security_opt: tuple[str, ...] = _field_since_0_2(
+        field_types.validated_text_list(options.SECURITY),
         "docker: such as no-new-privileges:true; others need the owner's allowance",
     )
-    devices: tuple[str, ...] = _of_0_2(
-        forms.texts(options.DEVICE), "docker: devices such as /dev/dri, which the node's owner must allow"
+    devices: tuple[str, ...] = _field_since_0_2(
+        field_types.validated_text_list(options.DEVICE),
+        "docker: devices such as /dev/dri, which the node's owner must allow",
     )
-    device_cgroup_rules: tuple[str, ...] = _of_0_2(
-        forms.texts(options.DEVICE_RULE), "docker: such as c 188:* rmw, which the node's owner must allow"
+    device_cgroup_rules: tuple[str, ...] = _field_since_0_2(
+        field_types.validated_text_list(options.DEVICE_RULE),
+        "docker: such as c 188:* rmw, which the node's owner must allow",
     )
-    sysctls: Mapping[str, str] = _of_0_2(
+    sysctls: Mapping[str, str] = _field_since_0_2(
         options.SYSCTLS, "docker: kernel settings, which the node's owner must allow"
     )
-    pid: str = member(options.NAMESPACE, _namespace("processes"))
-    ipc: str = member(options.NAMESPACE, _namespace("shared memory"))
-    userns_mode: str = _of_0_2(options.NAMESPACE, _namespace("users"))
-    uts: str = _of_0_2(options.NAMESPACE, _namespace("host name"))
-    cgroup: str = _of_0_2(options.NAMESPACE, _namespace("control groups"))
-    runtime: str = member(forms.choice("runc", "kata", default="runc"), "containerd", of=("containerd",))
+    pid: str = declare_field(options.NAMESPACE, _describe_namespace("processes"))
+    ipc: str = declare_field(options.NAMESPACE, _describe_namespace("shared memory"))
+    userns_mode: str = _field_since_0_2(options.NAMESPACE, _describe_namespace("users"))
+    uts: str = _field_since_0_2(options.NAMESPACE, _describe_namespace("host name"))
+    cgroup: str = _field_since_0_2(options.NAMESPACE, _describe_namespace("control groups"))
+    runtime: str = declare_field(
+        field_types.optional_choice("runc", "kata", default="runc"), "containerd", of=("containerd",)
+    )
 
     # A virtual machine
-    kernel_image: str = member(forms.text(), "vm, firecracker", of=_VM)
-    kernel_args: str = member(forms.ANY_TEXT, of=_VM)
-    initrd: str = member(forms.ANY_TEXT, of=_VM)
-    disks: tuple[Disk, ...] = member(forms.records(Disk), "vm: further disks", of=_VM)
-    kvm: bool = member(forms.flag(), "vm: only on nodes that do not emulate the processor", of=_VM)
-    uefi: bool = member(
-        forms.flag(), "vm: boot with UEFI, even if the disk has a loader for a BIOS", of=_VM, since="0.3.0"
+    kernel_image: str = declare_field(field_types.text(), "vm, firecracker", of=_VM)
+    kernel_args: str = declare_field(field_types.ANY_TEXT, of=_VM)
+    initrd: str = declare_field(field_types.ANY_TEXT, of=_VM)
+    disks: tuple[VmDiskSpec, ...] = declare_field(
+        field_types.record_list(VmDiskSpec), "vm: further disks", of=_VM
     )
-    ssh_keys: tuple[str, ...] = member(
-        forms.listed(partial(Fields.texts, single='write `ssh_keys: ["ssh-ed25519 .."]`'), fragments.TEXT),
+    kvm: bool = declare_field(
+        field_types.flag(), "vm: only on nodes that do not emulate the processor", of=_VM
+    )
+    uefi: bool = declare_field(
+        field_types.flag(),
+        "vm: boot with UEFI, even if the disk has a loader for a BIOS",
+        of=_VM,
+        since="0.3.0",
+    )
+    ssh_keys: tuple[str, ...] = declare_field(
+        field_types.custom_text_list(
+            partial(FieldReader.read_texts, single='write `ssh_keys: ["ssh-ed25519 .."]`'),
+            schema_fragments.TEXT,
+        ),
         "vm: public keys with which its first user can log in",
         of=_VM,
     )
-    user_data: str = member(forms.ANY_TEXT, "vm: what cloud-init does at the first boot", of=_VM)
-    mmds_message: str = member(
-        forms.ANY_TEXT, "vm, firecracker: data that the guest finds in its cloud-init metadata", of=_VM
+    user_data: str = declare_field(field_types.ANY_TEXT, "vm: what cloud-init does at the first boot", of=_VM)
+    mmds_message: str = declare_field(
+        field_types.ANY_TEXT, "vm, firecracker: data that the guest finds in its cloud-init metadata", of=_VM
     )
 
     @classmethod
-    def of(cls, document: Mapping[str, object] | None, executor: str = "") -> Workload:
+    def from_params(cls, document: Mapping[str, object] | None, executor: str = "") -> Workload:
         """Return the workload of the stored `params` of an execution."""
-        members, values, other = cls.members(), dict[str, Any](), {}
+        declarations, values, other = cls.get_declared_fields(), dict[str, Any](), {}
         for name, value in (document or {}).items():
             try:
-                values[name] = members[name].form.load(value)
+                values[name] = declarations[name].form.load(value)
             except (KeyError, TypeError):
                 other[name] = value
         return cls(type=executor, other=other, **values)
@@ -301,9 +350,9 @@ class Workload(Record):
         return {**self.other, **super().document()}
 
     @property
-    def later_features(self) -> Iterator[str]:
+    def required_features(self) -> Iterator[str]:
         """The features that a site needs for its members."""
-        for name, declared in self.members().items():
+        for name, declared in self.get_declared_fields().items():
             if declared.since and getattr(self, name) != declared.form.default:
                 yield declared.feature or name
 
@@ -316,7 +365,7 @@ class Workload(Record):
         ]
 
     @property
-    def datasets(self) -> list[File]:
+    def datasets(self) -> list[FileSpec]:
         """Its mounts of datasets."""
         return [file for file in self.files if file.dataset]
 
@@ -331,10 +380,12 @@ class Workload(Record):
         return [file.checksum for file in self.files if file.url]
 
     @property
-    def attachments(self) -> tuple[Attachment, ...]:
+    def attachments(self) -> tuple[NetworkAttachment, ...]:
         """Its networks. One with a way out comes first, because public ports need that."""
-        listed = (entry.attachment for entry in self.in_networks)
-        return tuple(sorted(listed, key=lambda attachment: attachment.network.internal)) or (Attachment(),)
+        attachments = (entry.attachment for entry in self.in_networks)
+        return tuple(sorted(attachments, key=lambda attachment: attachment.network.internal)) or (
+            NetworkAttachment(),
+        )
 
     @property
     def in_host_network(self) -> bool:
@@ -344,26 +395,26 @@ class Workload(Record):
     @property
     def hooks_before_start(self) -> list[PreStartHook]:
         """Its `pre_start` hooks, numbered."""
-        return _numbered(PRE_START, self.pre_start)
+        return _number_hooks(PRE_START, self.pre_start)
 
     @property
-    def hooks_after_start(self) -> list[Hook]:
+    def hooks_after_start(self) -> list[LifecycleHook]:
         """Its `post_start` hooks, numbered."""
-        return _numbered(POST_START, self.post_start)
+        return _number_hooks(POST_START, self.post_start)
 
     @property
-    def hooks_before_stop(self) -> list[Hook]:
+    def hooks_before_stop(self) -> list[LifecycleHook]:
         """Its `pre_stop` hooks, numbered."""
-        return _numbered(PRE_STOP, self.pre_stop)
+        return _number_hooks(PRE_STOP, self.pre_stop)
 
 
-def _numbered(kind: str, listed: tuple[AnyHook, ...]) -> list[AnyHook]:
-    return [replace(hook, kind=kind, number=number) for number, hook in enumerate(listed, 1)]
+def _number_hooks(kind: str, unnumbered_hooks: tuple[AnyHook, ...]) -> list[AnyHook]:
+    return [replace(hook, kind=kind, number=number) for number, hook in enumerate(unnumbered_hooks, 1)]
 
 
 # The first release that has each feature of a workload.
 FEATURES_SINCE: Final = {
     declared.feature or name: declared.since
-    for name, declared in Workload.members().items()
+    for name, declared in Workload.get_declared_fields().items()
     if declared.since
 }

@@ -13,18 +13,18 @@ from dataclasses import astuple, dataclass, replace
 from ipaddress import IPv4Address, IPv4Network
 from typing import Final, Self
 
-from deployments.spec.ensemble import fragments, limits
-from deployments.spec.ensemble.members import forms
-from deployments.spec.ensemble.members.fields import Fields
-from deployments.spec.ensemble.members.forms import Rule
-from deployments.spec.ensemble.members.records import Record, member
+from deployments.spec.ensemble import limits, schema_fragments
+from deployments.spec.ensemble.fields import field_types
+from deployments.spec.ensemble.fields.field_types import TextRule
+from deployments.spec.ensemble.fields.reader import FieldReader
+from deployments.spec.ensemble.fields.records import Record, declare_field
 from deployments.spec.ensemble.text.tree import Scalar
 from deployments.spec.ensemble.workload import options
 
 IN_NETWORKS: Final = "in_networks"
 DEFAULT: Final = "default"
 NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,128}")
-_NAME: Final = Rule(NAME, "up to 128 letters, digits, _, - and dots", "is no name of a network")
+_NAME: Final = TextRule(NAME, "up to 128 letters, digits, _, - and dots", "is no name of a network")
 PRIVATE: Final = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))
 PREFIX_MAX: Final = 30  # room for the gateway and one container
 
@@ -41,26 +41,26 @@ class Network:
 
     @property
     def key(self) -> str:
-        """A short name that changes with each setting, because an engine cannot change a network. `USUAL` has none."""
+        """A short name that changes with each setting, because an engine cannot change a network. `DEFAULT_NETWORK` has none."""
         digest = hashlib.sha256(repr(astuple(self)).encode()).hexdigest()
-        return "" if self == USUAL else f"{self.name[:24]}-{digest[:8]}"
+        return "" if self == DEFAULT_NETWORK else f"{self.name[:24]}-{digest[:8]}"
 
     @property
-    def machine_address(self) -> str:
+    def gateway_address(self) -> str:
         """The gateway of a network with a subnet. As in Docker, that is by default the first address of the range."""
         subnet = IPv4Network(self.subnet)
         return self.gateway or str(max(IPv4Network(self.ip_range or subnet)[0], subnet[1]))
 
 
 # The network that every deployment has unless its ensemble says otherwise.
-USUAL: Final = Network()
+DEFAULT_NETWORK: Final = Network()
 
 
 @dataclass(frozen=True, slots=True)
-class Attachment:
+class NetworkAttachment:
     """A container's place in a network: its further names there, and its fixed `address` if it has one."""
 
-    network: Network = USUAL
+    network: Network = DEFAULT_NETWORK
     aliases: tuple[str, ...] = ()
     address: str = ""
 
@@ -72,41 +72,47 @@ class NetworkEntry(Record):
     WHAT, REQUIRED = "a network", ("name",)
     HINTS = {"ipv4_address": "did you mean `address`?"}
 
-    name: str = member(
-        forms.text(_NAME, required="such as backend", schema=fragments.text("", NAME.pattern)),
+    name: str = declare_field(
+        field_types.text(
+            _NAME, required="such as backend", schema=schema_fragments.build_text_schema("", NAME.pattern)
+        ),
         f"the network; `{DEFAULT}` is that of allocations which name none",
     )
-    internal: bool = member(forms.flag(), "the network has no way out; default: false")
-    subnet: str = member(
-        forms.text(), "its private IPv4 addresses, such as 172.28.0.0/24; default: the node chooses"
+    internal: bool = declare_field(field_types.flag(), "the network has no way out; default: false")
+    subnet: str = declare_field(
+        field_types.text(), "its private IPv4 addresses, such as 172.28.0.0/24; default: the node chooses"
     )
-    ip_range: str = member(forms.text(), "the part of the subnet for containers without a fixed address")
-    gateway: str = member(forms.text(), "the machine's address in the subnet; default: the first one")
-    aliases: tuple[str, ...] = member(
-        forms.texts(options.NAME), "further names of the container in this network"
+    ip_range: str = declare_field(
+        field_types.text(), "the part of the subnet for containers without a fixed address"
     )
-    address: str = member(forms.text(), "the container's fixed address in the subnet")
+    gateway: str = declare_field(
+        field_types.text(), "the machine's address in the subnet; default: the first one"
+    )
+    aliases: tuple[str, ...] = declare_field(
+        field_types.validated_text_list(options.NAME), "further names of the container in this network"
+    )
+    address: str = declare_field(field_types.text(), "the container's fixed address in the subnet")
 
     @property
-    def attachment(self) -> Attachment:
+    def attachment(self) -> NetworkAttachment:
         """The same, with the network apart."""
         network = Network(self.name or DEFAULT, self.internal, self.subnet, self.ip_range, self.gateway)
-        return Attachment(network, self.aliases, self.address)
+        return NetworkAttachment(network, self.aliases, self.address)
 
     @property
-    def for_another(self) -> Self:
+    def without_aliases_and_address(self) -> Self:
         """The entry for a further container, which gets neither the names nor the address."""
         return replace(self, aliases=(), address="")
 
-    def checked(self, written: Fields) -> Self:
+    def check_and_normalize(self, reader: FieldReader) -> Self:
         """Report wrong addresses, and write the others in their shortest form."""
-        given = {key: getattr(self, key) for key in _ADDRESSES if getattr(self, key)}
+        addresses = {key: getattr(self, key) for key in _ADDRESSES if getattr(self, key)}
         try:
-            given = checked_addresses(given) if given else given
-        except AddressFault as fault:
-            written.error(fault.key, str(fault), fault.hint)
-            given = {}
-        subnet, ip_range, gateway, address = (given.get(key, "") for key in _ADDRESSES)
+            addresses = validate_network_addresses(addresses) if addresses else addresses
+        except NetworkAddressError as error:
+            reader.error(error.key, str(error), error.hint)
+            addresses = {}
+        subnet, ip_range, gateway, address = (addresses.get(key, "") for key in _ADDRESSES)
         aliases = tuple(sorted(set(self.aliases)))
         return replace(
             self, subnet=subnet, ip_range=ip_range, gateway=gateway, address=address, aliases=aliases
@@ -114,27 +120,25 @@ class NetworkEntry(Record):
 
 
 _ADDRESSES: Final = ("subnet", "ip_range", "gateway", "address")
-_ENTRIES: Final = forms.at_most(
-    forms.records(NetworkEntry, hint="write `- name: NETWORK` for each", unique="name"),
+_ENTRIES: Final = field_types.with_max_length(
+    field_types.record_list(NetworkEntry, hint="write `- name: NETWORK` for each", unique="name"),
     limits.NETWORKS.most,
-    limits.NETWORKS.exceeded,
+    limits.NETWORKS.exceeded_message,
     "join some of them",
 )
 
 
-def _read_entries(written: Fields, key: str) -> tuple[NetworkEntry, ...]:
-    entries = sorted(_ENTRIES.read(written, key), key=lambda entry: entry.name)
-    if entries and isinstance(mode := written.find("network_mode"), Scalar):
-        written.error(
-            key, f"`network_mode: {mode.text[:60]}` is in no other network", "leave one of them out"
-        )
+def _read_entries(reader: FieldReader, key: str) -> tuple[NetworkEntry, ...]:
+    entries = sorted(_ENTRIES.read(reader, key), key=lambda entry: entry.name)
+    if entries and isinstance(mode := reader.find("network_mode"), Scalar):
+        reader.error(key, f"`network_mode: {mode.text[:60]}` is in no other network", "leave one of them out")
     return tuple(entries)
 
 
 ENTRIES: Final = replace(_ENTRIES, read=_read_entries)
 
 
-class AddressFault(ValueError):
+class NetworkAddressError(ValueError):
     """The member `key` of a network is wrong."""
 
     def __init__(self, key: str, message: str, hint: str) -> None:
@@ -142,54 +146,56 @@ class AddressFault(ValueError):
         self.key, self.hint = key, hint
 
 
-def checked_addresses(given: Mapping[str, str]) -> dict[str, str]:
-    """Return `subnet`, and those of `ip_range`, `gateway` and `address` that are given. Raise AddressFault."""
-    if "subnet" not in given:
-        key = next(iter(given))
-        raise AddressFault(key, "the network has no subnet for it", "give it one, such as 172.28.0.0/24")
-    subnet = _range("subnet", given["subnet"])
+def validate_network_addresses(addresses: Mapping[str, str]) -> dict[str, str]:
+    """Return `subnet`, and those of `ip_range`, `gateway` and `address` that are given. Raise NetworkAddressError."""
+    if "subnet" not in addresses:
+        key = next(iter(addresses))
+        raise NetworkAddressError(
+            key, "the network has no subnet for it", "give it one, such as 172.28.0.0/24"
+        )
+    subnet = _parse_range("subnet", addresses["subnet"])
     if not any(map(subnet.subnet_of, PRIVATE)):
-        said = f"{subnet} is not private, and would hide these addresses from the whole machine"
-        raise AddressFault("subnet", said, f"choose a part of {', '.join(map(str, PRIVATE))}")
+        message = f"{subnet} is not private, and would hide these addresses from the whole machine"
+        raise NetworkAddressError("subnet", message, f"choose a part of {', '.join(map(str, PRIVATE))}")
     if subnet.prefixlen > PREFIX_MAX:
-        raise AddressFault(
+        raise NetworkAddressError(
             "subnet", f"{subnet} has no room for a container", f"/{PREFIX_MAX} is the smallest"
         )
-    found = {"subnet": str(subnet)}
-    if "ip_range" in given:
-        part = _range("ip_range", given["ip_range"])
+    normalized = {"subnet": str(subnet)}
+    if "ip_range" in addresses:
+        part = _parse_range("ip_range", addresses["ip_range"])
         if not part.subnet_of(subnet) or part[0] == subnet.broadcast_address:
-            raise AddressFault(
+            raise NetworkAddressError(
                 "ip_range", f"{part} is no usable part of the subnet", f"choose one in {subnet}"
             )
-        found["ip_range"] = str(part)
-    if "gateway" in given:
-        found["gateway"] = _host("gateway", given["gateway"], subnet)
-    if "address" in given:
-        address = _host("address", given["address"], subnet)
-        if address == Network(DEFAULT, False, **found).machine_address:
-            raise AddressFault(
+        normalized["ip_range"] = str(part)
+    if "gateway" in addresses:
+        normalized["gateway"] = _parse_host_address("gateway", addresses["gateway"], subnet)
+    if "address" in addresses:
+        address = _parse_host_address("address", addresses["address"], subnet)
+        if address == Network(DEFAULT, False, **normalized).gateway_address:
+            raise NetworkAddressError(
                 "address", f"{address} is the gateway of the network", "choose another address"
             )
-        found["address"] = address
-    return found
+        normalized["address"] = address
+    return normalized
 
 
-def _range(key: str, text: str) -> IPv4Network:
+def _parse_range(key: str, text: str) -> IPv4Network:
     try:
         return IPv4Network(text, strict=False)
     except ValueError:
-        raise AddressFault(
+        raise NetworkAddressError(
             key, f"{text[:60]!r} is no range of IPv4 addresses", "such as 172.28.0.0/24"
         ) from None
 
 
-def _host(key: str, text: str, subnet: IPv4Network) -> str:
+def _parse_host_address(key: str, text: str, subnet: IPv4Network) -> str:
     hint = f"one from {subnet[1]} to {subnet[-2]}"
     try:
         address = IPv4Address(text)
     except ValueError:
-        raise AddressFault(key, f"{text[:60]!r} is no IPv4 address", hint) from None
+        raise NetworkAddressError(key, f"{text[:60]!r} is no IPv4 address", hint) from None
     if not subnet[1] <= address <= subnet[-2]:
-        raise AddressFault(key, f"{address} is no address of a host in {subnet}", hint)
+        raise NetworkAddressError(key, f"{address} is no address of a host in {subnet}", hint)
     return str(address)

@@ -8,14 +8,14 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from typing import Final, Self
 
-from deployments.spec.ensemble import fragments
-from deployments.spec.ensemble.members import forms
-from deployments.spec.ensemble.members.endpoint import MAX_PORT
-from deployments.spec.ensemble.members.fields import Fields, Shape, fields, text_of
-from deployments.spec.ensemble.members.forms import Rule
-from deployments.spec.ensemble.members.records import Form, Record, member
+from deployments.spec.ensemble import schema_fragments
+from deployments.spec.ensemble.fields import field_types
+from deployments.spec.ensemble.fields.endpoint import MAX_PORT
+from deployments.spec.ensemble.fields.field_types import TextRule
+from deployments.spec.ensemble.fields.reader import FieldReader, MapShape, open_field_reader, read_item_text
+from deployments.spec.ensemble.fields.records import FieldType, Record, declare_field
 from deployments.spec.ensemble.names import ALIAS, ENVIRONMENT, SECRET, is_host_name
-from deployments.spec.ensemble.problems import join
+from deployments.spec.ensemble.problems import join_field_path
 from deployments.spec.ensemble.text import tree
 from deployments.spec.ensemble.text.placeholders import SECRET as PLACEHOLDER_OF_SECRET
 
@@ -65,7 +65,7 @@ _OWN_SYSCTLS = re.compile(
 )
 
 
-def architecture_of(platform: str) -> str:
+def parse_platform_architecture(platform: str) -> str:
     """Return the architecture of a platform as images name it; an empty text for any."""
     name = platform.removeprefix("linux").lstrip("/").partition("/")[0]
     return ARCHITECTURES.get(name, name)
@@ -79,47 +79,47 @@ def _is_address(text: str) -> bool:
     return True
 
 
-NAME: Final = Rule(ALIAS, "letters, digits, _, - and dots")
-HOST_NAME: Final = Rule(is_host_name, "letters, digits, inner hyphens, dots", "is no host name")
-DOMAIN: Final = Rule(is_host_name, "such as example.org", "is no domain")
-SEARCHED: Final = Rule(lambda text: text == "." or is_host_name(text), "a domain such as example.org")
-ADDRESS: Final = Rule(_is_address, "an address such as 9.9.9.9")
-RESOLVER: Final = Rule(r"[a-z][a-z0-9-]{0,30}(?::[0-9]{1,5})?", "such as ndots:1")
-LINK: Final = Rule(f"{ALIAS.pattern}:{ALIAS.pattern}", "such as db:mysql")
-MAC: Final = Rule(r"(?:[0-9A-Fa-f]{2}[:-]){5}[0-9A-Fa-f]{2}", "such as 02:42:ac:11:00:03")
-PLATFORM: Final = Rule(
+NAME: Final = TextRule(ALIAS, "letters, digits, _, - and dots")
+HOST_NAME: Final = TextRule(is_host_name, "letters, digits, inner hyphens, dots", "is no host name")
+DOMAIN: Final = TextRule(is_host_name, "such as example.org", "is no domain")
+SEARCHED: Final = TextRule(lambda text: text == "." or is_host_name(text), "a domain such as example.org")
+ADDRESS: Final = TextRule(_is_address, "an address such as 9.9.9.9")
+RESOLVER: Final = TextRule(r"[a-z][a-z0-9-]{0,30}(?::[0-9]{1,5})?", "such as ndots:1")
+LINK: Final = TextRule(f"{ALIAS.pattern}:{ALIAS.pattern}", "such as db:mysql")
+MAC: Final = TextRule(r"(?:[0-9A-Fa-f]{2}[:-]){5}[0-9A-Fa-f]{2}", "such as 02:42:ac:11:00:03")
+PLATFORM: Final = TextRule(
     rf"(?:linux/)?(?:{_ARCHITECTURES})(?:/v[0-9]{{1,2}})?|linux", "such as linux/amd64 or linux/arm64"
 )
-CORES: Final = Rule(r"[0-9]{1,4}(?:[-,][0-9]{1,4}){0,255}", "such as 0-3,6", "is no list of cores")
-SIGNAL: Final = Rule(r"(?:SIG)?[A-Z][A-Z0-9+]{1,12}|[0-9]{1,2}", "such as SIGINT", "is no signal")
-IN_MEMORY: Final = Rule(
+CORES: Final = TextRule(r"[0-9]{1,4}(?:[-,][0-9]{1,4}){0,255}", "such as 0-3,6", "is no list of cores")
+SIGNAL: Final = TextRule(r"(?:SIG)?[A-Z][A-Z0-9+]{1,12}|[0-9]{1,2}", "such as SIGINT", "is no signal")
+IN_MEMORY: Final = TextRule(
     r"/[^:,\x00]{0,1000}(?::[a-z]+(?:=[A-Za-z0-9%]+)?(?:,[a-z]+(?:=[A-Za-z0-9%]+)?)*)?",
     "/run or /run:size=64m",
 )
-VOLUME: Final = Rule(VOLUME_PATH, "a folder such as /data, not in /dev, /proc or /sys")
-GROUP: Final = Rule(r"[0-9]{1,10}|[A-Za-z_][A-Za-z0-9_-]{0,31}", "the number or name of a group")
-CAPABILITY: Final = Rule(r"(?i)(?:CAP_)?[A-Z][A-Z_]{2,30}", "such as NET_RAW, or ALL")
-SECURITY: Final = Rule(
+VOLUME: Final = TextRule(VOLUME_PATH, "a folder such as /data, not in /dev, /proc or /sys")
+GROUP: Final = TextRule(r"[0-9]{1,10}|[A-Za-z_][A-Za-z0-9_-]{0,31}", "the number or name of a group")
+CAPABILITY: Final = TextRule(r"(?i)(?:CAP_)?[A-Z][A-Z_]{2,30}", "such as NET_RAW, or ALL")
+SECURITY: Final = TextRule(
     r"(?:no-new-privileges|seccomp|apparmor|label|systempaths|writable-cgroups)(?:[:=].{1,200})?",
     "such as no-new-privileges:true or apparmor:unconfined",
 )
-DEVICE: Final = Rule(
+DEVICE: Final = TextRule(
     rf"{_PATH}(?::{_PATH})?(?::[rwm]{{1,3}})?|[a-z][a-z0-9.-]*/[A-Za-z0-9_.-]+=[A-Za-z0-9_.:-]+",
     "such as /dev/ttyUSB0, /dev/dri:/dev/dri:rw or vendor.com/device=name",
 )
-DEVICE_RULE: Final = Rule(r"[abc] (?:[0-9]+|\*):(?:[0-9]+|\*) [rwm]{1,3}", "such as c 188:* rmw")
-USER: Final = forms.text(schema={"type": ["string", "integer"]})
+DEVICE_RULE: Final = TextRule(r"[abc] (?:[0-9]+|\*):(?:[0-9]+|\*) [rwm]{1,3}", "such as c 188:* rmw")
+USER: Final = field_types.text(schema={"type": ["string", "integer"]})
 # Other values than `host` ask for nothing, and stay for the executor.
-NAMESPACE: Final = forms.text(schema={"enum": [HOST]})
+NAMESPACE: Final = field_types.text(schema={"enum": [HOST]})
 
 
-def _label_fault(name: str, text: str) -> tuple[str, str] | None:
+def _find_label_problem(name: str, text: str) -> tuple[str, str] | None:
     hint = f"labels that begin with {OWN_LABELS} are those of the site" if name else "give it a name"
     forbidden = name.startswith(OWN_LABELS) or not name.strip()
     return (f"the label {name[:60]!r} cannot be set", hint) if forbidden else None
 
 
-def _sysctl_fault(name: str, text: str) -> tuple[str, str] | None:
+def _find_sysctl_problem(name: str, text: str) -> tuple[str, str] | None:
     if not _SYSCTL.fullmatch(name) or not text.strip():
         return f"{name[:60]!r} has no valid setting", "such as net.ipv4.ip_forward: 1"
     hint = f"its owner sets it there: sysctl -w {name}={text[:40]}"
@@ -130,47 +130,49 @@ def _sysctl_fault(name: str, text: str) -> tuple[str, str] | None:
     )
 
 
-LABELS: Final = forms.pairs(_label_fault)
-SYSCTLS: Final = forms.pairs(_sysctl_fault)
+LABELS: Final = field_types.text_map(_find_label_problem)
+SYSCTLS: Final = field_types.text_map(_find_sysctl_problem)
 
 
-def _read_hosts(written: Fields, key: str) -> tuple[str, ...]:
+def _read_hosts(reader: FieldReader, key: str) -> tuple[str, ...]:
     entries = []
-    for path, item in written.rows(key):
-        text = text_of(written.context, item, path)
+    for path, item in reader.read_list(key):
+        text = read_item_text(reader.context, item, path)
         name, _, address = text.replace("=", ":", 1).partition(":")
         if text and not (ALIAS.fullmatch(name) and (address == GATEWAY or _is_address(address.strip("[]")))):
-            written.report.error(path, item.mark, f"{text[:60]!r} is not NAME:ADDRESS", "such as db:10.0.0.5")
+            reader.report.error(path, item.mark, f"{text[:60]!r} is not NAME:ADDRESS", "such as db:10.0.0.5")
         entries.append(f"{name}:{address}")
     return tuple(entries)
 
 
-def _read_ports(written: Fields, key: str) -> tuple[int, ...]:
+def _read_ports(reader: FieldReader, key: str) -> tuple[int, ...]:
     ports = []
-    for path, item in written.rows(key):
+    for path, item in reader.read_list(key):
         text = item.text if isinstance(item, tree.Scalar) else ""
         if text.isdecimal() and len(text) < 10 and 0 < int(text) <= MAX_PORT:
             ports.append(int(text))
         else:
-            written.report.error(path, item.mark, f"{text[:20]!r} is no port", f"a number up to {MAX_PORT}")
+            reader.report.error(path, item.mark, f"{text[:20]!r} is no port", f"a number up to {MAX_PORT}")
     return tuple(ports)
 
 
-HOSTS: Final = forms.listed(_read_hosts, fragments.TEXT)
-PORTS: Final = Form[tuple[int, ...]](
+HOSTS: Final = field_types.custom_text_list(_read_hosts, schema_fragments.TEXT)
+PORTS: Final = FieldType[tuple[int, ...]](
     {"type": "array", "items": {"type": "integer", "minimum": 1, "maximum": MAX_PORT}},
     (),
     _read_ports,
-    forms.list_of(forms.stored_as(int)),
+    field_types.make_list_loader(field_types.make_type_loader(int)),
 )
 
 
-def _names_secret(item: tree.Tree) -> bool:
+def _has_secret_reference(item: tree.Tree) -> bool:
     return isinstance(item, tree.Scalar) and item.tag == tree.SECRETS
 
 
-def _variable(written: Fields, path: str, item: tree.Tree, names: re.Pattern[str] = ENVIRONMENT) -> str:
-    text = text_of(written.context, item, path)
+def _read_variable(
+    reader: FieldReader, path: str, item: tree.Tree, names: re.Pattern[str] = ENVIRONMENT
+) -> str:
+    text = read_item_text(reader.context, item, path)
     name, equals, _ = text.partition("=")
     if text and not (equals and names.fullmatch(name)):
         hint = (
@@ -178,42 +180,49 @@ def _variable(written: Fields, path: str, item: tree.Tree, names: re.Pattern[str
             if names is ENVIRONMENT
             else "the key of a process has only letters, digits and _"
         )
-        written.report.error(path, item.mark, f"{text[:80]!r} is not KEY=VALUE", hint)
+        reader.report.error(path, item.mark, f"{text[:80]!r} is not KEY=VALUE", hint)
     return text
 
 
-def variables(no_secret: str, hint: str, names: re.Pattern[str] = ENVIRONMENT) -> Form[tuple[str, ...]]:
+def make_variables_type(
+    no_secret: str, hint: str, names: re.Pattern[str] = ENVIRONMENT
+) -> FieldType[tuple[str, ...]]:
     """KEY=VALUE entries whose keys match `names`. `no_secret` is the error where they cannot name secrets."""
 
-    def read(written: Fields, key: str) -> tuple[str, ...]:
+    def read(reader: FieldReader, key: str) -> tuple[str, ...]:
         entries = []
-        for path, item in written.rows(key, hint="write `- KEY=VALUE` for each variable"):
-            if not _names_secret(item):
-                entries.append(_variable(written, path, item, names))
-            elif "secret_environment" not in written.shape.known:
-                written.report.error(path, item.mark, no_secret, hint)
+        for path, item in reader.read_list(key, hint="write `- KEY=VALUE` for each variable"):
+            if not _has_secret_reference(item):
+                entries.append(_read_variable(reader, path, item, names))
+            elif "secret_environment" not in reader.shape.known:
+                reader.report.error(path, item.mark, no_secret, hint)
         return tuple(entries)
 
-    return forms.listed(read, {"type": "string", "pattern": f"^{ENVIRONMENT.pattern}="})
+    return field_types.custom_text_list(read, {"type": "string", "pattern": f"^{ENVIRONMENT.pattern}="})
 
 
-def _read_secret_variables(written: Fields, key: str) -> tuple[str, ...]:
+def _read_secret_variables(reader: FieldReader, key: str) -> tuple[str, ...]:
     """Return the entries that name secrets, from `environment` or already apart."""
-    plain = written.rows("environment") if isinstance(written.items.get("environment"), tree.Sequence) else ()
+    plain = (
+        reader.read_list("environment") if isinstance(reader.items.get("environment"), tree.Sequence) else ()
+    )
     entries = []
-    for path, item in [*((path, item) for path, item in plain if _names_secret(item)), *written.rows(key)]:
-        entries.append(_variable(written, path, item))
+    for path, item in [
+        *((path, item) for path, item in plain if _has_secret_reference(item)),
+        *reader.read_list(key),
+    ]:
+        entries.append(_read_variable(reader, path, item))
         for secret in PLACEHOLDER_OF_SECRET.findall(entries[-1].partition("=")[2]):
             if not SECRET.fullmatch(secret):
-                said = f"{secret[:80]!r} is no name of a secret"
-                written.report.error(path, item.mark, said, "such as ${secret:API_KEY}")
+                message = f"{secret[:80]!r} is no name of a secret"
+                reader.report.error(path, item.mark, message, "such as ${secret:API_KEY}")
     return tuple(entries)
 
 
 ONLY_DOCKER: Final = ("only containers of the executor docker can have secrets", "write `executor: docker`")
-VARIABLES: Final = variables(*ONLY_DOCKER)
+VARIABLES: Final = make_variables_type(*ONLY_DOCKER)
 SECRET_VARIABLES: Final = replace(VARIABLES, read=_read_secret_variables)
-_BOUND: Final = forms.number(NO_LIMIT, required="a number, or -1 for no limit")
+_BOUND: Final = field_types.number(NO_LIMIT, required="a number, or -1 for no limit")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -222,35 +231,35 @@ class Ulimit(Record):
 
     WHAT, REQUIRED = "a limit", ("soft", "hard")
 
-    soft: int = member(_BOUND, always=True)
-    hard: int = member(_BOUND, always=True)
+    soft: int = declare_field(_BOUND, always=True)
+    hard: int = declare_field(_BOUND, always=True)
 
 
-def _read_ulimits(written: Fields, key: str) -> Mapping[str, Ulimit]:
+def _read_ulimits(reader: FieldReader, key: str) -> Mapping[str, Ulimit]:
     limits = {}
-    for name, mark, node in written.names(key):
-        path = join(join(written.path, key), name)
+    for name, mark, node in reader.read_map(key):
+        path = join_field_path(join_field_path(reader.path, key), name)
         if name not in LIMITS:
-            written.report.error(
+            reader.report.error(
                 path, mark, f"{name[:20]!r} cannot be set", f"one of: {', '.join(sorted(LIMITS))}"
             )
         if not isinstance(node, tree.Mapping):  # a single number is both limits
-            alone = Fields(
-                written.context, Shape("a limit", {name}), tree.Mapping({name: node}, mark, {}), path, mark
+            alone = FieldReader(
+                reader.context, MapShape("a limit", {name}), tree.Mapping({name: node}, mark, {}), path, mark
             )
             limits[name] = Ulimit(soft=(both := _BOUND.read(alone, name)), hard=both)
-        elif inner := fields(written.context, Ulimit.shape(), node, path):
+        elif inner := open_field_reader(reader.context, Ulimit.get_shape(), node, path):
             limits[name] = Ulimit.read(inner)
     return limits
 
 
-ULIMITS: Final = Form[Mapping[str, Ulimit]](
+ULIMITS: Final = FieldType[Mapping[str, Ulimit]](
     {"type": "object", "additionalProperties": {"anyOf": [{"type": "integer"}, {"type": "object"}]}},
     {},
     _read_ulimits,
-    forms.map_of(Ulimit.load),
+    field_types.make_map_loader(Ulimit.load),
 )
-_SECRET: Final = Rule(SECRET, "such as REGISTRY or lab/vision/REGISTRY", "is no name of a secret")
+_SECRET: Final = TextRule(SECRET, "such as REGISTRY or lab/vision/REGISTRY", "is no name of a secret")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -259,27 +268,27 @@ class RegistryLogin(Record):
 
     WHAT = "registry login"
 
-    username: str = member(forms.text())
-    password: str = member(forms.text())
-    secret: str = member(
-        forms.text(_SECRET), "the secret with the password, or without a username with USER:PASSWORD"
+    username: str = declare_field(field_types.text())
+    password: str = declare_field(field_types.text())
+    secret: str = declare_field(
+        field_types.text(_SECRET), "the secret with the password, or without a username with USER:PASSWORD"
     )
-    registry: str = member(
-        forms.text(), "with `build`: the registry whose images need it; default: that of `image`"
+    registry: str = declare_field(
+        field_types.text(), "with `build`: the registry whose images need it; default: that of `image`"
     )
 
-    def checked(self, written: Fields) -> Self:
+    def check_and_normalize(self, reader: FieldReader) -> Self:
         """Turn a password that names a secret into `secret`, and report what is missing."""
         if not self.secret:
-            written.find("username", required="the name at the registry")
-        if (password := written.items.get("password")) is None or not _names_secret(password):
+            reader.find("username", required="the name at the registry")
+        if (password := reader.items.get("password")) is None or not _has_secret_reference(password):
             if not self.secret:
-                written.find("password", required="such as ${secret:REGISTRY}")
+                reader.find("password", required="such as ${secret:REGISTRY}")
             return replace(self, password="") if self.secret else self
-        if (named := PLACEHOLDER_OF_SECRET.fullmatch(self.password)) is None:
-            written.error(
+        if (match := PLACEHOLDER_OF_SECRET.fullmatch(self.password)) is None:
+            reader.error(
                 "password", "a password is one secret and nothing else", "such as ${secret:REGISTRY}"
             )
-        elif error := _SECRET.error(named[1]):
-            written.error("password", error, _SECRET.hint)
-        return replace(self, password="", secret=named[1] if named else "")
+        elif error := _SECRET.describe_violation(match[1]):
+            reader.error("password", error, _SECRET.hint)
+        return replace(self, password="", secret=match[1] if match else "")

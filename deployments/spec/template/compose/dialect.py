@@ -7,30 +7,32 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from deployments.spec.ensemble.limits import PROJECT_TEXTS
-from deployments.spec.ensemble.problems import Mark
-from deployments.spec.ensemble.text.placeholders import HELD
-from deployments.spec.ensemble.text.tree import Mapping, Scalar, Sequence, Tree, grow
+from deployments.spec.ensemble.problems import SourcePosition
+from deployments.spec.ensemble.text.placeholders import SECRET_DELIMITERS
+from deployments.spec.ensemble.text.tree import Mapping, Scalar, Sequence, Tree, json_to_tree
 from deployments.spec.ensemble.workload.files import FILES
 from deployments.spec.ensemble.workload.model import EXPOSE
-from deployments.spec.formats.paths import rooted
-from deployments.spec.template.compose.commands import move_secrets
-from deployments.spec.template.compose.survey import MAGIC, Survey, services_in
-from deployments.spec.translate.naming import allocation_name
-from deployments.spec.translate.notes import OWN, Notes
-from deployments.spec.translate.service import Service
+from deployments.spec.formats.paths import normalize_from_root
+from deployments.spec.template.compose.commands import move_secrets_to_variables
+from deployments.spec.template.compose.variables import MAGIC_PREFIX, TemplateVariables, extract_service_nodes
+from deployments.spec.translate.naming import derive_allocation_name
+from deployments.spec.translate.notes import EXTENSION_KEY, TranslationNotes
+from deployments.spec.translate.service import ComposeService
 
 _FOLDER_FLAGS: Final = ("is_directory", "isDirectory")
 # The service does its work and ends.
 _ENDS: Final = "exclude_from_hc"
 _IN_SCRIPT: Final = re.compile(r"\$\{?(\w+)")
-_ONLY_A_SECRET: Final = re.compile(f"{HELD[0]}secret:([^{HELD[1]}]*){HELD[1]}")
+_ONLY_A_SECRET: Final = re.compile(
+    f"{SECRET_DELIMITERS[0]}secret:([^{SECRET_DELIMITERS[1]}]*){SECRET_DELIMITERS[1]}"
+)
 
 
 @dataclass(slots=True, kw_only=True)
 class TemplateDialect:
     """The dialect for one translation. `foreign`: the file is from a catalogue. `files` collects its inline files."""
 
-    survey: Survey
+    survey: TemplateVariables
     variables: dict[str, str]
     metadata: dict[str, str]
     foreign: bool
@@ -38,53 +40,60 @@ class TemplateDialect:
     opens_ports: bool
     files: dict[str, str] = field(default_factory=dict)
 
-    def document(self, root: Mapping, notes: Notes) -> Mapping:
+    def document(self, root: Mapping, notes: TranslationNotes) -> Mapping:
         """Return the document as plain compose."""
         if self.foreign:
-            _refuse_reach(root, notes)
+            _refuse_owner_resources(root, notes)
         section = root.items["services"]
         assert isinstance(section, Mapping)
-        services = {name: self._service(service, notes) for name, service in services_in(root).items()}
+        services = {
+            name: self._rewrite_service(service, notes)
+            for name, service in extract_service_nodes(root).items()
+        }
         return replace(
             root, items=root.items | {"services": replace(section, items=section.items | services)}
         )
 
-    def _service(self, service: Mapping, notes: Notes) -> Mapping:
-        members = dict(service.items)
-        ends = _is_true(members.pop(_ENDS, None))
-        members.setdefault("restart", grow("on-failure" if ends else "unless-stopped", service.mark))
-        if isinstance(mounts := members.get("volumes"), Sequence):
-            members["volumes"] = replace(mounts, items=[self._mount(mount, notes) for mount in mounts.items])
-        return replace(service, items=members)
+    def _rewrite_service(self, service: Mapping, notes: TranslationNotes) -> Mapping:
+        fields = dict(service.items)
+        ends = _is_true(fields.pop(_ENDS, None))
+        fields.setdefault("restart", json_to_tree("on-failure" if ends else "unless-stopped", service.mark))
+        if isinstance(mounts := fields.get("volumes"), Sequence):
+            fields["volumes"] = replace(
+                mounts, items=[self._rewrite_mount(mount, notes) for mount in mounts.items]
+            )
+        return replace(service, items=fields)
 
-    def _mount(self, mount: Tree, notes: Notes) -> Tree:
+    def _rewrite_mount(self, mount: Tree, notes: TranslationNotes) -> Tree:
         if not isinstance(mount, Mapping):
             return mount
-        members = {key: item for key, item in mount.items.items() if key not in ("content", *_FOLDER_FLAGS)}
-        source = node.text if isinstance(node := members.get("source"), Scalar) else ""
+        fields = {key: item for key, item in mount.items.items() if key not in ("content", *_FOLDER_FLAGS)}
+        source = node.text if isinstance(node := fields.get("source"), Scalar) else ""
         if isinstance(content := mount.items.get("content"), Scalar):
-            notes.count(PROJECT_TEXTS, len(content.text.encode()), "", content.mark)
+            notes.charge_limit(PROJECT_TEXTS, len(content.text.encode()), "", content.mark)
             # The file never lies on the machine, whatever its source says.
-            source = "." + rooted(source.replace("$", ""))
+            source = "." + normalize_from_root(source.replace("$", ""))
             if self.files.get(source, content.text) != content.text:
                 source += f".{content.mark.line}.{content.mark.column}"
             self.files[source] = content.text
-            members |= {"type": grow("bind", mount.mark), "source": grow(source, mount.mark)}
+            fields |= {"type": json_to_tree("bind", mount.mark), "source": json_to_tree(source, mount.mark)}
         elif source.startswith(".") and any(_is_true(mount.items.get(flag)) for flag in _FOLDER_FLAGS):
-            members["source"] = grow(f"{source}/", mount.mark)
-        return replace(mount, items=members)
+            fields["source"] = json_to_tree(f"{source}/", mount.mark)
+        return replace(mount, items=fields)
 
-    def adjust(self, service: Service, notes: Notes) -> None:
+    def adjust(self, service: ComposeService, notes: TranslationNotes) -> None:
         """Give a service that was read its variables, its ports and its machine."""
         self._add_variables(service)
-        move_secrets(service, notes)
+        move_secrets_to_variables(service, notes)
         for file in service.execution.get(FILES, ()):
             if secret := _ONLY_A_SECRET.fullmatch(file.get("content", "")):
                 del file["content"]
                 file["secret"] = secret[1]
             elif "content" in file:
                 file.setdefault("mode", "0755")  # many are scripts
-        exposed = {port for name, port in self.survey.web_ports if name == allocation_name(service.name)}
+        exposed = {
+            port for name, port in self.survey.web_ports if name == derive_allocation_name(service.name)
+        }
         if not self.opens_ports:
             exposed |= {port.target for port in service.ports if port.protocol == "tcp"}
             service.ports = []
@@ -93,7 +102,7 @@ class TemplateDialect:
         if self.peer:
             service.place = replace(service.place, wishes={**service.place.wishes, "peer": self.peer})
 
-    def _add_variables(self, service: Service) -> None:
+    def _add_variables(self, service: ComposeService) -> None:
         """Add the variables that the service's scripts name, and the generated ones that it uses.
 
         Coolify gives every variable to every service, and scripts rely on that.
@@ -101,7 +110,7 @@ class TemplateDialect:
         execution = service.execution
         scripts = [*service.texts, *(service.health or {}).get("exec", ())]
         scripts += (file.get("content", "") for file in execution.get(FILES, ()))
-        magic = (name for name in self.survey.used[service.name] if name.startswith(MAGIC))
+        magic = (name for name in self.survey.used[service.name] if name.startswith(MAGIC_PREFIX))
         environment = dict(entry.split("=", 1) for entry in execution.get("environment", ()))
         for name in (*magic, *_IN_SCRIPT.findall(" ".join(scripts))):
             if self.variables.get(name) and (not environment.get(name) or name in self.survey.addresses):
@@ -114,15 +123,15 @@ def _is_true(node: Tree | None) -> bool:
     return isinstance(node, Scalar) and node.value is True
 
 
-def _refuse_reach(root: Mapping, notes: Notes) -> None:
+def _refuse_owner_resources(root: Mapping, notes: TranslationNotes) -> None:
     """Refuse the members that reach the volumes, logins, contracts or machines of whoever deploys the file."""
 
-    def refuse(mark: Mark, what: str) -> None:
-        notes.refuse("", mark, f"a template of a catalogue may not have {what}")
+    def refuse(mark: SourcePosition, what: str) -> None:
+        notes.record_error("", mark, f"a template of a catalogue may not have {what}")
 
-    for part in (root, *services_in(root).values()):
-        for key in sorted(part.items.keys() & {OWN, "build"}):
-            refuse(part.mark_of(key), f"`{key}`")
+    for part in (root, *extract_service_nodes(root).values()):
+        for key in sorted(part.items.keys() & {EXTENSION_KEY, "build"}):
+            refuse(part.locate_key(key), f"`{key}`")
     volumes = root.items.get("volumes")
     for volume in volumes.items.values() if isinstance(volumes, Mapping) else ():
         if isinstance(volume, Mapping) and volume.items.keys() & {"name", "external"}:

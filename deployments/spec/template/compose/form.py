@@ -9,28 +9,32 @@ from typing import Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.open.rules import LABEL_MAX, WebPort
-from deployments.spec.template.compose.head import head_of, printable
-from deployments.spec.template.compose.survey import Setting, Survey, survey_of
-from deployments.spec.template.rules import MORE, Field, Kind, Template
+from deployments.spec.template.compose.header import parse_template_header, strip_unprintable
+from deployments.spec.template.compose.variables import (
+    SettingVariable,
+    TemplateVariables,
+    scan_template_variables,
+)
+from deployments.spec.template.rules import MORE, Kind, Template, TemplateField
 
 NAME, NODE, PORTS = "name", "node", "ports"
 CLOSED, OPEN = "closed", "open"
 _OWN_SECRET: Final = "The site generates it, unless you name a secret of yours."  # noqa: S105
 
 
-def compose_template(
+def build_compose_template(
     stem: str, text: str, catalogue: str = "", commit: str = "", *, coolify: bool = False
 ) -> Template:
     """Return the template of a compose file. One that cannot be read has few fields, and `filled` says why."""
-    head, survey = head_of(text), Survey()
+    head, survey = parse_template_header(text), TemplateVariables()
     with suppress(Refusal):
-        survey = survey_of(text)
+        survey = scan_template_variables(text)
     return Template(
         name=f"{catalogue}/{stem}" if catalogue else stem,
         title=head.title or stem[:1].upper() + stem[1:].replace("-", " "),
         about=head.slogan,
         text=text,
-        fields=tuple(_fields(stem, survey, foreign=bool(catalogue), coolify=coolify)),
+        fields=tuple(_iter_fields(stem, survey, foreign=bool(catalogue), coolify=coolify)),
         group=head.group,
         head=head,
         catalogue=catalogue,
@@ -39,32 +43,34 @@ def compose_template(
     )
 
 
-def field_name(variable: str) -> str:
+def format_variable_field_name(variable: str) -> str:
     """Return the name of a variable's field. It is neither another field nor an option of `deploy`."""
     return variable if variable != variable.lower() else f"variable_{variable}"
 
 
-def address_field(port: WebPort) -> str:
+def format_address_field_name(port: WebPort) -> str:
     """Return the name of the field for the address of a port."""
     return f"address_{port.service.lower().replace('-', '_')}_{port.port}"
 
 
-def default_of(setting: Setting, *, coolify: bool) -> str:
+def get_setting_default(setting: SettingVariable, *, coolify: bool) -> str:
     """Return the default as it is written. Coolify reads the text after `:?` as one, and compose as a message."""
     return setting.default or (setting.message if coolify else "")
 
 
-def _fields(stem: str, survey: Survey, *, foreign: bool, coolify: bool) -> Iterator[Field]:
-    yield Field(
+def _iter_fields(
+    stem: str, survey: TemplateVariables, *, foreign: bool, coolify: bool
+) -> Iterator[TemplateField]:
+    yield TemplateField(
         name=NAME,
         label="Name",
         default=re.sub("[^a-z0-9]+", "-", stem.lower())[:LABEL_MAX].strip("-"),
         required=True,
         description="Its volumes, passwords and web addresses belong to this name.",
     )
-    yield Field(name=NODE, label="Where", kind=Kind.NODE)
+    yield TemplateField(name=NODE, label="Where", kind=Kind.NODE)
     if survey.has_ports:
-        yield Field(
+        yield TemplateField(
             name=PORTS,
             label="Ports on the machine",
             kind=Kind.SELECT,
@@ -74,26 +80,26 @@ def _fields(stem: str, survey: Survey, *, foreign: bool, coolify: bool) -> Itera
             description="Whoever reaches the machine can use open ports without a login.",
         )
     for variable in survey.generated:
-        yield Field(
+        yield TemplateField(
             name=variable, label=variable, kind=Kind.GENERATED, description=_OWN_SECRET, category=MORE
         )
     for variable, setting in survey.settings.items():
-        default = default_of(setting, coolify=coolify)
+        default = get_setting_default(setting, coolify=coolify)
         # The value of a field may name a secret. So a default with `$` must never become one.
-        is_plain = "$" not in default and default == printable(default)
+        is_plain = "$" not in default and default == strip_unprintable(default)
         required = setting.required and not default
-        yield Field(
-            name=field_name(variable),
+        yield TemplateField(
+            name=format_variable_field_name(variable),
             label=variable,
             default=default if is_plain else "",
-            example="" if is_plain else printable(default),
-            description="" if coolify else printable(setting.message),
+            example="" if is_plain else strip_unprintable(default),
+            description="" if coolify else strip_unprintable(setting.message),
             required=required,
             category="" if required else MORE,
         )
     for port in survey.web_ports:
-        yield Field(
-            name=address_field(port),
+        yield TemplateField(
+            name=format_address_field_name(port),
             label=f"Address of {port.service}:{port.port}",
             description="Only if people reach it at another address than the site gives it.",
             category=MORE,

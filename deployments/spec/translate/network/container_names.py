@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from deployments.spec.ensemble.workload.files import FILES
-from deployments.spec.translate.naming import mentions
-from deployments.spec.translate.notes import Notes
-from deployments.spec.translate.service import Service
+from deployments.spec.translate.naming import extract_host_words
+from deployments.spec.translate.notes import TranslationNotes
+from deployments.spec.translate.service import ComposeService
 
 
-def add_container_names(services: Sequence[Service], project: str, notes: Notes) -> None:
+def add_container_names(services: Sequence[ComposeService], project: str, notes: TranslationNotes) -> None:
     """Add the names that some service uses to the aliases, and note those of copies, which cannot have their own."""
-    used = mentions(text for service in services for text in _texts(service))
+    used = extract_host_words(text for service in services for text in _iter_service_texts(service))
     for service in services:
         for number in range(1, service.replicas + 1):
             name = f"{project}-{service.name}-{number}"
@@ -24,11 +24,13 @@ def add_container_names(services: Sequence[Service], project: str, notes: Notes)
             if service.replicas == 1:
                 service.aliases.append(name)
             else:
-                said = f"{name[:80]}, the name that compose gives to this copy, leads nowhere"
-                notes.lost(service.path, service.mark, said, f"write {service.name[:60]}-{number}")
+                message = f"{name[:80]}, the name that compose gives to this copy, leads nowhere"
+                notes.record_difference(
+                    service.path, service.mark, message, f"write {service.name[:60]}-{number}"
+                )
 
 
-def _texts(service: Service) -> Iterator[str]:
+def _iter_service_texts(service: ComposeService) -> Iterator[str]:
     yield from service.texts
     yield from (service.health or {}).get("exec", ())
     yield from (file.get("content", "") for file in service.execution.get(FILES, ()))

@@ -7,7 +7,7 @@ from collections.abc import Mapping as Variables
 from types import MappingProxyType
 
 from deployments.spec.ensemble import limits
-from deployments.spec.translate.project.interpolation import Unclear, interpolate, layered
+from deployments.spec.translate.project.interpolation import InterpolationError, chain_variables, interpolate
 
 _EXPORT = re.compile(r"export[ \t]+")
 _NAME = re.compile(r"([\w.\-\[\]]*)[ \t\f\v\xa0]*(?=([=:\n]|\Z))")
@@ -17,7 +17,7 @@ _ESCAPES = dict(zip('abfnrtv"\\', '\a\b\f\n\r\t\v"\\', strict=True))
 _NONE: Variables[str, str] = MappingProxyType({})
 
 
-class Unreadable(ValueError):
+class DotenvSyntaxError(ValueError):
     """A line is no assignment. `line` counts from 1."""
 
     def __init__(self, line: int, message: str, hint: str = "") -> None:
@@ -29,53 +29,53 @@ class Unreadable(ValueError):
 def read_dotenv(
     text: str, environ: Variables[str, str] = _NONE, missing: set[str] | None = None
 ) -> dict[str, str]:
-    """Return the variables of a `.env` file. Raise Unreadable.
+    """Return the variables of a `.env` file. Raise DotenvSyntaxError.
 
     Values may name variables of `environ`, which come first, and earlier ones of the file. Names without a value are
     added to `missing`. A name without `=` takes its value from `environ`.
     """
     text = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
-    found: dict[str, str] = {}
-    variables = layered(environ, found)
+    assignments: dict[str, str] = {}
+    variables = chain_variables(environ, assignments)
     position = begun = characters = 0
     line = 1
-    while (position := _next(text, position)) < len(text):
+    while (position := _skip_to_assignment(text, position)) < len(text):
         line, begun = line + text.count("\n", begun, position), position
         if export := _EXPORT.match(text, position):
             position = export.end()
         name = _NAME.match(text, position)
         if name is None:
-            raise _no_name(text, position, line)
+            raise _build_name_error(text, position, line)
         key, sign = name[1], name[2]
         if sign not in ("=", ":"):
             if key in environ:
-                found[key] = environ[key]
+                assignments[key] = environ[key]
             position = name.end()
             continue
-        value, position = _value(text, name.end() + 1, line, variables, missing)
-        found[key] = value
+        value, position = _read_value(text, name.end() + 1, line, variables, missing)
+        assignments[key] = value
         characters += len(value)
         if characters > limits.FILE_VARIABLES.most:
-            raise Unreadable(line, limits.FILE_VARIABLES.exceeded, "mount long texts as files")
-    return found
+            raise DotenvSyntaxError(line, limits.FILE_VARIABLES.exceeded_message, "mount long texts as files")
+    return assignments
 
 
-def read_raw(text: str, environ: Variables[str, str] = _NONE) -> dict[str, str]:
+def read_raw_env_file(text: str, environ: Variables[str, str] = _NONE) -> dict[str, str]:
     """Return the variables of a file in the format `raw`: quotes, dollar signs and comments belong to the values."""
-    found: dict[str, str] = {}
+    assignments: dict[str, str] = {}
     for number, line in enumerate(text.removeprefix("\ufeff").replace("\r\n", "\n").split("\n"), 1):
         line = line.lstrip(_BLANKS)
         if not line or line.startswith("#"):
             continue
         key, equals, value = line.partition("=")
         if not key or any(letter.isspace() for letter in key):
-            raise Unreadable(number, f"{key[:60]!r} is no name of a variable", "write NAME=VALUE")
+            raise DotenvSyntaxError(number, f"{key[:60]!r} is no name of a variable", "write NAME=VALUE")
         if equals or key in environ:
-            found[key] = value if equals else environ[key]
-    return found
+            assignments[key] = value if equals else environ[key]
+    return assignments
 
 
-def _next(text: str, position: int) -> int:
+def _skip_to_assignment(text: str, position: int) -> int:
     """Return where the next assignment begins, behind blanks, empty lines and comments."""
     while position < len(text):
         if text[position] == "#":
@@ -88,15 +88,17 @@ def _next(text: str, position: int) -> int:
     return position
 
 
-def _no_name(text: str, position: int, line: int) -> Unreadable:
+def _build_name_error(text: str, position: int, line: int) -> DotenvSyntaxError:
     shown = text[position : position + 60].partition("\n")[0]
     before, equals, _ = shown.partition("=")
     if equals and " " in before.strip():
-        return Unreadable(line, f"the name {before.strip()!r} has a blank", "write NAME=VALUE")
-    return Unreadable(line, f"{shown!r} is no assignment", "write NAME=VALUE, or begin a comment with #")
+        return DotenvSyntaxError(line, f"the name {before.strip()!r} has a blank", "write NAME=VALUE")
+    return DotenvSyntaxError(
+        line, f"{shown!r} is no assignment", "write NAME=VALUE, or begin a comment with #"
+    )
 
 
-def _value(
+def _read_value(
     text: str, position: int, line: int, variables: Variables[str, str], missing: set[str] | None
 ) -> tuple[str, int]:
     """Return the value that begins at `position`, and where the text goes on behind it."""
@@ -104,23 +106,23 @@ def _value(
         position += 1
     quote = text[position : position + 1]
     if quote in ("'", '"'):
-        end = _closing(text, position + 1, quote)
+        end = _find_closing_quote(text, position + 1, quote)
         if end < 0:
             hint = "close it, or put the whole value between quotes of the other kind"
-            raise Unreadable(line, f"the quote {quote} is not closed", hint)
+            raise DotenvSyntaxError(line, f"the quote {quote} is not closed", hint)
         value = text[position + 1 : end].replace(f"\\{quote}", quote)
         if quote == "'":
             return value, end + 1
-        return _replaced(_ESCAPE.sub(_escaped, value), variables, missing, line), end + 1
+        return _interpolate_value(_ESCAPE.sub(_decode_escape, value), variables, missing, line), end + 1
     end = text.find("\n", position)
     end = len(text) if end < 0 else end
     value = text[position:end].partition(" #")[0].rstrip()
     # A comment begins behind a blank: `A=#1` is a value, `A= #1` is none.
     commented = value.startswith("#") and text[position - 1] in _BLANKS
-    return _replaced("" if commented else value, variables, missing, line), end
+    return _interpolate_value("" if commented else value, variables, missing, line), end
 
 
-def _closing(text: str, position: int, quote: str) -> int:
+def _find_closing_quote(text: str, position: int, quote: str) -> int:
     """Return the place of the closing quote, or -1. A backslash before a quote keeps it open."""
     while position < len(text):
         if text[position] == "\\":
@@ -131,15 +133,17 @@ def _closing(text: str, position: int, quote: str) -> int:
     return -1
 
 
-def _escaped(match: re.Match[str]) -> str:
+def _decode_escape(match: re.Match[str]) -> str:
     if match[2]:
         return chr(int(match[2], 8) & 0xFF)
     # Variables are replaced afterwards: a literal dollar sign is written twice for that.
     return "$$" if match[1] == "$" else _ESCAPES[match[1]]
 
 
-def _replaced(value: str, variables: Variables[str, str], missing: set[str] | None, line: int) -> str:
+def _interpolate_value(
+    value: str, variables: Variables[str, str], missing: set[str] | None, line: int
+) -> str:
     try:
         return interpolate(value, variables, set() if missing is None else missing)
-    except Unclear as fault:
-        raise Unreadable(line, str(fault), "in single quotes a value is taken as it is") from None
+    except InterpolationError as error:
+        raise DotenvSyntaxError(line, str(error), "in single quotes a value is taken as it is") from None

@@ -9,11 +9,11 @@ from collections.abc import Mapping as Variables
 from dataclasses import dataclass
 
 from deployments.spec.ensemble import limits
-from deployments.spec.ensemble.problems import join
-from deployments.spec.ensemble.text.placeholders import HELD
-from deployments.spec.ensemble.text.scalars import NotFinite, resolve
-from deployments.spec.ensemble.text.tree import Mapping, Scalar, Sequence, Tree, units_of
-from deployments.spec.translate.notes import Notes
+from deployments.spec.ensemble.problems import join_field_path
+from deployments.spec.ensemble.text.placeholders import SECRET_DELIMITERS
+from deployments.spec.ensemble.text.scalars import NotFiniteError, resolve_scalar
+from deployments.spec.ensemble.text.tree import Mapping, Scalar, Sequence, Tree, count_text_units
+from deployments.spec.translate.notes import TranslationNotes
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OPERATOR = re.compile(r":?[-?+]")
@@ -21,12 +21,12 @@ _USE = re.compile(rf"\$(?:\$|(?P<bare>{_NAME.pattern})|\{{)")
 _EXPRESSION = re.compile(rf"({_NAME.pattern})(?:({_OPERATOR.pattern})(.*))?", re.DOTALL)
 
 
-class Unclear(ValueError):
+class InterpolationError(ValueError):
     """An expression is invalid, or the file requires a variable that has no value."""
 
 
 @dataclass(frozen=True, slots=True)
-class Use:
+class VariableUse:
     """A variable in a text: `${NAME:-80}` has the operator `:-` and the argument `80`."""
 
     name: str
@@ -34,32 +34,32 @@ class Use:
     argument: str = ""
 
 
-def uses_in(text: str, depth: int = 0) -> Iterator[Use]:
+def iter_variable_uses(text: str, depth: int = 0) -> Iterator[VariableUse]:
     """Yield the variables that `interpolate` may look up for a text, and pass over what it would refuse."""
     position = 0
     while depth <= limits.DEFAULTS_DEPTH.most and (start := _USE.search(text, position)):
         position = start.end()
         if start["bare"]:
-            yield Use(start["bare"])
+            yield VariableUse(start["bare"])
         elif start[0] == "${":
             try:
-                position = _closing(text, position)
-            except Unclear:
+                position = _locate_closing_brace(text, position)
+            except InterpolationError:
                 return
             if expression := _EXPRESSION.fullmatch(text, start.end(), position):
-                yield (use := Use(*expression.groups("")))
-                yield from uses_in(use.argument, depth + 1)
+                yield (use := VariableUse(*expression.groups("")))
+                yield from iter_variable_uses(use.argument, depth + 1)
 
 
-def layered(*layers: Variables[str, str]) -> Variables[str, str]:
+def chain_variables(*layers: Variables[str, str]) -> Variables[str, str]:
     """Return the variables of all layers without copying them. The first layer that has a name counts."""
     return ChainMap(*layers)  # type: ignore[arg-type]  # nobody writes to it
 
 
 def interpolate(text: str, variables: Variables[str, str], missing: set[str], depth: int = 0) -> str:
-    """Return `text` with its variables replaced. Unset ones become empty and are added to `missing`. Raise Unclear."""
+    """Return `text` with its variables replaced. Unset ones become empty and are added to `missing`. Raise InterpolationError."""
     if depth > limits.DEFAULTS_DEPTH.most:
-        raise Unclear(limits.DEFAULTS_DEPTH.exceeded)
+        raise InterpolationError(limits.DEFAULTS_DEPTH.exceeded_message)
     pieces: list[str] = []
     position = inserted = 0
     while (start := text.find("$", position)) >= 0:
@@ -68,23 +68,23 @@ def interpolate(text: str, variables: Variables[str, str], missing: set[str], de
             pieces.append("$")
             position = start + 2
         elif text.startswith("${", start):
-            end = _closing(text, start + 2)
-            pieces.append(_value(text[start + 2 : end], variables, missing, depth))
+            end = _locate_closing_brace(text, start + 2)
+            pieces.append(_evaluate_expression(text[start + 2 : end], variables, missing, depth))
             position = end + 1
-        elif found := _NAME.match(text, start + 1):
-            pieces.append(_plain(found[0], variables, missing))
-            position = found.end()
+        elif match := _NAME.match(text, start + 1):
+            pieces.append(_look_up_variable(match[0], variables, missing))
+            position = match.end()
         else:
             # A dollar sign before anything else stands for itself, as at the end of a pattern.
             pieces.append("$")
             position = start + 1
         inserted += len(pieces[-1])
         if inserted > limits.INSERTED.most:
-            raise Unclear(limits.INSERTED.exceeded)
+            raise InterpolationError(limits.INSERTED.exceeded_message)
     return "".join([*pieces, text[position:]])
 
 
-def _closing(text: str, position: int) -> int:
+def _locate_closing_brace(text: str, position: int) -> int:
     deep = 1
     while position < len(text):
         if text[position] == "{":
@@ -94,49 +94,51 @@ def _closing(text: str, position: int) -> int:
             if not deep:
                 return position
         position += 1
-    raise Unclear(f"${{ without its }} in {text[:60]!r}")
+    raise InterpolationError(f"${{ without its }} in {text[:60]!r}")
 
 
-def _value(body: str, variables: Variables[str, str], missing: set[str], depth: int) -> str:
+def _evaluate_expression(body: str, variables: Variables[str, str], missing: set[str], depth: int) -> str:
     if body.startswith("secret:") and "}" not in body and "\n" not in body:
-        return f"{HELD[0]}{body}{HELD[1]}"
-    found = _NAME.match(body)
-    if found is None:
-        raise Unclear(f"${{{body[:60]}}} names no variable")
-    name, rest = found[0], body[found.end() :]
+        return f"{SECRET_DELIMITERS[0]}{body}{SECRET_DELIMITERS[1]}"
+    match = _NAME.match(body)
+    if match is None:
+        raise InterpolationError(f"${{{body[:60]}}} names no variable")
+    name, rest = match[0], body[match.end() :]
     if not rest:
-        return _plain(name, variables, missing)
+        return _look_up_variable(name, variables, missing)
     operator = _OPERATOR.match(rest)
     if operator is None:
-        raise Unclear(f"${{{body[:60]}}} is no expression of compose")
+        raise InterpolationError(f"${{{body[:60]}}} is no expression of compose")
     value = variables.get(name)
-    there = bool(value) if operator[0].startswith(":") else value is not None
+    is_set = bool(value) if operator[0].startswith(":") else value is not None
     argument = rest[operator.end() :]
     if operator[0].endswith("+"):
-        return interpolate(argument, variables, missing, depth + 1) if there else ""
-    if there:
+        return interpolate(argument, variables, missing, depth + 1) if is_set else ""
+    if is_set:
         return value or ""
     if operator[0].endswith("?"):
-        raise Unclear(f"the variable {name} is required: {argument or 'it has no value'}")
+        raise InterpolationError(f"the variable {name} is required: {argument or 'it has no value'}")
     return interpolate(argument, variables, missing, depth + 1)
 
 
-def _plain(name: str, variables: Variables[str, str], missing: set[str]) -> str:
+def _look_up_variable(name: str, variables: Variables[str, str], missing: set[str]) -> str:
     if name not in variables:
         missing.add(name)
     return variables.get(name, "")
 
 
-def interpolated(node: Tree, path: str, variables: Variables[str, str], notes: Notes) -> Tree:
+def interpolate_tree(node: Tree, path: str, variables: Variables[str, str], notes: TranslationNotes) -> Tree:
     """Return the tree with the variables in all values replaced. Keys stay as they are."""
     if isinstance(node, Mapping):
         items = {
-            key: interpolated(item, join(path, key), variables, notes) for key, item in node.items.items()
+            key: interpolate_tree(item, join_field_path(path, key), variables, notes)
+            for key, item in node.items.items()
         }
         return Mapping(items, node.mark, node.marks, node.units, node.depth, node.tag)
     if isinstance(node, Sequence):
         rows = [
-            interpolated(item, join(path, index), variables, notes) for index, item in enumerate(node.items)
+            interpolate_tree(item, join_field_path(path, index), variables, notes)
+            for index, item in enumerate(node.items)
         ]
         return Sequence(rows, node.mark, node.units, node.depth, node.tag)
     if "$" not in node.text:
@@ -144,15 +146,19 @@ def interpolated(node: Tree, path: str, variables: Variables[str, str], notes: N
     missing: set[str] = set()
     try:
         text = interpolate(node.text, variables, missing)
-    except Unclear as fault:
-        notes.refuse(path, node.mark, str(fault), "set it in the environment or in .env beside the file")
+    except InterpolationError as error:
+        notes.record_error(
+            path, node.mark, str(error), "set it in the environment or in .env beside the file"
+        )
         return node
-    notes.count(limits.PROJECT_VALUES, max(0, units_of(text) - node.units), path, node.mark)
+    notes.charge_limit(limits.PROJECT_VALUES, max(0, count_text_units(text) - node.units), path, node.mark)
     for name in sorted(missing):
-        notes.lost(path, node.mark, f"the variable {name} is not set; it is empty here", f"set {name}")
+        notes.record_difference(
+            path, node.mark, f"the variable {name} is not set; it is empty here", f"set {name}"
+        )
     # A bare `${PORT}` may stand for a number.
     try:
-        value = resolve(text)
-    except NotFinite:
+        value = resolve_scalar(text)
+    except NotFiniteError:
         value = text
     return Scalar(text, value if value is not None else "", node.mark, node.units, tag=node.tag)

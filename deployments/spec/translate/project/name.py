@@ -10,35 +10,37 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from deployments.spec.ensemble.text.tree import Mapping, Scalar
-from deployments.spec.translate.project.interpolation import Unclear, interpolate, layered
+from deployments.spec.translate.project.interpolation import InterpolationError, chain_variables, interpolate
 
 VARIABLE = "COMPOSE_PROJECT_NAME"
 _UNFIT = re.compile(r"[^a-z0-9_-]+")
 
 
 @dataclass(frozen=True, slots=True)
-class Name:
+class ProjectName:
     """The name of a project as it is written."""
 
     written: str
 
     @property
-    def plain(self) -> str:
+    def normalized(self) -> str:
         """The name as compose shortens it."""
         return _UNFIT.sub("", self.written.lower()).strip("_-")
 
-    def added_to(self, variables: Variables[str, str]) -> Variables[str, str]:
+    def add_to_variables(self, variables: Variables[str, str]) -> Variables[str, str]:
         """Return the variables with the one that compose sets to the name."""
-        return layered({VARIABLE: self.plain}, variables) if self.plain else variables
+        return chain_variables({VARIABLE: self.normalized}, variables) if self.normalized else variables
 
 
-def name_of(documents: Sequence[Mapping], variables: Variables[str, str], folder: str) -> Name:
+def resolve_project_name(
+    documents: Sequence[Mapping], variables: Variables[str, str], folder: str
+) -> ProjectName:
     """Return the name. The documents are as they were read, because their variables may need it."""
-    given = ""
+    declared = ""
     for document in documents:
         node = document.items.get("name")
         if isinstance(node, Scalar) and node.value is not None:
             # The fault is noted when the variables of the whole document are replaced.
-            with suppress(Unclear):
-                given = interpolate(node.text, variables, set())
-    return Name(unicodedata.normalize("NFC", variables.get(VARIABLE) or given or folder))
+            with suppress(InterpolationError):
+                declared = interpolate(node.text, variables, set())
+    return ProjectName(unicodedata.normalize("NFC", variables.get(VARIABLE) or declared or folder))

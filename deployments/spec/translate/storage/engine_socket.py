@@ -5,25 +5,31 @@ from __future__ import annotations
 from typing import Any, Final
 
 from deployments.rules.host_paths import ENGINE_SOCKET
-from deployments.spec.ensemble.problems import Mark
-from deployments.spec.translate.allowed import ALLOW
-from deployments.spec.translate.notes import Notes, Section
+from deployments.spec.ensemble.problems import SourcePosition
+from deployments.spec.translate.allowance_notes import ALLOW
+from deployments.spec.translate.notes import ComposeSection, TranslationNotes
 from node.allowance.rules import DOCKER_SOCKET
 
-MEMBER: Final = "use_api_socket"
+API_SOCKET_FIELD: Final = "use_api_socket"
 
 
-def note_socket(notes: Notes, path: str, mark: Mark) -> None:
+def record_socket_allowance(notes: TranslationNotes, path: str, mark: SourcePosition) -> None:
     """Note that a service needs the allowance for the socket."""
-    said = "the engine's socket gives the whole machine away, also with :ro: the node's owner must allow it"
-    notes.lost(path, mark, said, f"{ALLOW}{DOCKER_SOCKET}")
+    message = (
+        "the engine's socket gives the whole machine away, also with :ro: the node's owner must allow it"
+    )
+    notes.record_difference(path, mark, message, f"{ALLOW}{DOCKER_SOCKET}")
 
 
-def with_api_socket(service: Section, volumes: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def add_api_socket_mount(service: ComposeSection, volumes: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the volumes of a service, with the socket if `use_api_socket` asks for it."""
-    if not service.true(MEMBER):
+    if not service.read_flag(API_SOCKET_FIELD):
         return volumes
-    note_socket(service.notes, service.at(MEMBER), service.mark(MEMBER))
-    service.lost(MEMBER, "your registry logins are not copied into the container", "log in there")
-    others = [one for one in volumes if one["mount_destination"] != ENGINE_SOCKET]
+    record_socket_allowance(
+        service.notes, service.format_path(API_SOCKET_FIELD), service.locate_key(API_SOCKET_FIELD)
+    )
+    service.record_difference(
+        API_SOCKET_FIELD, "your registry logins are not copied into the container", "log in there"
+    )
+    others = [volume for volume in volumes if volume["mount_destination"] != ENGINE_SOCKET]
     return [*others, {"type": "local", "src": ENGINE_SOCKET, "mount_destination": ENGINE_SOCKET}]

@@ -11,29 +11,29 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from capabilities.rules.product import DMS
-from deployments.rules.host_paths import ENGINE_SOCKET, MOUNT_SHARE_ON_HOST, means_engine
+from deployments.rules.host_paths import ENGINE_SOCKET, MOUNT_SHARE_ON_HOST, is_engine_socket
 from deployments.spec.ensemble.names import VOLUME
-from deployments.spec.ensemble.problems import Mark, join
+from deployments.spec.ensemble.problems import SourcePosition, join_field_path
 from deployments.spec.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
 from deployments.spec.ensemble.workload.files import FILES
 from deployments.spec.ensemble.workload.model import UNNAMED
 from deployments.spec.ensemble.workload.options import VOLUME_PATH
-from deployments.spec.translate import members
-from deployments.spec.translate.notes import OWN, Notes, Section
-from deployments.spec.translate.project.merge import target_of
-from deployments.spec.translate.storage.engine_socket import note_socket
-from deployments.spec.translate.storage.files import Carried
-from deployments.spec.translate.storage.relative import Relative, is_file
-from deployments.spec.translate.storage.rows import Row, read_row
-from deployments.spec.translate.storage.written import Written
+from deployments.spec.translate import compose_fields
+from deployments.spec.translate.notes import EXTENSION_KEY, ComposeSection, TranslationNotes
+from deployments.spec.translate.project.merge import get_mount_target
+from deployments.spec.translate.storage.engine_socket import record_socket_allowance
+from deployments.spec.translate.storage.files import LocalFiles
+from deployments.spec.translate.storage.mount_syntax import ComposeMount, read_compose_mount
+from deployments.spec.translate.storage.relative_mounts import RelativeMounts, is_file_mount
+from deployments.spec.translate.storage.writable_folders import WritableFolders
 from node.allowance.rules import HOST_PATHS, READ_ONLY
 
-_UNFIT = re.compile(r"[^A-Za-z0-9_.-]+")
+_INVALID_CHARACTERS = re.compile(r"[^A-Za-z0-9_.-]+")
 _NETWORK_TYPES = frozenset({"nfs", "nfs3", "nfs4", "cifs", "smb", "smb3", "smbfs"})
 
 
 @dataclass(slots=True)
-class Sources:
+class VolumeSources:
     """The volumes of the compose file and their names in the ensemble, which begin with `project` as in compose.
 
     `own` is the prefix that is different for every project, even if its name has letters that `project` cannot contain.
@@ -41,46 +41,46 @@ class Sources:
     The first volume with such a name keeps it. `formerly` has the other names under which a volume's data may be.
     """
 
-    notes: Notes
+    notes: TranslationNotes
     project: str
     own: str = ""
     declared: dict[str, str] = field(default_factory=dict)
-    marks: dict[str, Mark] = field(default_factory=dict)
+    marks: dict[str, SourcePosition] = field(default_factory=dict)
     formerly: dict[str, list[str]] = field(default_factory=dict)
     external: list[str] = field(default_factory=list)
     network_shares: list[str] = field(default_factory=list)
     shared: set[str] = field(default_factory=set)
-    written: Written = field(default_factory=Written)
+    written: WritableFolders = field(default_factory=WritableFolders)
     machines: dict[str, str] = field(default_factory=dict)  # by the path of each service
     _given: dict[str, str] = field(default_factory=dict)
     _taken: set[str] = field(default_factory=set)
 
-    def named(self, name: str) -> str:
+    def resolve_named_volume(self, name: str) -> str:
         """Return the source that the ensemble mounts for the volume `name`."""
-        return self.declared.get(name) or self._name(f"volume {name}", name, name)
+        return self.declared.get(name) or self._assign_name(f"volume {name}", name, name)
 
-    def folder(self, path: str) -> str:
+    def resolve_folder_volume(self, path: str) -> str:
         """Return the volume that replaces a relative folder. Each folder has its own."""
         whole = posixpath.normpath(path)
         last = posixpath.basename(whole).strip(".~") or "folder"
-        return self._name(
+        return self._assign_name(
             f"folder {whole}", f"{last}-bind" if last in self.declared else last, whole.replace("/", "_")
         )
 
-    def _exactly(self, text: str) -> str:
+    def _resolve_exact_name(self, text: str) -> str:
         """Return the volume for a full name without a prefix, which other projects may use too."""
-        name, old = exact_name(text), volume_name(text)
+        name, old = derive_unique_volume_name(text), sanitize_volume_name(text)
         if name != old:
             self.formerly[name] = [old]
         return name
 
-    def _name(self, what: str, before: str, now: str) -> str:
+    def _assign_name(self, what: str, before: str, now: str) -> str:
         if what in self._given:
             return self._given[what]
-        old = volume_name(f"{self.project}_{before}" if self.project else before)
-        new = exact_name(f"{self.own}_{now}" if self.own else now)
+        old = sanitize_volume_name(f"{self.project}_{before}" if self.project else before)
+        new = derive_unique_volume_name(f"{self.own}_{now}" if self.own else now)
         if new in self._taken:
-            new = _marked(new, what)
+            new = _append_hash(new, what)
         name, other = (old, new) if self.own == self.project and old not in self._taken else (new, old)
         self._given[what] = name
         self._taken.add(name)
@@ -88,104 +88,112 @@ class Sources:
             self.formerly[name] = [other]
         return name
 
-    def read(self, root: Section) -> None:
+    def read_root_volumes(self, root: ComposeSection) -> None:
         """Read the `volumes` of the root."""
-        volumes = root.part("volumes")
+        volumes = root.read_section("volumes")
         for name in volumes.node.items if volumes else ():
             assert volumes is not None
-            self.declared[name] = self._name(f"volume {name}", name, name)
-            one = volumes.part(name)
-            if one is not None:
-                self._one(name, one)
+            self.declared[name] = self._assign_name(f"volume {name}", name, name)
+            definition = volumes.read_section(name)
+            if definition is not None:
+                self._read_volume(name, definition)
                 self._taken.add(self.declared[name])
 
-    def _one(self, name: str, one: Section) -> None:
-        if said := one.text("name"):
-            self.declared[name] = self._exactly(said)
-        old = one.part("external") if isinstance(one.take("external"), Mapping) else None
-        if old is not None or one.true("external"):
+    def _read_volume(self, name: str, definition: ComposeSection) -> None:
+        if explicit_name := definition.read_text("name"):
+            self.declared[name] = self._resolve_exact_name(explicit_name)
+        old = (
+            definition.read_section("external") if isinstance(definition.take("external"), Mapping) else None
+        )
+        if old is not None or definition.read_flag("external"):
             before = self.declared[name]
-            self.declared[name] = self._exactly((old and old.text("name")) or one.text("name") or name)
+            self.declared[name] = self._resolve_exact_name(
+                (old and old.read_text("name")) or definition.read_text("name") or name
+            )
             if old is not None and before != self.declared[name]:
                 # Releases up to 0.2 did not read `external: {name: ..}`, and made a volume of the project.
                 self.formerly.setdefault(self.declared[name], []).append(before)
             self.external.append(self.declared[name])
-            one.lost(
+            definition.record_difference(
                 "external", "what an external volume holds; on a node it begins empty in the owner's folder"
             )
-        driver = one.text("driver")
+        driver = definition.read_text("driver")
         if driver and driver != "local":
-            one.lost("driver", f"the driver {driver[:40]}: a local volume stands for it")
-        options = one.part("driver_opts")
+            definition.record_difference("driver", f"the driver {driver[:40]}: a local volume stands for it")
+        options = definition.read_section("driver_opts")
         if options is not None:
-            device = options.text("device")
-            if device.startswith("/") and options.text("type") in ("", "none"):
+            device = options.read_text("device")
+            if device.startswith("/") and options.read_text("type") in ("", "none"):
                 self.declared[name] = posixpath.normpath(device).replace("//", "/")
-                one.lost(
+                definition.record_difference(
                     "driver_opts",
                     f"the folder {device[:80]} is the host's: the node's owner must allow it",
                     "or leave driver_opts out for a volume in the owner's folder",
                 )
-            elif (kind := options.text("type").lower()) in _NETWORK_TYPES:
+            elif (kind := options.read_text("type").lower()) in _NETWORK_TYPES:
                 # Only the site knows whether the deployment exists already, so the refusal is left to it.
                 self.network_shares.append(self.declared[name])
-                one.lost(
+                definition.record_difference(
                     "driver_opts",
                     f"the {kind} share is not mounted: a new deployment is refused, "
                     "and an existing one keeps its local volume",
                     MOUNT_SHARE_ON_HOST,
                 )
             else:
-                one.lost("driver_opts", "a local volume without options stands for it")
-        if own := one.part(OWN):
-            if own.true("shared"):
+                definition.record_difference("driver_opts", "a local volume without options stands for it")
+        if own := definition.read_section(EXTENSION_KEY):
+            if own.read_flag("shared"):
                 self.shared.add(self.declared[name])
-            own.rest(known=frozenset({"shared"}))
-        one.rest(known=members.VOLUME)
+            own.report_unread_fields(known_fields=frozenset({"shared"}))
+        definition.report_unread_fields(known_fields=compose_fields.VOLUME)
 
 
-def volume_name(text: str) -> str:
+def sanitize_volume_name(text: str) -> str:
     """Return `text` as a volume's name."""
-    name = _UNFIT.sub("-", text).lstrip("_.-")[:120] or "volume"
+    name = _INVALID_CHARACTERS.sub("-", text).lstrip("_.-")[:120] or "volume"
     assert VOLUME.fullmatch(name)
     return name
 
 
-def exact_name(text: str) -> str:
+def derive_unique_volume_name(text: str) -> str:
     """Return a volume's name that no other text gets: if `text` had to be changed, a hash of it is appended."""
-    name = volume_name(text)
-    return name if name == text else _marked(name, text)
+    name = sanitize_volume_name(text)
+    return name if name == text else _append_hash(name, text)
 
 
-def _marked(name: str, text: str) -> str:
+def _append_hash(name: str, text: str) -> str:
     digest = hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()[:8]
     return f"{name[:110].rstrip('_.-') or 'volume'}-{digest}"
 
 
-def own_prefix(project: str, plain: str) -> str:
+def derive_volume_prefix(project: str, plain: str) -> str:
     """Return the prefix of the names of a project's volumes.
 
     That is `plain`, the name as compose shortens it. If letters were lost, a hash is appended, because other projects
     could have the same short name.
     """
     lost = any(letter.isalnum() and not letter.isascii() for letter in project)
-    return _marked(plain or "project", project) if lost else plain
+    return _append_hash(plain or "project", project) if lost else plain
 
 
-def with_volumes_from(service: Mapping, path: str, services: dict[str, Mapping], notes: Notes) -> Mapping:
+def expand_volumes_from(
+    service: Mapping, path: str, services: dict[str, Mapping], notes: TranslationNotes
+) -> Mapping:
     """Return the service with the volumes of others that `volumes_from` names. Its own ones come last and count."""
-    found: list[Tree] = []
-    for where, row in Section(notes, path, service).rows("volumes_from"):
+    inherited: list[Tree] = []
+    for where, row in ComposeSection(notes, path, service).read_list("volumes_from"):
         name, _, mode = row.text.partition(":") if isinstance(row, Scalar) else ("", "", "")
         other = services.get(name)
         if other is None:
-            notes.lost(where, row.mark, f"the volumes of {name[:60]!r}, which is no service here")
+            notes.record_difference(
+                where, row.mark, f"the volumes of {name[:60]!r}, which is no service here"
+            )
             continue
-        for _, item in Section(notes, "", other).rows("volumes"):
-            notes.repeat(item, where, row.mark)
+        for _, item in ComposeSection(notes, "", other).read_list("volumes"):
+            notes.charge_repeated_tree(item, where, row.mark)
             if _is_unnamed(item):
-                what = f"sharing {target_of(item)[:60]} with {name[:60]}: each has a volume of its own there"
-                notes.lost(where, row.mark, what, "give the volume a name")
+                what = f"sharing {get_mount_target(item)[:60]} with {name[:60]}: each has a volume of its own there"
+                notes.record_difference(where, row.mark, what, "give the volume a name")
             elif isinstance(item, Scalar) and mode == "ro":
                 pieces = item.text.split(":")
                 text = ":".join([*pieces[:2], ",".join([*pieces[2:], "ro"])])
@@ -194,12 +202,12 @@ def with_volumes_from(service: Mapping, path: str, services: dict[str, Mapping],
                 item = Mapping(
                     item.items | {"read_only": Scalar("true", True, item.mark)}, item.mark, item.marks
                 )
-            found.append(item)
+            inherited.append(item)
     if "volumes_from" not in service.items:
         return service
-    own = Section(notes, path, service).rows("volumes")
-    targets = {target_of(item) for _, item in own}
-    rows = [item for item in found if target_of(item) not in targets] + [item for _, item in own]
+    own = ComposeSection(notes, path, service).read_list("volumes")
+    targets = {get_mount_target(item) for _, item in own}
+    rows = [item for item in inherited if get_mount_target(item) not in targets] + [item for _, item in own]
     items = {key: item for key, item in service.items.items() if key != "volumes_from"}
     return Mapping(items | {"volumes": Sequence(rows, service.mark)}, service.mark, service.marks)
 
@@ -212,12 +220,12 @@ def _is_unnamed(item: Tree) -> bool:
     )
 
 
-def survey(
+def scan_writable_folders(
     services: dict[str, Mapping],
     wanted: Collection[str],
     machines: MapOf[str, str],
-    sources: Sources,
-    carried: Carried,
+    sources: VolumeSources,
+    local_files: LocalFiles,
 ) -> None:
     """Find the folders that are written, also by services of other profiles, and name volumes in the file's order.
 
@@ -226,37 +234,39 @@ def survey(
     written = []
     for name, node in services.items():
         # The faults are noted when the service is read.
-        service = Section(Notes(), join("services", name), node)
+        service = ComposeSection(TranslationNotes(), join_field_path("services", name), node)
         sources.machines[service.path] = machine = machines[name]
-        for path, item in service.rows("volumes"):
-            row = read_row(Notes(), path, item)
+        for path, item in service.read_list("volumes"):
+            row = read_compose_mount(TranslationNotes(), path, item)
             if row is not None and row.kind == "volume" and row.source and name in wanted:
-                sources.named(row.source)
-            if row is None or not row.is_relative or is_file(row, carried):
+                sources.resolve_named_volume(row.source)
+            if row is None or not row.is_relative or is_file_mount(row, local_files):
                 continue
             if not row.read_only:
                 written.append((machine, row.source))
-            if name in wanted and not (row.read_only and carried.kind(row.source)):
-                sources.folder(row.source)
-    sources.written = Written(written, carried.real)
+            if name in wanted and not (row.read_only and local_files.detect_kind(row.source)):
+                sources.resolve_folder_volume(row.source)
+    sources.written = WritableFolders(written, local_files.resolve_path)
 
 
 def read_mounts(
-    service: Section, sources: Sources, carried: Carried
+    service: ComposeSection, sources: VolumeSources, local_files: LocalFiles
 ) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     """Return the volumes of a service, and the members of its execution with its files and its unnamed volumes."""
-    notes, rows = service.notes, _rows(service)
-    machine, closed = sources.machines[service.path], service.true("read_only")
-    relative = Relative(carried, sources.written, machine, rows, closed, sources.folder)
-    relative.files += carried.of_service(service)
+    notes, rows = service.notes, _read_mounts_by_target(service)
+    machine, closed = sources.machines[service.path], service.read_flag("read_only")
+    relative = RelativeMounts(
+        local_files, sources.written, machine, rows, closed, sources.resolve_folder_volume
+    )
+    relative.files += local_files.read_service_files(service)
     volumes, unnamed = relative.volumes, []
     for row in rows.values():
         if row.is_relative:
             relative.add(row)
         elif row.kind == "volume" and not row.source:
-            unnamed += _unnamed(row, notes)
-        elif source := _source(row, sources):
-            volumes.append(_volume(row, source))
+            unnamed += _check_unnamed_volume(row, notes)
+        elif source := _resolve_source(row, sources):
+            volumes.append(_build_volume(row, source))
     for volume in volumes:
         if formerly := sources.formerly.get(volume["src"]):
             volume["formerly"] = formerly
@@ -266,31 +276,33 @@ def read_mounts(
     return volumes, {key: value for key, value in ((FILES, files), (UNNAMED, unnamed)) if value}
 
 
-def _rows(service: Section) -> dict[str, Row]:
+def _read_mounts_by_target(service: ComposeSection) -> dict[str, ComposeMount]:
     """Return the mounts of a service by their targets."""
-    found: dict[str, Row] = {}
-    for path, item in service.rows("volumes"):
-        if row := read_row(service.notes, path, item):
-            if found.get(row.target):
-                said = f"{row.target} is mounted twice: this one counts, the earlier one does not"
-                service.notes.lost(path, row.mark, said)
-            found[row.target] = row
-    return found
+    by_target: dict[str, ComposeMount] = {}
+    for path, item in service.read_list("volumes"):
+        if row := read_compose_mount(service.notes, path, item):
+            if by_target.get(row.target):
+                message = f"{row.target} is mounted twice: this one counts, the earlier one does not"
+                service.notes.record_difference(path, row.mark, message)
+            by_target[row.target] = row
+    return by_target
 
 
-def _unnamed(row: Row, notes: Notes) -> list[str]:
-    for option, asked in (("read_only", row.read_only), ("nocopy", row.nocopy), ("subpath", row.subpath)):
-        if asked:
-            notes.lost(
+def _check_unnamed_volume(row: ComposeMount, notes: TranslationNotes) -> list[str]:
+    for option, is_set in (("read_only", row.read_only), ("nocopy", row.nocopy), ("subpath", row.subpath)):
+        if is_set:
+            notes.record_difference(
                 row.path, row.mark, f"{option} has no effect on a volume without a name", "name the volume"
             )
     if VOLUME_PATH.fullmatch(row.target):
         return [row.target]
-    notes.lost(row.path, row.mark, f"no volume can be at {row.target[:60]!r}", "mount it elsewhere")
+    notes.record_difference(
+        row.path, row.mark, f"no volume can be at {row.target[:60]!r}", "mount it elsewhere"
+    )
     return []
 
 
-def _volume(row: Row, source: str) -> dict[str, Any]:
+def _build_volume(row: ComposeMount, source: str) -> dict[str, Any]:
     options: dict[str, object] = {"read_only": row.read_only}
     subpath = row.subpath if row.kind == "volume" else ""
     if source.startswith("/"):
@@ -302,19 +314,21 @@ def _volume(row: Row, source: str) -> dict[str, Any]:
     return volume | {key: value for key, value in options.items() if value}
 
 
-def _source(mount: Row, sources: Sources) -> str | None:
+def _resolve_source(mount: ComposeMount, sources: VolumeSources) -> str | None:
     notes, path, mark = sources.notes, mount.path, mount.mark
     if mount.kind == "volume":
-        return sources.named(mount.source)
+        return sources.resolve_named_volume(mount.source)
     if mount.kind != "bind":
-        notes.lost(path, mark, f"{mount.kind[:20]} mounts: the container's own disk takes its place")
+        notes.record_difference(
+            path, mark, f"{mount.kind[:20]} mounts: the container's own disk takes its place"
+        )
         return None
-    if means_engine(mount.source):
-        note_socket(notes, path, mark)
+    if is_engine_socket(mount.source):
+        record_socket_allowance(notes, path, mark)
         return ENGINE_SOCKET
     folder = posixpath.normpath(mount.source).replace("//", "/")
     wanted = folder + (READ_ONLY if mount.read_only else "")
-    notes.lost(
+    notes.record_difference(
         path,
         mark,
         f"{folder[:80]} is kept, but is the host's: the node's owner must allow it",

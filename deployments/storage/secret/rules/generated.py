@@ -27,31 +27,31 @@ _SYMBOLS: Final = "-_."
 _LENGTH, _USER_LENGTH = 32, 16
 
 
-def is_generated(name: str) -> bool:
+def is_generated_secret(name: str) -> bool:
     """Say whether the site makes the secret of this name if it is missing."""
     return _NAME.fullmatch(name) is not None
 
 
-def signer_of(name: str) -> str:
+def find_signing_secret_name(name: str) -> str:
     """Return the name of the secret that signs a generated token; empty if the secret is no token."""
-    parts = _parts(name)
+    parts = _parse_name(name)
     return f"{parts['scope']}PASSWORD_JWT" if parts["kind"] in _ROLES else ""
 
 
-def token_for(name: str, key: bytes, now: datetime) -> str:
+def generate_signed_token(name: str, key: bytes, now: datetime) -> str:
     """Return the value of a secret that has a signer."""
     claims = {
         "iss": "supabase",
-        "role": _ROLES[_parts(name)["kind"]],
+        "role": _ROLES[_parse_name(name)["kind"]],
         "iat": now,
         "exp": now + _TOKEN_LIFETIME,
     }
     return jwt.encode(claims, key, algorithm="HS256")
 
 
-def value_for(name: str, random: Random) -> str:
+def generate_secret_value(name: str, random: Random) -> str:
     """Return a new value for a secret that has no signer."""
-    parts = _parts(name)
+    parts = _parse_name(name)
     kind, length = parts["kind"], int(parts["length"] or _LENGTH)
     if kind == "REALBASE64":
         return base64.b64encode(random.randbytes(length)).decode()
@@ -66,7 +66,7 @@ def value_for(name: str, random: Random) -> str:
     return "".join([*map(random.choice, classes), *random.choices("".join(classes), k=length - len(classes))])
 
 
-def _parts(name: str) -> re.Match[str]:
+def _parse_name(name: str) -> re.Match[str]:
     parts = _NAME.fullmatch(name)
     assert parts is not None
     return parts

@@ -15,10 +15,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from deployments.access.logs.text import NOTICE, Piece
+from deployments.access.logs.text import NOTICE, LogPiece
 
 MASK: Final = b"***"
-LEAST_BYTES: Final = 8
+MIN_BYTES: Final = 8
 # A longer line is hidden in parts, so that few bytes have to wait for the next piece of the log.
 PART_BYTES: Final = 128
 _LETTERS: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
@@ -26,32 +26,32 @@ _LETTERS: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz01234567
 Pair = tuple[bytes, bytes]
 
 
-def stand_ins(value: bytes, seed: bytes) -> list[Pair]:
+def build_secret_placeholders(value: bytes, seed: bytes) -> list[Pair]:
     """Return the parts of a value that are hidden, each with its stand-in. `seed` is random and as secret as the
     value."""
-    parts = dict.fromkeys(part for line in value.splitlines() for part in _parts(line.strip()))
-    return [(part, _stand_in(part, seed)) for part in parts]
+    parts = dict.fromkeys(part for line in value.splitlines() for part in _split_line(line.strip()))
+    return [(part, _derive_placeholder(part, seed)) for part in parts]
 
 
-def _parts(line: bytes) -> Iterator[bytes]:
+def _split_line(line: bytes) -> Iterator[bytes]:
     while len(line) > PART_BYTES:
         # The last part must not become too short to be hidden.
-        cut = min(PART_BYTES, len(line) - LEAST_BYTES)
+        cut = min(PART_BYTES, len(line) - MIN_BYTES)
         yield line[:cut]
         line = line[cut:]
-    if len(line) >= LEAST_BYTES:
+    if len(line) >= MIN_BYTES:
         yield line
 
 
-def _stand_in(part: bytes, seed: bytes) -> bytes:
+def _derive_placeholder(part: bytes, seed: bytes) -> bytes:
     drawn = hashlib.shake_256(seed + part).digest(len(part) - len(MASK))
     return MASK + bytes(_LETTERS[byte & 63] for byte in drawn)
 
 
-Timed = tuple[int, bytes]
+TimedBytes = tuple[int, bytes]
 
 
-class Replacer:
+class StreamReplacer:
     """Replaces texts in a log. The result does not depend on how the log is cut into pieces.
 
     The first text that begins counts, and of several the longest. Bytes at the end that may begin a text wait for the
@@ -65,123 +65,133 @@ class Replacer:
         self._beginnings = {old[:size] for old in self._new for size in range(1, len(old))}
         self._longest = len(longest_first[0])
         self._same = all(len(old) == len(new) for old, new in self._new.items())
-        self._held: dict[int, list[Timed]] = {}
+        self._held: dict[int, list[TimedBytes]] = {}
 
-    def followed_by(self, pairs: Iterable[Pair]) -> Replacer:
+    def continue_with(self, pairs: Iterable[Pair]) -> StreamReplacer:
         """Return one for other texts, which continues where this one is."""
-        found = Replacer(pairs)
-        found._held, self._held = self._held, {}
-        return found
+        successor = StreamReplacer(pairs)
+        successor._held, self._held = self._held, {}
+        return successor
 
-    def text(self, data: bytes) -> bytes:
+    def replace_all(self, data: bytes) -> bytes:
         """Return a complete text with everything replaced."""
-        return self._old.sub(lambda found: self._new[found[0]], data)
+        return self._old.sub(lambda match: self._new[match[0]], data)
 
-    def run(self, batches: Iterable[list[Piece]]) -> Iterator[list[Piece]]:
+    def run(self, batches: Iterable[list[LogPiece]]) -> Iterator[list[LogPiece]]:
         """Yield the log with everything replaced."""
         for batch in batches:
-            found = [done for piece in batch for done in self.piece(piece)]
-            if found or not batch:
-                yield found
-        if rest := self.rest():
+            replaced = [done for piece in batch for done in self.feed(piece)]
+            if replaced or not batch:
+                yield replaced
+        if rest := self.flush():
             yield rest
 
-    def piece(self, piece: Piece) -> list[Piece]:
+    def feed(self, piece: LogPiece) -> list[LogPiece]:
         """Return what is certain once this piece has come."""
         at_ns, number, payload = piece
         if number == NOTICE:
             return [piece]
-        given = [*self._held.pop(number, ()), (at_ns, payload)]
-        data = b"".join(part for _, part in given)
-        certain = self._certain(data)
+        chunks = [*self._held.pop(number, ()), (at_ns, payload)]
+        data = b"".join(part for _, part in chunks)
+        certain = self._count_settled_bytes(data)
         if certain < len(data):
-            self._held[number] = _cut(given, certain, len(data))
-        return self._pieces(number, _cut(given, 0, certain))
+            self._held[number] = _slice_timed(chunks, certain, len(data))
+        return self._build_pieces(number, _slice_timed(chunks, 0, certain))
 
-    def rest(self) -> list[Piece]:
+    def flush(self) -> list[LogPiece]:
         """Return what still waits at the end of the log."""
         held, self._held = self._held, {}
-        return [piece for number, given in held.items() for piece in self._pieces(number, given)]
+        return [piece for number, chunks in held.items() for piece in self._build_pieces(number, chunks)]
 
-    def _certain(self, data: bytes) -> int:
+    def _count_settled_bytes(self, data: bytes) -> int:
         """Return the number of bytes that nothing can change which may follow."""
         start = max(0, len(data) - self._longest + 1)
         opens = [at for at in range(start, len(data)) if data[at:] in self._beginnings]
         position = 0
         while opens:
-            found = self._old.search(data, position)
-            if found is None or opens[0] <= found.start():
+            match = self._old.search(data, position)
+            if match is None or opens[0] <= match.start():
                 return opens[0]
-            position = found.end()
+            position = match.end()
             opens = [at for at in opens if at >= position]
         return len(data)
 
-    def _pieces(self, number: int, given: list[Timed]) -> list[Piece]:
+    def _build_pieces(self, number: int, chunks: list[TimedBytes]) -> list[LogPiece]:
         """Return the new text with the times of the old pieces."""
-        data = self.text(b"".join(part for _, part in given))
+        data = self.replace_all(b"".join(part for _, part in chunks))
         if self._same:
             # A position in a log is a time and a number of bytes, so each byte keeps its time.
-            done = [(at, data[start : start + size]) for at, start, size in _places(given)]
+            done = [(at, data[start : start + size]) for at, start, size in _iter_offsets(chunks)]
         else:
             # Only the beginning of one line can have waited.
             end = data.find(b"\n") + 1 or len(data)
-            done = [(given[0][0], data[:end]), (given[-1][0], data[end:])] if given else []
+            done = [(chunks[0][0], data[:end]), (chunks[-1][0], data[end:])] if chunks else []
         return [(at, number, part) for at, part in done if part]
 
 
-def _places(given: Iterable[Timed]) -> Iterator[tuple[int, int, int]]:
+def _iter_offsets(chunks: Iterable[TimedBytes]) -> Iterator[tuple[int, int, int]]:
     """Yield the time, the start and the size of each piece."""
     start = 0
-    for at, part in given:
+    for at, part in chunks:
         yield at, start, len(part)
         start += len(part)
 
 
-def _cut(given: Sequence[Timed], first: int, end: int) -> list[Timed]:
+def _slice_timed(chunks: Sequence[TimedBytes], first: int, end: int) -> list[TimedBytes]:
     """Return the bytes from `first` to `end` with their times."""
-    found = [
+    slices = [
         (at, part[max(0, first - start) : max(0, end - start)])
-        for (at, part), (_, start, _) in zip(given, _places(given), strict=True)
+        for (at, part), (_, start, _) in zip(chunks, _iter_offsets(chunks), strict=True)
     ]
-    return [(at, part) for at, part in found if part]
+    return [(at, part) for at, part in slices if part]
 
 
 @dataclass(frozen=True, slots=True)
-class Covers:
+class SecretMasks:
     """The hidden texts of one allocation, and what to do with them."""
 
     pairs: tuple[Pair, ...] = ()
 
-    def hide(self, batches: Iterable[list[Piece]]) -> Iterable[list[Piece]]:
+    def mask_log(self, batches: Iterable[list[LogPiece]]) -> Iterable[list[LogPiece]]:
         """Return the log with the stand-ins in the places of the values."""
-        return Replacer(self.pairs).run(batches) if self.pairs else batches
+        return StreamReplacer(self.pairs).run(batches) if self.pairs else batches
 
-    def masked(self, text: str) -> str:
+    def mask_text(self, text: str) -> str:
         """Return a sentence about the allocation without the values."""
         if not self.pairs:
             return text
-        data = Replacer((old, MASK) for old, _ in self.pairs).text(text.encode("utf-8", "surrogateescape"))
-        return Replacer((new, MASK) for _, new in self.pairs).text(data).decode("utf-8", "surrogateescape")
+        data = StreamReplacer((old, MASK) for old, _ in self.pairs).replace_all(
+            text.encode("utf-8", "surrogateescape")
+        )
+        return (
+            StreamReplacer((new, MASK) for _, new in self.pairs)
+            .replace_all(data)
+            .decode("utf-8", "surrogateescape")
+        )
 
 
-NOTHING: Final = Covers()
+NO_MASKS: Final = SecretMasks()
 
 
-def shown(
-    batches: Iterable[list[Piece]], covers: Callable[[], Covers], *, exact: bool = False
-) -> Iterator[list[Piece]]:
+def render_placeholders(
+    batches: Iterable[list[LogPiece]], load_masks: Callable[[], SecretMasks], *, exact: bool = False
+) -> Iterator[list[LogPiece]]:
     """Yield a stored log for people: with `***`, or `exact` as it was written.
 
     Ask for the covers whenever there may be a stand-in: whoever follows a log may begin before its allocation does.
     """
-    known = NOTHING
-    replacer = Replacer([(MASK, MASK)])
+    masks = NO_MASKS
+    replacer = StreamReplacer([(MASK, MASK)])
     for batch in batches:
-        if any(MASK[:1] in piece[2] for piece in batch) and (now := covers()).pairs and now != known:
-            known = now
-            replacer = replacer.followed_by((new, old if exact else MASK) for old, new in known.pairs)
-        found = [done for piece in batch for done in replacer.piece(piece)]
-        if found or not batch:
-            yield found
-    if rest := replacer.rest():
+        if (
+            any(MASK[:1] in piece[2] for piece in batch)
+            and (latest := load_masks()).pairs
+            and latest != masks
+        ):
+            masks = latest
+            replacer = replacer.continue_with((new, old if exact else MASK) for old, new in masks.pairs)
+        replaced = [done for piece in batch for done in replacer.feed(piece)]
+        if replaced or not batch:
+            yield replaced
+    if rest := replacer.flush():
         yield rest

@@ -30,25 +30,29 @@ from node.volume.person_keys import (
 MISSING = "volume_missing"
 
 
-def stored_for(site: Identity) -> QuerySet[Volume]:
+def list_hosted_volumes(site: Identity) -> QuerySet[Volume]:
     """Return the volumes that this site's nodes have for another site, without uploaded files and caches."""
     rows = Volume.objects.filter(owner=site, node__site="", delete_wanted=False)
     return rows.exclude(name__in=MANAGED_VOLUMES).select_related("node")
 
 
-def stored_refused(site: Identity, volume_id: int) -> Refusal | None:
+def find_hosted_volume_refusal(site: Identity, volume_id: int) -> Refusal | None:
     """Return why a site may not work on the files of a volume, or None."""
     if not (decision := authorize(site, FILES)).allowed:
         detail = f"{site} may not invoke {FILES}: {decision.why}"
         return Refusal("not_authorized", detail, status=403, capability=FILES)
-    return None if stored_for(site).filter(pk=volume_id).exists() else not_found("volume", str(volume_id))
+    return (
+        None
+        if list_hosted_volumes(site).filter(pk=volume_id).exists()
+        else not_found("volume", str(volume_id))
+    )
 
 
-def demand_stored(site: Identity, expected: Mapping[str, Collection[str]]) -> None:
+def require_hosted_volumes(site: Identity, expected: Mapping[str, Collection[str]]) -> None:
     """Raise Refusal unless the nodes with these peer ids have the files of the site's volumes with these names."""
     for peer_id, names in expected.items():
-        there = stored_for(site).filter(node__peer_id=peer_id, missing_at=None)
-        if gone := set(names) - set(there.values_list("name", flat=True)):
+        present = list_hosted_volumes(site).filter(node__peer_id=peer_id, missing_at=None)
+        if gone := set(names) - set(present.values_list("name", flat=True)):
             name = split_person_key(min(gone))[0]
             raise Refusal(
                 MISSING,
@@ -58,7 +62,7 @@ def demand_stored(site: Identity, expected: Mapping[str, Collection[str]]) -> No
             )
 
 
-def only_listed(node: Node) -> str:
+def explain_legacy_volume_site(node: Node) -> str:
     """Return why the site of a node can neither show nor delete volumes; empty if it can, or is no partner any more."""
     peer = Peer.objects.filter(did=node.site).first() if node.site else None
     if peer is None or peer.has_min_release(PEOPLE_SINCE) or peer.did in get_site_context().ended:
@@ -67,7 +71,7 @@ def only_listed(node: Node) -> str:
     return f"{peer} runs {runs}, which can neither show nor delete volumes: {PEOPLE_SINCE} can"
 
 
-def as_stored(
+def map_to_provider_volume_names(
     deployment: Deployment, part: Ensemble, nodes: Mapping[str, Node]
 ) -> tuple[Ensemble, dict[str, list[str]]]:
     """Return a part of a deployment with the names that the owner's volumes have at its provider.
@@ -76,35 +80,37 @@ def as_stored(
     """
     owner = deployment.owner
     rows = Volume.objects.filter(owner=owner, node__in=nodes.values(), delete_wanted=False)
-    known = {(row.node_id, row.name): row.stored_as for row in rows}
+    stored_names = {(row.node_id, row.name): row.stored_as for row in rows}
     expected: dict[str, list[str]] = {}
 
-    def stored(volume: VolumeSpec, node: Node) -> VolumeSpec:
-        name = name_of(volume)
+    def rename(volume: VolumeSpec, node: Node) -> VolumeSpec:
+        name = resolve_volume_name(volume)
         if not name:
             return volume
-        if there := known.get((node.pk, name)):
-            expected.setdefault(node.peer_id, []).append(there)
+        if stored_name := stored_names.get((node.pk, name)):
+            expected.setdefault(node.peer_id, []).append(stored_name)
         return replace(
-            volume, src=there or append_person_key(name, derive_person_key(owner.did, node.site)), formerly=()
+            volume,
+            src=stored_name or append_person_key(name, derive_person_key(owner.did, node.site)),
+            formerly=(),
         )
 
     allocations = dict(part.allocations)
     for node_name, node in nodes.items():
-        for item in part.nodes[node_name].allocations:
-            volumes = tuple(stored(volume, node) for volume in allocations[item].volumes)
-            allocations[item] = replace(allocations[item], volumes=volumes)
+        for allocation_name in part.nodes[node_name].allocations:
+            volumes = tuple(rename(volume, node) for volume in allocations[allocation_name].volumes)
+            allocations[allocation_name] = replace(allocations[allocation_name], volumes=volumes)
             for row in rows:
                 if (row.node_id, row.deployment_name, row.allocation_name) == (
                     node.pk,
                     deployment.name,
-                    item,
+                    allocation_name,
                 ):
                     expected.setdefault(node.peer_id, []).append(row.stored_as)
     return replace(part, allocations=allocations), expected
 
 
-def name_of(volume: VolumeSpec) -> str:
+def resolve_volume_name(volume: VolumeSpec) -> str:
     """Return the name of a volume, empty for a folder of the machine.
 
     A provider takes a path into this site's folder as a name. That must not lead to the volume of another person.

@@ -15,7 +15,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, AllocationTombstone, Deployment, Part
 from deployments.rules import states
 from deployments.storage.volume.remote.messages import StoredVolume
-from deployments.storage.volume.services import is_named
+from deployments.storage.volume.services import is_named_volume
 from node.machine.signals import capacity_freed
 from node.models import Node, Volume
 from node.pages.live import publish_live_update
@@ -23,12 +23,12 @@ from node.selectors import host_node
 from node.volume.person_keys import append_person_key, derive_person_key, split_person_key
 
 
-def volumes_mounted_there(allocations: Collection[Allocation], now: datetime) -> None:
+def record_remote_mounts(allocations: Collection[Allocation], now: datetime) -> None:
     """Note the named volumes of allocations that have just started on another site."""
     rows = Allocation.objects.filter(pk__in=[row.pk for row in allocations]).select_related("owner", "node")
     for row in rows:
         key = derive_person_key(row.owner.did, row.node.site)
-        for name in _names(row):
+        for name in _list_named_volumes(row):
             mounted = {"mounted_at": now, "last_allocation": row.pk}
             Volume.objects.update_or_create(
                 node=row.node,
@@ -40,30 +40,34 @@ def volumes_mounted_there(allocations: Collection[Allocation], now: datetime) ->
             publish_live_update(f"identity.{row.owner_id}")
 
 
-def _names(allocation: Allocation) -> set[str]:
-    return {one.src for one in allocation.declared.volumes if one.src and is_named(one)}
+def _list_named_volumes(allocation: Allocation) -> set[str]:
+    return {mount.src for mount in allocation.parsed_spec.volumes if mount.src and is_named_volume(mount)}
 
 
-def volumes_compare(site: str, listed: Iterable[StoredVolume], asked_at: datetime, *, whole: bool) -> None:
+def sync_remote_volumes(
+    site: str, reported_volumes: Iterable[StoredVolume], asked_at: datetime, *, whole: bool
+) -> None:
     """Bring the rows in line with what a site has listed. If that is the `whole` list, what it lacks is missing."""
     nodes = {node.peer_id: node for node in Node.known.filter(site=site)}
-    there = {(nodes[one.peer].pk, one.name): one for one in listed if one.peer in nodes}
-    people = functools.cache(lambda: _people(site))
+    reported_by_key = {
+        (nodes[volume.peer].pk, volume.name): volume for volume in reported_volumes if volume.peer in nodes
+    }
+    people = functools.cache(lambda: _map_person_keys(site))
     with transaction.atomic():
         rows = list(Volume.objects.filter(node__site=site))
-        for place in there.keys() - {(row.node_id, row.stored_as) for row in rows}:
-            if found := _found(site, place[0], there[place], people()):
-                rows.append(found)
+        for place in reported_by_key.keys() - {(row.node_id, row.stored_as) for row in rows}:
+            if discovered := _create_discovered_volume(site, place[0], reported_by_key[place], people()):
+                rows.append(discovered)
         for row in rows:
-            if told := there.get((row.node_id, row.stored_as)):
-                _take(row, told, asked_at)
+            if reported := reported_by_key.get((row.node_id, row.stored_as)):
+                _apply_report(row, reported, asked_at)
             elif whole and not row.incoming_at and (row.mounted_at or row.created_at) < asked_at:
-                _not_there(row, asked_at)
+                _mark_missing(row, asked_at)
 
 
-def _people(site: str) -> dict[str, Identity]:
+def _map_person_keys(site: str) -> dict[str, Identity]:
     """Return this site's people by their keys at a site. If only one has ever run there, no key means them, too."""
-    people = {derive_person_key(one.did, site): one for one in Identity.objects.all()}
+    people = {derive_person_key(person.did, site): person for person in Identity.objects.all()}
     names = Node.known.filter(site=site).values("name")
     ran = {
         *AllocationTombstone.objects.filter(node_name__in=names)
@@ -76,38 +80,40 @@ def _people(site: str) -> dict[str, Identity]:
     return people | {"": only} if only else people
 
 
-def _found(site: str, node_id: UUID, told: StoredVolume, people: Mapping[str, Identity]) -> Volume | None:
+def _create_discovered_volume(
+    site: str, node_id: UUID, reported: StoredVolume, people: Mapping[str, Identity]
+) -> Volume | None:
     """Store a volume that this site did not know; None if its person has another one of that name there."""
-    name, key = split_person_key(told.name)
+    name, key = split_person_key(reported.name)
     owner = people.get(key)
     if not key and (
-        told.deployment_name or Volume.objects.filter(node=node_id, owner=owner, name=name).exists()
+        reported.deployment_name or Volume.objects.filter(node=node_id, owner=owner, name=name).exists()
     ):
         owner = None  # the provider would not mount it for them, or they have begun a new one meanwhile
     row, new = Volume.objects.get_or_create(
         node_id=node_id,
         folder=derive_person_key(owner.did, site) if owner else "",
-        name=name if owner else told.name,
+        name=name if owner else reported.name,
         defaults={
             "owner": owner,
-            "stored_as": told.name,
-            "deployment_name": told.deployment_name,
-            "allocation_name": told.allocation_name,
-            "destination": told.destination,
+            "stored_as": reported.name,
+            "deployment_name": reported.deployment_name,
+            "allocation_name": reported.allocation_name,
+            "destination": reported.destination,
         },
     )
     return row if new else None
 
 
-def _take(row: Volume, told: StoredVolume, now: datetime) -> None:
+def _apply_report(row: Volume, reported: StoredVolume, now: datetime) -> None:
     before = (row.used_bytes, row.missing_at)
-    row.missing_at = (row.missing_at or now) if told.missing else None
-    if told.used_bytes is not None:
-        row.used_bytes, row.measured_at = told.used_bytes, now
+    row.missing_at = (row.missing_at or now) if reported.missing else None
+    if reported.used_bytes is not None:
+        row.used_bytes, row.measured_at = reported.used_bytes, now
     if row.deployment_name:
         # Only the provider knows which volumes an image declares, so the start of an allocation has noted none.
         last = Allocation.objects.filter(
-            pk=told.last_allocation, owner=row.owner_id, node=row.node_id
+            pk=reported.last_allocation, owner=row.owner_id, node=row.node_id
         ).first()
         if last is not None:
             row.last_allocation, row.deployment_key = last.pk, last.deployment_id
@@ -118,7 +124,7 @@ def _take(row: Volume, told: StoredVolume, now: datetime) -> None:
         publish_live_update(f"identity.{row.owner_id}")
 
 
-def _not_there(row: Volume, now: datetime) -> None:
+def _mark_missing(row: Volume, now: datetime) -> None:
     """Mark a volume as missing, so that nothing starts on an empty one. Forget one that nobody can ask for."""
     named_so = Deployment.objects.filter(owner=row.owner_id, name=row.deployment_name, delete_wanted=False)
     if row.owner_id is None or (row.deployment_name and not named_so.exists()):
@@ -128,7 +134,7 @@ def _not_there(row: Volume, now: datetime) -> None:
         publish_live_update(f"identity.{row.owner_id}")
 
 
-def volume_assign(node: Node, stored_as: str, owner: Identity, name: str) -> Volume:
+def assign_remote_volume(node: Node, stored_as: str, owner: Identity, name: str) -> Volume:
     """Make a volume on another site that of one person, under `name`. The others who used it lose it.
 
     Raise Refusal if the person has another volume of that name there, or while it is mounted for somebody else.
@@ -142,7 +148,7 @@ def volume_assign(node: Node, stored_as: str, owner: Identity, name: str) -> Vol
                 status=409,
                 hint=f"give this one another name: {DMS} volume assign NAME --to PERSON --as OTHER",
             )
-        _refuse_mounted(node, {(row.owner_id, row.name) for row in rows} - {(owner.pk, name)})
+        _require_unmounted(node, {(row.owner_id, row.name) for row in rows} - {(owner.pk, name)})
         kept = rows.filter(owner=owner).first() or rows.first() or Volume(node=node, stored_as=stored_as)
         rows.exclude(pk=kept.pk).delete()
         if kept.owner_id != owner.pk:
@@ -159,10 +165,10 @@ def volume_assign(node: Node, stored_as: str, owner: Identity, name: str) -> Vol
     return kept
 
 
-def _refuse_mounted(node: Node, losing: Collection[tuple[int | None, str]]) -> None:
+def _require_unmounted(node: Node, losing: Collection[tuple[int | None, str]]) -> None:
     running = Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)
     for row in running.select_related("owner", "deployment"):
-        if any((row.owner_id, name) in losing for name in _names(row)):
+        if any((row.owner_id, name) in losing for name in _list_named_volumes(row)):
             raise Refusal(
                 "volume_mounted",
                 f"the deployment {row.deployment.name} of {row.owner} mounts the volume",

@@ -10,10 +10,10 @@ import pytest
 from django.db import connection
 
 from deployments.engine import advance
-from deployments.engine.apply import apply
-from deployments.engine.facts import Facts
-from deployments.engine.observe import observe
-from deployments.engine.plan import Plan
+from deployments.engine.apply import apply_plans
+from deployments.engine.facts import DeploymentFacts
+from deployments.engine.observe import load_deployment_facts
+from deployments.engine.plan import StepPlan
 from deployments.models import Deployment
 
 OF_DEPLOYMENT = ("desired", "failure", "status", "reason", "running_at", "ended", "queued")
@@ -23,21 +23,21 @@ WORDS = ("detail", "health_detail", "progress", "exit_code")
 
 @pytest.fixture(autouse=True)
 def foreseen(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Hold `effects.after` and `apply` together: later rules, the property test and `./dms plan` rely on the first."""
+    """Hold `effects.predict_facts_after` and `apply` together: later rules, the property test and `./dms plan` rely on the first."""
 
-    def checked(plans: dict[Deployment, Plan], now: datetime) -> None:
-        apply(plans, now)
+    def checked(plans: dict[Deployment, StepPlan], now: datetime) -> None:
+        apply_plans(plans, now)
         counted = connection.queries_logged or connection.execute_wrappers
         # What comes of bids is not known before.
         for deployment, plan in plans.items():
-            if not counted and not plan.placing:
-                stored = observe(Deployment.objects.get(pk=deployment.pk), now)
+            if not counted and not plan.placement_action:
+                stored = load_deployment_facts(Deployment.objects.get(pk=deployment.pk), now)
                 assert _essence(stored) == _essence(plan.expected), list(map(str, plan.actions))
 
-    monkeypatch.setattr(advance, "apply", checked)
+    monkeypatch.setattr(advance, "apply_plans", checked)
 
 
-def _essence(facts: Facts) -> dict[str, Any]:
+def _essence(facts: DeploymentFacts) -> dict[str, Any]:
     seen = (one for one in facts.instances if one.current or one.live or not one.retired)
     return (
         {name: getattr(facts, name) for name in OF_DEPLOYMENT}

@@ -14,11 +14,11 @@ from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.engine.due import under_way
-from deployments.engine.observe import observe
-from deployments.engine.rules.wording import waited_for
+from deployments.engine.observe import load_deployment_facts
+from deployments.engine.rules.wording import build_deadline_reasons
+from deployments.engine.sweeps import list_advanceable_deployments
 from deployments.models import Allocation, Bid, Deployment
-from deployments.pages.detail import _notes
+from deployments.pages.detail import _build_step_notes
 from deployments.rules import states
 from node.machine.rules.hardware import MachineUsage
 from node.models import PortReservation, Reservation
@@ -85,9 +85,12 @@ def test_a_start_waits_until_a_task_has_completed() -> None:
     late = Deployment.objects.get(pk=deployment.pk)
     assert (
         "migrate had not completed, and others wait for it"
-        in waited_for(observe(late, timezone.now()))[0]["message"]
+        in build_deadline_reasons(load_deployment_facts(late, timezone.now()))[0]["message"]
     )
-    assert _notes({}, [], list(late.allocations.all()), 2)["Provisioning"] == "until migrate has completed"
+    assert (
+        _build_step_notes({}, [], list(late.allocations.all()), 2)["Provisioning"]
+        == "until migrate has completed"
+    )
     assert world.ended(deployment.allocations.get(name="migrate"), "completed")
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     web = deployment.allocations.get(name="web")
@@ -294,7 +297,7 @@ def test_any_order_of_reports_ends_clean(shapes: list[str], chained: bool, steps
     deployment.refresh_from_db()
     assert deployment.status in states.TERMINAL
     moves = statuses(deployment)
-    assert all(b in states.ARROWS[a] for a, b in zip(moves, moves[1:], strict=False))
+    assert all(b in states.TRANSITIONS[a] for a, b in zip(moves, moves[1:], strict=False))
     assert not deployment.allocations.exclude(status__in=states.ALLOCATION_TERMINAL).exists()
     assert not Reservation.objects.filter(deployment_id=deployment.pk).exists()
     assert not PortReservation.objects.filter(node=node).exists()
@@ -343,17 +346,21 @@ def test_the_sweep_passes_over_what_only_has_to_start() -> None:
     node = world.make_node()
     tree = {"first": world.allocation("service"), "later": world.allocation("service", depends_on=["first"])}
     deployment = world.submit(node, world.make_owner(), world.ensemble(tree))
-    assert under_way(node, timezone.now()) == [deployment.pk]
+    assert list_advanceable_deployments(node, timezone.now()) == [deployment.pk]
     deployment_advance(deployment.pk)
-    assert under_way(node, timezone.now()) == [deployment.pk]  # the second one has not been asked to start
+    assert list_advanceable_deployments(node, timezone.now()) == [
+        deployment.pk
+    ]  # the second one has not been asked to start
     assert world.started(deployment.allocations.get(name="first"))
     deployment_advance(deployment.pk)
-    assert under_way(node, timezone.now()) == [deployment.pk]  # the end of the first one would concern it
+    assert list_advanceable_deployments(node, timezone.now()) == [
+        deployment.pk
+    ]  # the end of the first one would concern it
     alone = world.submit(node, world.make_owner("bob"), world.ensemble({"one": world.allocation("service")}))
     deployment_advance(alone.pk)
-    assert alone.pk not in under_way(node, timezone.now())
+    assert alone.pk not in list_advanceable_deployments(node, timezone.now())
     Deployment.objects.filter(pk=alone.pk).update(deadline_at=timezone.now())
-    assert alone.pk in under_way(node, timezone.now())
+    assert alone.pk in list_advanceable_deployments(node, timezone.now())
 
 
 def test_a_placement_makes_few_queries(django_assert_max_num_queries: Any) -> None:

@@ -24,12 +24,12 @@ from hypothesis.stateful import (
 from bench.sim.sites import faults
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import Flaw, Node, Weather
-from deployments.engine.facts import Facts
-from deployments.engine.rules.standby import lacking
+from deployments.engine.facts import DeploymentFacts
+from deployments.engine.rules.standby import count_missing_standbys
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status, UpdateState
-from deployments.rules.versions import Wanted
+from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from tests.support.examples import search_length, search_seed
 from tests.unit.deployments.engine.any_order import moves, rules, standbys, updates
@@ -343,11 +343,11 @@ class AnyOrder(RuleBasedStateMachine):
 
     def _version(
         self,
-        kept: dict[str, Wanted],
+        kept: dict[str, DesiredAllocation],
         names: set[str],
         flaw: Flaw | None = None,
         policy: UpdateSpec | None = None,
-    ) -> dict[str, Wanted]:
+    ) -> dict[str, DesiredAllocation]:
         """Return a version with these allocations. All but the `kept` get a new image, and one of those the flaw."""
         self.images += 1
         network, version = self.network, {}
@@ -440,12 +440,12 @@ class AmidGpuFaults(AnyOrder):
         self._pass(pause_s)
 
 
-def _calm(facts: Facts) -> bool:
+def _calm(facts: DeploymentFacts) -> bool:
     paused = facts.update is not None and facts.update.state in (UpdateState.PAUSED, UpdateState.HALTED)
     # A timeout and the longest pause before the next try may outlast QUIET_S.
     if any(part.state is PartState.REVERTING for part in facts.parts.values()):
         return False
-    return facts.ended or paused or (facts.status is Status.RUNNING and not lacking(facts))
+    return facts.ended or paused or (facts.status is Status.RUNNING and not count_missing_standbys(facts))
 
 
 def _tell(step: Step) -> None:

@@ -9,11 +9,16 @@ from django.db import connection, transaction
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deployments.engine.advance import deployment_advance, deployments_advance
-from deployments.engine.due import under_way
-from deployments.lifecycle.allocation.rules.assignments import Ended, Ending, Receipt, Started
-from deployments.lifecycle.allocation.services.reports import reports_store
-from deployments.lifecycle.version.selectors import ensemble_in, wanted_in
+from deployments.engine.advance import advance_deployments, deployment_advance
+from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.lifecycle.allocation.rules.assignments import (
+    EndedReport,
+    ExecutionEnd,
+    ReportReceipt,
+    StartedReport,
+)
+from deployments.lifecycle.allocation.services.reports import store_instance_reports
+from deployments.lifecycle.version.selectors import load_version_allocations, load_version_ensemble
 from deployments.models import Allocation, Deployment, Version
 from deployments.rules import states
 from deployments.rules.failures import Cause
@@ -68,47 +73,50 @@ def test_timelines_and_bids_are_those_of_one_after_the_other(node, queue):
             deployment_advance(key)
         alone = [story(key) for key in keys]
         transaction.set_rollback(True)
-    statuses = deployments_advance(keys[::-1])
+    statuses = advance_deployments(keys[::-1])
     assert [story(key) for key in keys] == alone
     assert [statuses[key] == states.PROVISIONING for key in keys] == [True, True, False, True, False]
 
 
-def started(rows) -> list[Receipt]:
-    return reports_store([Started(**attempt_of(row), at=timezone.now()) for row in rows])
+def started(rows) -> list[ReportReceipt]:
+    return store_instance_reports([StartedReport(**attempt_of(row), at=timezone.now()) for row in rows])
 
 
 def test_the_ends_of_many_cost_the_queries_of_two(node):
     counts = []
     for size in (2, 8):
         keys = submitted(node, [0.01] * size)
-        deployments_advance(keys)
+        advance_deployments(keys)
         rows = list(Allocation.objects.filter(deployment__in=keys))
         started(rows)
         with CaptureQueriesContext(connection) as queries:
-            deployments_advance(keys)
-            reports_store(
-                [Ended(**attempt_of(row), ending=Ending(Cause.COMPLETED, exit_code=0)) for row in rows]
+            advance_deployments(keys)
+            store_instance_reports(
+                [
+                    EndedReport(**attempt_of(row), ending=ExecutionEnd(Cause.COMPLETED, exit_code=0))
+                    for row in rows
+                ]
             )
-            assert set(deployments_advance(keys).values()) == {states.COMPLETED}
+            assert set(advance_deployments(keys).values()) == {states.COMPLETED}
         counts.append(len(queries))
     assert counts[0] == counts[1]
 
 
 def test_a_deployment_that_cannot_advance_does_not_fail_its_batch(node):
     broken, good = submitted(node, [0.1, 0.1], "service")
-    deployments_advance([broken, good])
+    advance_deployments([broken, good])
     started(Allocation.objects.filter(deployment=broken))
     deployment_advance(broken)
     started(Allocation.objects.filter(deployment=good))
     Version.objects.filter(deployment=broken).update(ensemble={"V1": {"allocations": 1}})
-    for cached in (ensemble_in, wanted_in):
+    for cached in (load_version_ensemble, load_version_allocations):
         cached.cache_clear()
     InlineRunner(node.pk).advance([broken, good])
     assert Deployment.objects.get(pk=good).status == states.RUNNING
 
 
 def test_each_report_has_a_receipt_of_its_own(node):
-    deployments_advance(submitted(node, [0.1, 0.1]))
+    advance_deployments(submitted(node, [0.1, 0.1]))
     twice, expired, *_ = rows = list(Allocation.objects.all())
     started([twice])
     Reservation.objects.filter(allocation_id=expired.pk).update(expires_at=timezone.now())
@@ -126,6 +134,6 @@ def test_the_sweep_finds_the_end_of_one_service_of_which_nobody_has_told_the_eng
     deployment_advance(key)
     started(Allocation.objects.all())
     deployment_advance(key)
-    assert under_way(node, timezone.now()) == []
+    assert list_advanceable_deployments(node, timezone.now()) == []
     world.ended(Allocation.objects.first(), "exit_code", 1)
-    assert under_way(node, timezone.now()) == [key]
+    assert list_advanceable_deployments(node, timezone.now()) == [key]

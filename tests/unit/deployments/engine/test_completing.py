@@ -10,9 +10,9 @@ import pytest
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
-from deployments.spec.ensemble import parse
-from deployments.spec.ensemble.parts import for_release
-from deployments.spec.translate import translate
+from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parts import downgrade_for_release
+from deployments.spec.translate import translate_compose
 from node.models import Reservation
 from tests.unit.deployments import world
 
@@ -98,13 +98,13 @@ def test_what_always_runs_is_started_again_after_a_success(policy: str) -> None:
 
 
 def test_a_compose_file_says_who_may_complete() -> None:
-    ensemble = translate(SEED_ONCE).ensemble
+    ensemble = translate_compose(SEED_ONCE).ensemble
     assert ensemble is not None
     assert {name: spec.may_complete for name, spec in ensemble.allocations.items()} == {
         "web": True,
         "seed": True,
     }
-    always = translate("services: {web: {image: a, restart: always}}").ensemble
+    always = translate_compose("services: {web: {image: a, restart: always}}").ensemble
     assert always is not None and not always.allocations["web"].may_complete
 
 
@@ -114,14 +114,14 @@ def test_a_compose_file_says_who_may_complete() -> None:
 )
 def test_a_site_of_release_0_1_is_given_a_task_which_it_leaves_alone(version: str, kind: str) -> None:
     tree = world.ensemble({"web": service("no"), "seed": service("on-failure")})
-    given = for_release(parse(json.dumps(tree)).required(), version)
+    given = downgrade_for_release(parse_ensemble(json.dumps(tree)).require_ensemble(), version)
     assert {name: spec.type for name, spec in given.allocations.items()} == {"web": "service", "seed": kind}
     assert given.allocations["seed"].document()["failure_recovery"] == "one_for_one"
 
 
 @pytest.mark.parametrize(("version", "keeps"), [("0.1.0", False), ("0.2.0", False), ("0.3.0", True)])
 def test_only_sites_that_can_keep_containers_are_asked_to(version: str, keeps: bool) -> None:
-    ensemble = translate("services: {web: {image: a, volumes: [/cache]}}").ensemble
+    ensemble = translate_compose("services: {web: {image: a, volumes: [/cache]}}").ensemble
     assert ensemble is not None
-    params = for_release(ensemble, version).allocations["web"].workload.document()
+    params = downgrade_for_release(ensemble, version).allocations["web"].workload.document()
     assert ("keep_container" in params, "unnamed_volumes" in params) == (keeps, keeps)

@@ -9,17 +9,17 @@ import pytest
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.billing.usage.services import usage_uncounted
-from deployments.engine import wishes
+from deployments.billing.usage.services import compute_uncounted_usage
+from deployments.engine import desired_state
 from deployments.engine.advance import deployment_advance
-from deployments.engine.freed_resources import resources_freed
-from deployments.lifecycle.allocation.services import replaced
-from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.engine.freed_resources import handle_freed_resources
+from deployments.lifecycle.allocation.services import retention
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Allocation, AllocationSample, AllocationTombstone, Deployment
-from deployments.removal import deployments_delete, take_away
+from deployments.operations.cleanup.removal import delete_ended_deployments, purge_deleted_deployments
 from deployments.rules import states
-from deployments.services.stop import stop_ask
-from deployments.storage.volume.selectors import mounted_by, mounts_of
+from deployments.services.stop import request_deployment_stop
+from deployments.storage.volume.selectors import list_volume_mounts, map_mounting_allocations
 from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
 from tests.unit.deployments import world
@@ -43,7 +43,7 @@ def move(deployment: Deployment) -> Allocation:
     after = deployment.allocations.get()
     assert world.started(after)
     assert deployment_advance(deployment.pk) == states.RUNNING
-    node_beat(before.node, timezone.now())
+    handle_node_heartbeat(before.node, timezone.now())
     return after
 
 
@@ -70,7 +70,7 @@ def test_a_replaced_failure_is_no_trouble_and_does_not_fail_the_deployment(three
     deployment, _ = running(three[0])
     second = move(deployment)
     assert Deployment.objects.get().reason == ""
-    wishes.allocation_stop_ask(second, actor="", name="alice")
+    desired_state.request_allocation_stop(second, actor="", name="alice")
     world.ended(second, "stopped")
     assert deployment_advance(deployment.pk) == states.COMPLETED
 
@@ -83,14 +83,14 @@ def test_restart_and_start_are_attempts_of_the_current_instance(three: Three) ->
         assert world.started(second)
         assert deployment_advance(deployment.pk) == states.RUNNING
 
-    wishes.allocation_restart_ask(second, actor="", name="alice")
+    desired_state.request_allocation_restart(second, actor="", name="alice")
     world.ended(second, "stopped")
     runs_again()
-    stop_ask(deployment, "shutdown")
+    request_deployment_stop(deployment, "shutdown")
     deployment_advance(deployment.pk)
     world.ended(second, "stopped")
     assert deployment_advance(deployment.pk) == states.COMPLETED
-    wishes.deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    desired_state.start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
     runs_again()
     assert set(deployment.instances.values_list("pk", "attempt")) == {(first.pk, 1), (second.pk, 4)}
     assert list(second.attempts.values_list("number", flat=True)) == [2, 3, 4]
@@ -102,12 +102,16 @@ def test_each_instance_that_began_has_its_usage_and_its_tombstone(three: Three) 
     AllocationSample.objects.create(allocation=first, attempt=1)
     second = move(deployment)
     AllocationSample.objects.create(allocation=second, attempt=2)
-    assert {row.node_id for row in usage_uncounted(timezone.now())} == {first.node_id, second.node_id}
-    stop_ask(deployment, "shutdown")
+    assert {row.node_id for row in compute_uncounted_usage(timezone.now())} == {first.node_id, second.node_id}
+    request_deployment_stop(deployment, "shutdown")
     deployment_advance(deployment.pk)
     world.ended(second, "stopped")
     deployment_advance(deployment.pk)
-    assert deployments_delete([deployment.pk], actor="") == take_away(lambda key: None) == 1
+    assert (
+        delete_ended_deployments([deployment.pk], actor="")
+        == purge_deleted_deployments(lambda key: None)
+        == 1
+    )
     stones = AllocationTombstone.objects.values_list("allocation_id", "node_name", "reason")
     assert set(stones) == {
         (first.instance_id, first.node.name, "node_lost"),
@@ -128,11 +132,13 @@ def test_a_volume_names_an_allocation_that_waits_for_a_new_place_once(three: Thr
     Node.objects.update(draining_at=timezone.now())
     lose(row.node)
     assert deployment_advance(deployment.pk) == states.UPDATING
-    assert [mount.waits for mount in mounts_of(rows, mounted_by([rows])[rows.pk])] == [True]
+    assert [mount.waits for mount in list_volume_mounts(rows, map_mounting_allocations([rows])[rows.pk])] == [
+        True
+    ]
 
 
 def is_drained(node: Node) -> bool:
-    resources_freed(Node.objects.get(pk=node.pk))
+    handle_freed_resources(Node.objects.get(pk=node.pk))
     return Node.objects.get(pk=node.pk).drained_at is not None
 
 
@@ -151,7 +157,7 @@ def test_a_node_that_is_lost_during_a_drain_is_like_any_lost_node(
 def test_what_a_drain_stops_does_not_move_when_its_node_is_lost(three: Three) -> None:
     deployment, row = running(three[0])
     mark_node_draining(row.node, reason="a new disk", actor="", now=timezone.now())
-    stop_ask(deployment, "the node is being drained")
+    request_deployment_stop(deployment, "the node is being drained")
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     lose(row.node)
     assert deployment_advance(deployment.pk) == states.COMPLETED
@@ -164,11 +170,11 @@ def test_a_stop_while_it_waits_for_a_place_ends_it_and_a_start_places_it(three: 
     Node.objects.update(draining_at=timezone.now())
     lose(row.node)
     assert deployment_advance(deployment.pk) == states.UPDATING
-    stop_ask(deployment, "shutdown")
+    request_deployment_stop(deployment, "shutdown")
     assert deployment_advance(deployment.pk) == states.COMPLETED
     Node.objects.update(draining_at=None)
     deployment.bid_requests.update(created_at=timezone.now() - timedelta(minutes=1))
-    wishes.deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    desired_state.start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     assert deployment.allocations.get().replaces == row
 
@@ -176,14 +182,14 @@ def test_a_stop_while_it_waits_for_a_place_ends_it_and_a_start_places_it(three: 
 def test_retention_keeps_only_the_newest_replaced_instances(
     three: Three, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replaced, "NUMBERS", replace(NUMBERS, replaced_instances_max=2))
+    monkeypatch.setattr(retention, "NUMBERS", replace(NUMBERS, replaced_instances_max=2))
     deployment, first = running(three[0])
     AllocationSample.objects.create(allocation=first, attempt=1)
     keys = [first.pk, *(move(deployment).pk for _ in range(5))]
     Allocation.objects.filter(pk=keys[1]).update(held_bytes=1)
     lines, now = deployment.events.count(), timezone.now()
-    assert replaced.replaced_forget(now) == 0  # their usage may not be counted yet
-    assert replaced.replaced_forget(now + timedelta(days=2)) == 2
+    assert retention.prune_replaced_instances(now) == 0  # their usage may not be counted yet
+    assert retention.prune_replaced_instances(now + timedelta(days=2)) == 2
     assert set(deployment.instances.values_list("pk", flat=True)) == {keys[1], *keys[3:]}
     assert deployment.events.count() == lines
     assert (move(deployment).attempt, deployment.allocations.get().pk) == (7, f"{first.pk}~7")

@@ -11,8 +11,8 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest, Deployment, Part
-from deployments.remote.rules.leases import LATE, SILENT
-from deployments.remote.services.wanted import message_due
+from deployments.remote.rules.leases import LOST_TIMEOUT, LOST_TIMEOUT_WHILE_STARTING
+from deployments.remote.services.part_requests import find_due_part_message
 from deployments.rules import states
 from node.peers.rules.delivery import Unreachable
 from tests.unit.deployments import world
@@ -57,8 +57,8 @@ def test_who_dies_between_commit_and_running_is_replaced_once_nothing_of_it_can_
     assert Part.objects.get().state == state
     take_work(here)
     there.told = []
-    assert silent(deployment, SILENT + MOMENT).state == state
-    assert silent(deployment, LATE + MOMENT).state == Part.State.REVERTING
+    assert silent(deployment, LOST_TIMEOUT + MOMENT).state == state
+    assert silent(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT).state == Part.State.REVERTING
     assert again(deployment).status == states.PROVISIONING
     row = deployment.allocations.get()
     assert (row.node, bool(row.execution_id)) == (here.node, True)
@@ -81,7 +81,7 @@ def test_what_runs_here_already_is_stopped_first_and_started_anew(here: House, t
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     Allocation.objects.filter(pk=own.pk).update(desired_attempt=2, desired_why="asked for by root")
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    assert silent(deployment, LATE + MOMENT).state == Part.State.REVERTING
+    assert silent(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT).state == Part.State.REVERTING
     there.other.failures, there.status = [], "Failed"
     asks(deployment)
     own.refresh_from_db()
@@ -112,7 +112,9 @@ def lease_asked(part: Part, since: timedelta = timedelta()) -> Any:
     """Return what lease a question gives that is asked now."""
     now = timezone.now()
     Part.objects.filter(pk=part.pk).update(heard_at=now - since, next_at=now - since)
-    found = message_due(Part.objects.select_related("deployment__orchestrator").get(pk=part.pk), now)
+    found = find_due_part_message(
+        Part.objects.select_related("deployment__orchestrator").get(pk=part.pk), now
+    )
     assert found is not None
     return found.payload.get("LeaseSeconds")
 
@@ -125,13 +127,13 @@ def test_until_all_of_it_runs_everything_has_a_lease(here: House, there: Provide
     part = Part.objects.get()
     assert again(deployment).status == states.PROVISIONING
     assert lease_asked(part) == NUMBERS.job_lease_s
-    assert lease_asked(part, SILENT + MOMENT) is None
+    assert lease_asked(part, LOST_TIMEOUT + MOMENT) is None
     there.states = {"one": "running"}
     asks(deployment)
     assert lifted(there, release)
     assert (
         lease_asked(part)
-        == lease_asked(part, SILENT + MOMENT)
+        == lease_asked(part, LOST_TIMEOUT + MOMENT)
         == (0 if release == WHOLE else NUMBERS.job_lease_s)
     )
 
@@ -168,7 +170,7 @@ def test_who_has_completed_its_part_is_not_waited_for(here: House, there: Provid
     bids_in(deployment)
     steps(deployment)
     Allocation.objects.update(status="completed")
-    Part.objects.update(heard_at=timezone.now() - SILENT)
+    Part.objects.update(heard_at=timezone.now() - LOST_TIMEOUT)
     assert deployment_advance(deployment.pk) == states.COMPLETED
 
 
@@ -187,7 +189,7 @@ def test_who_is_lost_after_it_has_completed_its_part_takes_nothing_else_with_it(
     bids_in(deployment)
     steps(deployment)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    silent(deployment, LATE + MOMENT)
+    silent(deployment, LOST_TIMEOUT_WHILE_STARTING + MOMENT)
     assert Allocation.objects.get(name="two", round=1).stopping is not completed
 
 
@@ -217,7 +219,7 @@ def test_who_has_committed_long_before_the_others_is_told_to_start(here: House, 
     deployment, slow = with_another_site(here)
     steps(deployment)
     assert there.told[-1] == "commit"
-    Part.objects.update(heard_at=timezone.now() - SILENT - MOMENT)
+    Part.objects.update(heard_at=timezone.now() - LOST_TIMEOUT - MOMENT)
     Part.objects.filter(pk=slow.pk).update(state=Part.State.COMMITTED, observed_generation=1)
     deployment_advance(deployment.pk)
     steps(deployment)
@@ -227,7 +229,7 @@ def test_who_has_committed_long_before_the_others_is_told_to_start(here: House, 
 def test_a_commit_is_sent_also_if_this_site_was_away_for_long(here: House, there: Provider) -> None:
     deployment = submitted(here)
     bids_in(deployment)
-    silent_for(SILENT + MOMENT)
+    silent_for(LOST_TIMEOUT + MOMENT)
     steps(deployment)
     assert again(deployment).status == states.RUNNING
 
@@ -247,10 +249,10 @@ def test_nothing_is_placed_anew_while_a_site_may_still_run_it(here: House, there
     Part.objects.update(
         stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.part_stop_unreachable_s) - MOMENT
     )
-    silent_for(SILENT - MOMENT)
+    silent_for(LOST_TIMEOUT - MOMENT)
     deployment_advance(deployment.pk)
     assert (again(deployment).status, BidRequest.objects.count()) == (states.PREPARING, 1)
-    silent_for(LATE + MOMENT)
+    silent_for(LOST_TIMEOUT_WHILE_STARTING + MOMENT)
     assert BidRequest.objects.count() == 2
 
 

@@ -11,13 +11,17 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
-from deployments.engine.due import on_lost_nodes
-from deployments.lifecycle.allocation.services.recovery import execution_id
-from deployments.lifecycle.nodes.services.loss import node_beat, not_redeployed, note_lost_nodes
+from deployments.engine.sweeps import list_lost_node_deployments
+from deployments.lifecycle.allocation.services.recovery import build_execution_id
+from deployments.lifecycle.nodes.services.loss import (
+    handle_node_heartbeat,
+    list_unfenced_instances,
+    record_lost_nodes,
+)
 from deployments.models import Allocation, Deployment, Job
-from deployments.placement.quota.services import quota_set
+from deployments.placement.quota.services import set_quota
 from deployments.rules import states
-from deployments.services.stop import stop_ask
+from deployments.services.stop import request_deployment_stop
 from node.models import Node, Reservation
 from node.workers.services import mark_node_offline
 from tests.unit.deployments import updating, world
@@ -34,7 +38,7 @@ def three(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node, Node]:
     further = world.make_node(), world.make_node()
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     for node in further:
-        node_beat(node, timezone.now(), starting=True)
+        handle_node_heartbeat(node, timezone.now(), starting=True)
     return host, *further
 
 
@@ -53,7 +57,7 @@ def running(host: Node, **node: Any) -> tuple[Deployment, Allocation]:
 
 def vanish(node: Node) -> None:
     Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() - LATE)
-    assert [lost.pk for lost in note_lost_nodes(timezone.now())] == [node.pk]
+    assert [lost.pk for lost in record_lost_nodes(timezone.now())] == [node.pk]
 
 
 def long_gone(node: Node) -> None:
@@ -67,18 +71,18 @@ def test_what_asks_for_it_is_placed_anew_once_the_machine_must_have_ended_it(
     lost = row.node
     (other,) = {node.pk for node in three[1:]} - {lost.pk}
     vanish(lost)
-    assert on_lost_nodes(timezone.now()) == []
+    assert list_lost_node_deployments(timezone.now()) == []
     assert deployment_advance(deployment.pk) == states.RUNNING
     long_gone(lost)
-    assert on_lost_nodes(timezone.now()) == [deployment.pk]
+    assert list_lost_node_deployments(timezone.now()) == [deployment.pk]
     assert deployment_advance(deployment.pk) == states.UPDATING
     again = deployment.allocations.get()
     assert (again.node_id, again.attempt, bool(again.execution_id)) == (other, 2, True)
-    assert again.execution_id == execution_id(again) != row.execution_id
+    assert again.execution_id == build_execution_id(again) != row.execution_id
     assert list(Reservation.objects.values_list("node_id", flat=True)) == [other]
     world.started(again)
     assert deployment_advance(deployment.pk) == states.RUNNING
-    assert on_lost_nodes(timezone.now()) == []
+    assert list_lost_node_deployments(timezone.now()) == []
     told = list(deployment.events.values_list("text", flat=True))
     assert "placing here again" in told
     assert told.count("here.one started") == 2
@@ -93,7 +97,7 @@ def test_what_does_not_ask_or_is_pinned_there_waits_for_it(
     vanish(row.node)
     long_gone(row.node)
     assert deployment_advance(deployment.pk) == states.RUNNING
-    node_beat(row.node, timezone.now())
+    handle_node_heartbeat(row.node, timezone.now())
     assert deployment.allocations.get().attempt == 1
 
 
@@ -101,8 +105,8 @@ def test_a_machine_that_comes_back_in_that_moment_keeps_what_it_has(three: tuple
     deployment, row = running(three[0])
     vanish(row.node)
     long_gone(row.node)
-    assert on_lost_nodes(timezone.now()) == [deployment.pk]
-    node_beat(row.node, timezone.now())
+    assert list_lost_node_deployments(timezone.now()) == [deployment.pk]
+    handle_node_heartbeat(row.node, timezone.now())
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert list(deployment.instances.values_list("pk", "status")) == [(row.pk, "running")]
 
@@ -126,7 +130,7 @@ def test_an_attempt_that_its_machine_killed_when_it_was_cut_off_is_followed_by_a
     """It is back before it counted as gone; nobody else's fault, whatever the ensemble says of failures."""
     deployment, row = running(three[0])
     vanish(row.node)
-    node_beat(row.node, timezone.now())
+    handle_node_heartbeat(row.node, timezone.now())
     world.ended(row, "cut_off", 137)
     row.refresh_from_db()
     assert (row.status, row.attempt) == ("pending", 2)
@@ -136,7 +140,7 @@ def test_an_attempt_that_its_machine_killed_when_it_was_cut_off_is_followed_by_a
 def test_a_shutdown_does_not_wait_for_a_lost_machine(three: tuple[Node, Node, Node]) -> None:
     deployment, row = running(three[0], failure_recovery="stay_down")
     vanish(row.node)
-    stop_ask(deployment, "shutdown")
+    request_deployment_stop(deployment, "shutdown")
     assert deployment_advance(deployment.pk) == states.COMPLETED
     row.refresh_from_db()
     assert (row.status, row.reason) == ("terminated", "unconfirmed")
@@ -144,7 +148,7 @@ def test_a_shutdown_does_not_wait_for_a_lost_machine(three: tuple[Node, Node, No
     assert not Reservation.objects.exists()
     # Nobody says that it has stopped before its worker has removed it.
     assert Deployment.objects.get(pk=deployment.pk).outcome == "unconfirmed"
-    assert node_beat(row.node, timezone.now())
+    assert handle_node_heartbeat(row.node, timezone.now())
     row.refresh_from_db()
     assert (row.reason, Deployment.objects.get(pk=deployment.pk).outcome) == ("stopped", "stopped")
 
@@ -153,7 +157,7 @@ def test_a_shutdown_does_not_wait_for_a_machine_that_was_stopped(three: tuple[No
     deployment, row = running(three[0])
     mark_node_offline(row.node, timezone.now())
     assert deployment_advance(deployment.pk) == states.RUNNING
-    stop_ask(deployment, "shutdown")
+    request_deployment_stop(deployment, "shutdown")
     assert deployment_advance(deployment.pk) == states.COMPLETED
     row.refresh_from_db()
     assert (row.status, "is offline" in row.detail) == ("terminated", True)
@@ -163,7 +167,7 @@ def test_the_host_that_begins_stops_what_it_has_itself(three: tuple[Node, Node, 
     deployment, row = running(three[0])
     Allocation.objects.update(node=three[0])
     mark_node_offline(three[0], timezone.now())
-    stop_ask(deployment, "shutdown")
+    request_deployment_stop(deployment, "shutdown")
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     row.refresh_from_db()
     assert (row.status, row.stopping) == ("running", True)
@@ -171,7 +175,7 @@ def test_the_host_that_begins_stops_what_it_has_itself(three: tuple[Node, Node, 
 
 def test_what_stays_on_a_machine_in_any_case_is_known_to_it(three: tuple[Node, Node, Node]) -> None:
     _, stays = running(three[0]), running(three[0], failure_recovery="restart")
-    found = [not_redeployed(node) for node in three]
+    found = [list_unfenced_instances(node) for node in three]
     assert set().union(*found) == {stays[1].pk}
 
 
@@ -190,9 +194,9 @@ def test_a_job_that_loses_its_machine_ends_so_that_its_orchestrator_places_it_an
     deployment, row = running(three[0])
     job(row, world.make_owner("another site"), 30.0, whole=whole)
     vanish(row.node)
-    assert on_lost_nodes(timezone.now()) == []
+    assert list_lost_node_deployments(timezone.now()) == []
     long_gone(row.node)
-    assert on_lost_nodes(timezone.now()) == [deployment.pk]
+    assert list_lost_node_deployments(timezone.now()) == [deployment.pk]
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     assert deployment.reason == f"its node {row.node.name} is lost"
@@ -225,7 +229,7 @@ def lower_quota_during_update(host: Node, cores: float = 0.25) -> tuple[Deployme
     starting = deployment.instances.filter(version__number=2, desired="run").exclude(execution_id="")
     while deployment_advance(deployment.pk) and not starting.exists():
         assert updating.worked(deployment)
-    quota_set(deployment.owner, {"cpu_centicores": 1})
+    set_quota(deployment.owner, {"cpu_centicores": 1})
     return deployment, starting.get()
 
 

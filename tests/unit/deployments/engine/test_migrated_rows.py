@@ -15,8 +15,8 @@ from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, Part
-from deployments.remote.services.wanted import message_due
-from deployments.spec.ensemble.document import ensemble_document
+from deployments.remote.services.part_requests import find_due_part_message
+from deployments.spec.ensemble.document import serialize_ensemble
 from node.models import Node
 from tests.unit.deployments.world import allocation, ended, make_node, make_owner, parse_or_refuse, submit
 
@@ -47,7 +47,7 @@ class Earlier:
             "attempt": 1,
             "running_at": None if status in ("Committing", "Provisioning") else now,
             "deadline_at": now + timedelta(hours=1),
-            "ensemble": ensemble_document(parse_or_refuse(TREE)[0]),
+            "ensemble": serialize_ensemble(parse_or_refuse(TREE)[0]),
             "source": "as submitted",
         }
         fixed = {"id": self.key, "name": self.key, "owner_id": self.owner, "orchestrator_id": self.here.pk}
@@ -70,7 +70,7 @@ class Earlier:
             name=name,
             type="service",
             executor="process",
-            spec=ensemble_document(parse_or_refuse(TREE)[0])["V1"]["allocations"][name],
+            spec=serialize_ensemble(parse_or_refuse(TREE)[0])["V1"]["allocations"][name],
             **usual | values,
         )
 
@@ -94,7 +94,7 @@ def rows(key: str, *columns: str) -> dict[str, Any]:
 
 def due(key: str) -> str:
     """Return the last word of the message that is due for the other site."""
-    message = message_due(Part.objects.get(deployment=key), timezone.now())
+    message = find_due_part_message(Part.objects.get(deployment=key), timezone.now())
     return message.behavior.rpartition("/")[2] if message else ""
 
 

@@ -9,15 +9,15 @@ import pytest
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
-from deployments.access.open.visits import address_of, allocation_at
+from deployments.access.open.visits import ensure_web_address, find_address_allocation
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.services.kept import containers_kept
+from deployments.lifecycle.allocation.services.kept_containers import list_kept_containers
 from deployments.models import Deployment, WebAddress
-from deployments.placement.quota.services import quota_set
+from deployments.placement.quota.services import set_quota
 from deployments.rules import states
 from deployments.selectors import deployment_get
-from deployments.services.succession import succession_of
-from deployments.storage.volume.unnamed import unnamed_take
+from deployments.services.succession import find_succession_status
+from deployments.storage.volume.unnamed import claim_unnamed_volumes
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import KeptContainer, Node, Reservation
@@ -55,7 +55,7 @@ class Shop:
         return deployment_get(self.owner, "shop")
 
     def words(self, row: Deployment) -> str:
-        found = succession_of(fresh(row), self.owner)
+        found = find_succession_status(fresh(row), self.owner)
         return found.words if found else ""
 
 
@@ -116,7 +116,7 @@ def old(shop: Shop) -> Deployment:
 def test_it_starts_when_it_is_prepared_and_the_old_one_has_released_its_port(
     shop: Shop, old: Deployment
 ) -> None:
-    quota_set(shop.owner, {"deployments": 1, "cpu_centicores": 200})
+    set_quota(shop.owner, {"deployments": 1, "cpu_centicores": 200})
     new = shop.replace()
     assert untouched(old)
     assert not begun(prepared(new))
@@ -129,7 +129,7 @@ def test_it_starts_when_it_is_prepared_and_the_old_one_has_released_its_port(
 
 
 def test_a_refused_version_leaves_the_old_one_running(shop: Shop, old: Deployment) -> None:
-    quota_set(shop.owner, {"cpu_centicores": 10})
+    set_quota(shop.owner, {"cpu_centicores": 10})
     with pytest.raises(Refusal, match="cores"):
         shop.replace()
     assert untouched(old)
@@ -149,11 +149,11 @@ def test_a_failed_version_leaves_the_old_one_running_and_both_say_so(
 
 
 def test_the_name_and_the_web_address_lead_to_the_version_that_serves(shop: Shop, old: Deployment) -> None:
-    address = address_of(old.allocations.get(), 80)
+    address = ensure_web_address(old.allocations.get(), 80)
     new = shop.replace()
-    assert (shop.meant, allocation_at(address)) == (old, old.allocations.get())
+    assert (shop.meant, find_address_allocation(address)) == (old, old.allocations.get())
     prepared(new)
-    assert (shop.meant, allocation_at(address)) == (new, new.allocations.get())
+    assert (shop.meant, find_address_allocation(address)) == (new, new.allocations.get())
 
 
 def test_the_name_never_means_a_version_that_did_not_take_over(shop: Shop, old: Deployment) -> None:
@@ -218,7 +218,7 @@ def test_it_gets_the_room_of_one_that_is_being_stopped(shop: Shop, old: Deployme
 
 
 def test_the_quota_leaves_out_a_namesake_that_is_being_stopped(shop: Shop, old: Deployment) -> None:
-    quota_set(shop.owner, {"deployments": 1})
+    set_quota(shop.owner, {"deployments": 1})
     shop.ask("shutdown", ID="shop")
     assert shop.submit(queue=True).queued_at is not None
 
@@ -282,7 +282,7 @@ def test_the_old_one_never_begins_with_an_empty_volume_beside_its_successor(shop
         return step(world.submit(shop.node, shop.owner, tree, name="shop", **asked))
 
     def volume_of(row: Deployment) -> str:
-        return unnamed_take(row.allocations.get(), ["/data"], str)["/data"]
+        return claim_unnamed_volumes(row.allocations.get(), ["/data"], str)["/data"]
 
     old = up(version())
     first = volume_of(old)
@@ -308,5 +308,5 @@ def test_the_containers_of_a_replaced_version_no_longer_count_as_disk(shop: Shop
     )  # fmt: skip
     prepared(shop.replace())
     down(old)
-    assert not containers_kept().filter(deployment=old).exists()
+    assert not list_kept_containers().filter(deployment=old).exists()
     assert not KeptContainer.objects.exists()

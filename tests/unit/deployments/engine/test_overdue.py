@@ -10,8 +10,8 @@ from django.utils import timezone
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from deployments.rules import states
-from deployments.services.stop import overdue_allocations, overdue_stop
-from deployments.spec.ensemble.document import ensemble_of
+from deployments.services.stop import list_overdue_attempts, stop_overdue_deployments
+from deployments.spec.ensemble.document import deserialize_ensemble
 from tests.unit.deployments import updating, world
 
 
@@ -26,8 +26,8 @@ def test_it_ends_after_its_time_and_not_before(kind: str, end: str) -> None:
     world.started(row)
     deployment_advance(deployment.pk)
     now = timezone.now()
-    assert overdue_stop(node, now + timedelta(minutes=59)) == 0
-    assert overdue_stop(node, now + timedelta(minutes=61)) == 1
+    assert stop_overdue_deployments(node, now + timedelta(minutes=59)) == 0
+    assert stop_overdue_deployments(node, now + timedelta(minutes=61)) == 1
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     world.ended(row, "stopped", None)
     assert deployment_advance(deployment.pk) == end
@@ -43,7 +43,7 @@ def test_a_paused_update_does_not_stop_the_clock() -> None:
     updating.changed(deployment, updating.tree(web=updating.service(2)) | limit, canary=1)
     updating.played(deployment)
     assert deployment.status == states.UPDATING
-    assert overdue_stop(node, timezone.now() + timedelta(minutes=61)) == 1
+    assert stop_overdue_deployments(node, timezone.now() + timedelta(minutes=61)) == 1
 
 
 @pytest.mark.django_db
@@ -58,11 +58,11 @@ def test_an_attempt_is_overdue_after_its_own_time() -> None:
         world.started(row)
     row = deployment.allocations.get(name="one")
     assert row.started_at is not None
-    assert overdue_allocations(node, row.started_at + timedelta(minutes=59)) == []
-    ((executor, execution, why),) = overdue_allocations(node, row.started_at + timedelta(minutes=60))
+    assert list_overdue_attempts(node, row.started_at + timedelta(minutes=59)) == []
+    ((executor, execution, why),) = list_overdue_attempts(node, row.started_at + timedelta(minutes=60))
     assert (executor, execution, "3600 s" in why) == (row.executor, row.execution_id, True)
     Allocation.objects.filter(pk=row.pk).update(desired="stop")
-    assert overdue_allocations(node, row.started_at + timedelta(hours=2)) == []
+    assert list_overdue_attempts(node, row.started_at + timedelta(hours=2)) == []
 
 
 @pytest.mark.django_db
@@ -75,4 +75,4 @@ def test_the_shorter_of_the_ensembles_and_the_askers_time_holds(
     root = {"max_runtime": own} if own else {}
     tree = world.ensemble({"one": world.allocation("service")}, **root)
     deployment = world.submit(world.make_node(), world.make_owner(), tree, max_runtime_s=asked)
-    assert ensemble_of(deployment.ensemble).max_runtime_s == holds
+    assert deserialize_ensemble(deployment.ensemble).max_runtime_s == holds

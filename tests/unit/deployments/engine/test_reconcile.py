@@ -10,21 +10,26 @@ from uuid import UUID
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from deployments.engine.facts import Facts, Unplaced
+from deployments.engine.facts import DeploymentFacts, RoundFailed
 from deployments.engine.reconcile import reconcile
-from deployments.engine.rules.losing import silent_sites
-from deployments.engine.rules.placing import former_homes
-from deployments.engine.subjects import Instance, Job, Machine, Part, Predecessor, Update
-from deployments.remote.rules.leases import Lease, Leased, patience, slack_for
-from deployments.rules.reasons import complete
+from deployments.engine.rules.losses import mark_silent_sites_lost
+from deployments.engine.rules.placement import map_former_machines
+from deployments.engine.subjects import Instance, JobFacts, MachineFacts, PartFacts, Predecessor, UpdateFacts
+from deployments.remote.rules.leases import (
+    LeasedInstance,
+    PartLease,
+    compute_lease_slack,
+    compute_lost_timeout,
+)
+from deployments.rules.reasons import fill_reason_fields
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status
 from deployments.spec.ensemble.model import CONTINUE, UpdateSpec
 from tests.unit.deployments.engine.any_order.network import NODES, wanted
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
-HERE = Machine(id=UUID(int=1), name="here")
-THERE = Machine(id=UUID(int=2), name="there", site="did:there")
-PART = Part(site=THERE.site, name="there", state=PartState.ALLOCATED, heard_at=NOW)
+HERE = MachineFacts(id=UUID(int=1), name="here")
+THERE = MachineFacts(id=UUID(int=2), name="there", site="did:there")
+PART = PartFacts(site=THERE.site, name="there", state=PartState.ALLOCATED, heard_at=NOW)
 LAUNCH: dict[str, Any] = {"running_at": None, "status": Status.PROVISIONING}
 
 
@@ -51,10 +56,10 @@ def new(name: str, image: str = "2", **changes: Any) -> Instance:
     return running(name, image, **waits | changes)
 
 
-def facts(version: str, *instances: Instance, **changes: Any) -> Facts:
+def facts(version: str, *instances: Instance, **changes: Any) -> DeploymentFacts:
     """Return a Running deployment. `version` names each allocation with its image, as in `db:1 web:2`."""
     images = dict(one.split(":") for one in version.split())
-    usual = Facts(
+    usual = DeploymentFacts(
         id="shop",
         version={name: wanted(name, image=image) for name, image in images.items()},
         instances=instances,
@@ -69,7 +74,7 @@ def facts(version: str, *instances: Instance, **changes: Any) -> Facts:
     return replace(usual, **changes)
 
 
-def actions(given: Facts) -> list[str]:
+def actions(given: DeploymentFacts) -> list[str]:
     return [f"{action.verb} {action.subject}".strip() for action in reconcile(given, NOW).actions]
 
 
@@ -80,9 +85,11 @@ def test_a_changed_allocation_runs_until_its_successor_is_prepared() -> None:
 
 
 def test_an_update_waits_a_minute_for_a_provider_that_does_not_answer() -> None:
-    silent = Unplaced(("post",), (complete({"check": "answer", "message": "there did not bid"}),))
+    silent = RoundFailed(
+        ("post",), (fill_reason_fields({"check": "answer", "message": "there did not bid"}),)
+    )
     given = facts("mail:2", running("mail", machine=THERE), status=Status.UPDATING, bidding=silent)
-    update = Update(
+    update = UpdateFacts(
         number=2, previous=1, other=facts("mail:1").version, round=1, patience_s=600, changed_at=NOW
     )
     assert actions(replace(given, update=update)) == ["tell the owner"]
@@ -92,26 +99,26 @@ def test_an_update_waits_a_minute_for_a_provider_that_does_not_answer() -> None:
 
 def test_a_launch_waits_for_a_late_bid_until_its_deadline() -> None:
     given = facts(
-        "mail:1", status=Status.PREPARING, running_at=None, bidding=Unplaced(("post",), (), late=("lab",))
+        "mail:1", status=Status.PREPARING, running_at=None, bidding=RoundFailed(("post",), (), late=("lab",))
     )
     assert [one.reason for one in reconcile(given, NOW).actions] == ["waiting for the bid of lab"]
     assert reconcile(given, NOW + timedelta(minutes=11)).expected.failure
-    assert reconcile(replace(given, bidding=Unplaced(("post",), ())), NOW).expected.failure
+    assert reconcile(replace(given, bidding=RoundFailed(("post",), ())), NOW).expected.failure
 
 
 def test_a_site_does_not_count_its_own_stall_as_the_silence_of_a_provider() -> None:
     given, later = facts("mail:1", running("mail", machine=THERE)), NOW + timedelta(minutes=5)
-    assert list(silent_sites(given, later))
-    assert not list(silent_sites(replace(given, awake_at=later - timedelta(seconds=5)), later))
+    assert list(mark_silent_sites_lost(given, later))
+    assert not list(mark_silent_sites_lost(replace(given, awake_at=later - timedelta(seconds=5)), later))
 
 
 def test_a_slow_site_counts_as_lost_only_when_its_longer_lease_must_be_over() -> None:
-    slack = slack_for(timedelta(seconds=10))
-    assert slack > slack_for(timedelta(seconds=1)) == timedelta()
-    lease = Lease([Leased(redeploys=False, wanted=True)], False, NOW, NUMBERS.job_lease_s, slack)
-    last_given = max(n for n in range(999) if lease.asked(NOW + timedelta(seconds=n)))
+    slack = compute_lease_slack(timedelta(seconds=10))
+    assert slack > compute_lease_slack(timedelta(seconds=1)) == timedelta()
+    lease = PartLease([LeasedInstance(redeploys=False, wanted=True)], False, NOW, NUMBERS.job_lease_s, slack)
+    last_given = max(n for n in range(999) if lease.compute_poll_lease_s(NOW + timedelta(seconds=n)))
     over_s = last_given + NUMBERS.part_ask_timeout_s + lease.seconds + NUMBERS.lapse_stop_grace_s
-    assert lease.seconds == 150 and over_s < patience(starts=True, slack=slack).total_seconds()
+    assert lease.seconds == 150 and over_s < compute_lost_timeout(starts=True, slack=slack).total_seconds()
 
 
 def test_a_dropped_allocation_runs_until_the_whole_version_is_prepared() -> None:
@@ -151,7 +158,7 @@ def test_the_plan_foresees_that_a_whole_part_is_prepared_with_its_commit() -> No
 
 
 def test_an_update_of_a_whole_part_does_not_end_with_the_first_report_of_a_start() -> None:
-    update = Update(
+    update = UpdateFacts(
         number=2, previous=1, other=facts("mail:1").version, round=0, patience_s=600, changed_at=NOW
     )
 
@@ -171,7 +178,7 @@ def test_a_launch_that_has_stood_by_does_not_go_back_to_committing() -> None:
 
 def test_a_job_that_stands_by_does_not_go_back_to_committing_with_another_instance() -> None:
     held = new("db", current=True, desired=Desired.HOLD)
-    given = facts("mail:2 db:2", new("mail", current=True), held, job=Job(confirmed_at=NOW), **LAUNCH)
+    given = facts("mail:2 db:2", new("mail", current=True), held, job=JobFacts(confirmed_at=NOW), **LAUNCH)
     assert reconcile(given, NOW).expected.status is Status.PROVISIONING
 
 
@@ -179,7 +186,7 @@ def test_a_job_that_stands_by_does_not_go_back_to_committing_with_another_instan
 def test_a_provider_keeps_a_prepared_successor_while_its_orchestrator_may_count_on_it(
     silent_s: int, kept: bool
 ) -> None:
-    job = Job(confirmed_at=NOW - timedelta(seconds=silent_s), lease_s=20)
+    job = JobFacts(confirmed_at=NOW - timedelta(seconds=silent_s), lease_s=20)
     given = facts("mail:2", new("mail", current=True, prepared=True, leased=True), job=job, **LAUNCH)
     assert ("fail" not in actions(given)) is kept
 
@@ -187,16 +194,16 @@ def test_a_provider_keeps_a_prepared_successor_while_its_orchestrator_may_count_
 def test_a_version_asks_where_the_volumes_are_if_a_standby_has_taken_over_without_them() -> None:
     ended = {"desired": Desired.RETIRE, "status": AllocationStatus.TERMINATED}
     given = facts("db:2 web:2", running("db", **ended), running("web", machine=THERE, round=2, **ended))
-    update = Update(
+    update = UpdateFacts(
         number=2, previous=1, other=facts("db:1 web:1").version, round=2, patience_s=600, changed_at=NOW
     )
     assert given.version["db"].spec.volumes
-    assert former_homes(replace(given, update=update)) == {}
+    assert map_former_machines(replace(given, update=update)) == {}
 
 
-def updating(version: str, *instances: Instance) -> Facts:
+def updating(version: str, *instances: Instance) -> DeploymentFacts:
     before = facts("db:1 web:1").version
-    update = Update(number=2, previous=1, other=before, round=1, patience_s=600, changed_at=NOW)
+    update = UpdateFacts(number=2, previous=1, other=before, round=1, patience_s=600, changed_at=NOW)
     return facts(version, *instances, update=update, status=Status.UPDATING, round=2)
 
 
@@ -221,7 +228,7 @@ def test_a_successor_that_has_ended_for_good_replaces_nothing_that_works() -> No
     going_on = replace(web, spec=replace(web.spec, update=UpdateSpec(failure_action=CONTINUE)))
     plan = reconcile(replace(given, version={**given.version, "web": going_on}), NOW)
     assert plan.actions[0].verb == "go back"
-    assert plan.expected.serving("web")
+    assert plan.expected.is_serving("web")
 
 
 def test_programs_see_provisioning_even_if_the_first_report_says_running() -> None:
@@ -268,7 +275,7 @@ def test_an_ensemble_node_leaves_its_machine_only_when_all_its_successors_are_pr
     def planned(*, prepared: bool) -> list[str]:
         web = new("web", machine=THERE, prepared=prepared, round=2)
         before = {name: wanted(name, image="1") for name in ("db", "web")}
-        update = Update(number=2, previous=1, other=before, round=1, patience_s=600, changed_at=NOW)
+        update = UpdateFacts(number=2, previous=1, other=before, round=1, patience_s=600, changed_at=NOW)
         return actions(
             facts("db:2 web:2", GONE, ELSEWHERE, running("web", up_at=NOW), web, update=update, round=2)
         )

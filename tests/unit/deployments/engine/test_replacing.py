@@ -10,10 +10,10 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.engine.wishes import allocation_stop_ask
+from deployments.engine.desired_state import request_allocation_stop
 from deployments.models import Allocation, BidRequest, Deployment, Part
-from deployments.remote.rules.leases import LATE, SILENT
-from deployments.remote.services.leases import lease_of
+from deployments.remote.rules.leases import LOST_TIMEOUT, LOST_TIMEOUT_WHILE_STARTING
+from deployments.remote.services.leases import load_part_lease
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.models import Node, Onboarding
@@ -50,7 +50,7 @@ def back(deployment: Deployment, there: Provider) -> None:
 
 def lost(deployment: Deployment) -> None:
     """Let nothing be heard of its sites for so long that they count as lost."""
-    silent_for(SILENT + MOMENT)
+    silent_for(LOST_TIMEOUT + MOMENT)
 
 
 def placed(deployment: Deployment) -> list[str]:
@@ -194,7 +194,7 @@ def test_what_asks_for_nothing_is_placed_anew_as_long_as_its_next_site_has_not_b
         there.status, there.states = "Failed", {"two": "terminated"}
         asks(deployment)
     else:
-        silent_for(LATE + MOMENT)
+        silent_for(LOST_TIMEOUT_WHILE_STARTING + MOMENT)
     assert again(deployment).status == states.UPDATING
     assert placed(deployment) == ["one"]
 
@@ -205,10 +205,10 @@ def test_who_is_told_to_begin_has_a_lease_until_it_has_answered(here: House, the
     there.states, there.last = {"two": "pending"}, "commit"
     back(deployment, there)
     steps(deployment)
-    assert lease_of(Part.objects.get()).seconds == NUMBERS.job_lease_s
+    assert load_part_lease(Part.objects.get()).seconds == NUMBERS.job_lease_s
     there.other.failures = []
     asks(deployment)
-    assert (again(deployment).status, lease_of(Part.objects.get()).seconds) == (states.UPDATING, 0)
+    assert (again(deployment).status, load_part_lease(Part.objects.get()).seconds) == (states.UPDATING, 0)
 
 
 def test_what_was_ended_before_another_was_lost_is_not_placed_anew_with_it(
@@ -360,7 +360,7 @@ def test_what_has_completed_stays_unless_something_beside_it_is_placed_anew(
 def test_what_was_stopped_by_hand_there_is_not_placed_anew(here: House, there: Provider) -> None:
     deployment = running(here, there, spec={"failure_recovery": "redeploy"})
     there.odd["shutdown"] = {"OK": True}
-    allocation_stop_ask(Allocation.objects.get(), actor=here.root.did, name="root")
+    request_allocation_stop(Allocation.objects.get(), actor=here.root.did, name="root")
     there.states, there.status = {"one": "terminated"}, "Completed"
     reports(there, deployment)
     lost(deployment)

@@ -11,21 +11,21 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.engine import wishes
+from deployments.engine import desired_state
 from deployments.engine.advance import deployment_advance
-from deployments.engine.due import under_way
-from deployments.engine.preview import launch_of, next_step_of
-from deployments.given import read_given
-from deployments.lifecycle.move.services import route_of
-from deployments.lifecycle.nodes.services.loss import node_beat, not_redeployed
-from deployments.manifest import manifest_of
+from deployments.engine.preview import preview_launch, preview_next_step
+from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.entry.manifest import build_deployment_manifest
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, list_unfenced_instances
 from deployments.models import Allocation, Deployment
-from deployments.placement.plan.services import plan
-from deployments.placement.price.services import total_of
-from deployments.placement.quota.services import quota_set
+from deployments.operations.move.services import plan_move
+from deployments.placement.plan.services import plan_placement
+from deployments.placement.price.services import sum_hourly_price
+from deployments.placement.quota.services import set_quota
 from deployments.rules import states
-from deployments.selectors import warnings_of
-from deployments.services.stop import stop_ask
+from deployments.selectors import list_placement_warnings
+from deployments.services.stop import request_deployment_stop
+from deployments.submission.submitted_file import parse_submitted_file
 from node.capability.rules.money import Rates
 from node.machine.services.drain import mark_node_draining
 from node.models import Node, Reservation, Volume
@@ -86,7 +86,7 @@ def test_a_standby_is_prepared_on_another_machine_and_holds_its_room(three: Thre
 
 def test_the_manifest_names_standbys_as_the_original_does(three: Three) -> None:
     deployment = running(three[0])
-    manifest = manifest_of(deployment)
+    manifest = build_deployment_manifest(deployment)
     roles = {name: (one["redundancy_role"], one["standby_nodes"]) for name, one in manifest["nodes"].items()}
     assert roles == {"here": ("primary", ["here-standby-1"]), "here-standby-1": ("standby", [])}
     spare, primary = manifest["allocations"]["here-standby-1.db"], manifest["allocations"]["here.db"]
@@ -98,11 +98,11 @@ def test_the_manifest_names_standbys_as_the_original_does(three: Three) -> None:
 def test_it_takes_over_without_bids_once_the_primary_must_have_ended(three: Three, pinned: bool) -> None:
     deployment = running(three[0], peer=three[1].peer_id if pinned else "")
     first, waiting = home(deployment), spares(deployment)
-    assert not not_redeployed(first)
+    assert not list_unfenced_instances(first)
     vanish(first)
     played(deployment)
     assert (home(deployment), spares(deployment)) == (first, waiting)
-    node_beat(first, timezone.now())
+    handle_node_heartbeat(first, timezone.now())
     lose(first)
     assert deployment_advance(deployment.pk) == states.UPDATING
     assert [(one, bool(one.execution_id)) for one in deployment.allocations] == [
@@ -118,7 +118,7 @@ def test_it_takes_over_without_bids_once_the_primary_must_have_ended(three: Thre
         states.RUNNING,
         "here has 0 of 1 standby",
     )
-    node_beat(first, timezone.now())
+    handle_node_heartbeat(first, timezone.now())
     after_the_pause(deployment)
     assert ({one.node for one in spares(deployment)}, deployment.reason, deployment.reasons) == (
         {first},
@@ -139,8 +139,8 @@ def test_a_primary_that_is_lost_without_a_standby_does_not_wait_for_its_peer(thr
 def test_a_deployment_runs_without_a_place_for_a_standby_and_says_so_once(three: Three) -> None:
     deployment = running(three[0], redundancy=2)
     assert deployment.reason.startswith("here has 1 of 2 standbys: ")
-    assert under_way(three[0], timezone.now()) == [deployment.pk]
-    assert next_step_of(deployment, timezone.now()).waits_for == ["a place for a standby of here"]
+    assert list_advanceable_deployments(three[0], timezone.now()) == [deployment.pk]
+    assert preview_next_step(deployment, timezone.now()).waits_for == ["a place for a standby of here"]
     rounds = deployment.attempt
     played(deployment)
     assert deployment.attempt == rounds
@@ -148,7 +148,7 @@ def test_a_deployment_runs_without_a_place_for_a_standby_and_says_so_once(three:
         after_the_pause(deployment)
     assert (deployment.attempt, deployment.bid_requests.count()) == (rounds + 3, 3)
     assert timeline(deployment).count(deployment.reason) == 1
-    node_beat(world.make_node(), timezone.now(), starting=True)
+    handle_node_heartbeat(world.make_node(), timezone.now(), starting=True)
     after_the_pause(deployment)
     assert (len({one.node for one in spares(deployment)} - {home(deployment)}), deployment.reason) == (2, "")
 
@@ -156,7 +156,7 @@ def test_a_deployment_runs_without_a_place_for_a_standby_and_says_so_once(three:
 def test_a_site_of_one_machine_says_what_a_standby_needs() -> None:
     deployment = running(world.make_node())
     assert deployment.reason == "here has 0 of 1 standby: no other machine bids"
-    assert under_way(deployment.orchestrator, timezone.now()) == [deployment.pk]
+    assert list_advanceable_deployments(deployment.orchestrator, timezone.now()) == [deployment.pk]
 
 
 def test_a_machine_that_cannot_prepare_a_standby_is_left_out_and_harms_nothing(three: Three) -> None:
@@ -200,7 +200,7 @@ def test_a_version_that_fails_goes_back_to_its_machine_and_not_to_the_standby(th
 
 
 def test_another_number_of_standbys_replaces_nothing_that_runs(three: Three) -> None:
-    node_beat(world.make_node(), timezone.now(), starting=True)
+    handle_node_heartbeat(world.make_node(), timezone.now(), starting=True)
     deployment = running(three[0])
     serving = list(deployment.allocations)
     for number in (2, 1):
@@ -211,10 +211,10 @@ def test_another_number_of_standbys_replaces_nothing_that_runs(three: Three) -> 
 
 def test_standbys_go_with_a_stop_and_come_with_a_start(three: Three) -> None:
     deployment = running(three[0])
-    stop_ask(deployment, "shutdown")
+    request_deployment_stop(deployment, "shutdown")
     played(deployment)
     assert (deployment.status, Reservation.objects.count()) == (states.COMPLETED, 0)
-    wishes.deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    desired_state.start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
     played(deployment)
     assert (deployment.status, len(spares(deployment))) == (states.RUNNING, 2)
 
@@ -230,23 +230,23 @@ def test_a_program_that_fails_is_no_case_for_its_standby(three: Three) -> None:
 def test_a_standby_leaves_a_machine_that_is_drained(three: Three) -> None:
     deployment = running(three[0])
     drained, further = spares(deployment)[0].node, world.make_node()
-    node_beat(further, timezone.now(), starting=True)
+    handle_node_heartbeat(further, timezone.now(), starting=True)
     mark_node_draining(drained, reason="a new disk", actor="", now=timezone.now())
-    assert under_way(three[0], timezone.now()) == [deployment.pk]
+    assert list_advanceable_deployments(three[0], timezone.now()) == [deployment.pk]
     played(deployment)
     after_the_pause(deployment)
     assert {one.node for one in spares(deployment)} == {further}
 
 
 def test_everybody_is_told_which_data_a_standby_will_not_have(three: Three) -> None:
-    (warning,) = read_given(shop(volumes=DATA)).parsed.doubts
+    (warning,) = parse_submitted_file(shop(volumes=DATA)).parsed.all_warnings
     assert warning.message.startswith("a standby of here will not have what was written to /rows of db: ")
     deployment = world.submit(three[0], world.make_owner(), shop(volumes=DATA))
     Volume.objects.create(node=three[1], owner=deployment.owner, folder="alice", name="rows")
     played(deployment)
     assert (home(deployment), {one.node for one in spares(deployment)}) == (three[1], {three[2]})
     assert warning.message in timeline(deployment)
-    assert [one.message for one in warnings_of(deployment)] == [warning.message]
+    assert [one.message for one in list_placement_warnings(deployment)] == [warning.message]
     lose(three[1])
     played(deployment)
     left = (
@@ -263,27 +263,27 @@ def test_a_standby_that_has_not_begun_is_not_moved_away_from_the_data(three: Thr
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     with pytest.raises(Refusal, match=f"about to start on {three[2].name}: the volume rows stays behind"):
-        route_of(deployment, "")
+        plan_move(deployment, "")
 
 
 def test_the_quota_counts_standbys(three: Three) -> None:
     owner = world.make_owner()
-    quota_set(owner, {"cpu_centicores": 75})
+    set_quota(owner, {"cpu_centicores": 75})
     with pytest.raises(Refusal, match="cores"):
         world.submit(three[0], owner, shop())
 
 
 def test_plan_and_price_count_the_standbys_that_have_a_place(three: Three) -> None:
     Node.objects.update(price=Rates.parse({"currency": "EUR", "core": "2"}).document())
-    made = plan(owner=world.make_owner(), node=three[0], ensemble=shop(redundancy=2))
+    made = plan_placement(owner=world.make_owner(), node=three[0], ensemble=shop(redundancy=2))
     assert made.placeable
     assert [one.message for one in made.warnings] == [
         "here would have 1 of 2 standbys, as no further machine bids"
     ]
-    reasons = [one.reason for one in launch_of(made.trial, timezone.now())]
+    reasons = [one.reason for one in preview_launch(made.trial, timezone.now())]
     assert sum(one.endswith("bids for a standby of here") for one in reasons) == 1
     deployment = running(three[0], redundancy=2)
-    assert total_of(deployment).words == made.price.words == "2 EUR an hour"
+    assert sum_hourly_price(deployment).words == made.price.words == "2 EUR an hour"
     lose(home(deployment))
     played(deployment)
-    assert total_of(deployment).words == "1 EUR an hour"
+    assert sum_hourly_price(deployment).words == "1 EUR an hour"

@@ -11,7 +11,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.stop import stop_ask
+from deployments.services.stop import request_deployment_stop
 from node.actors.invocation import invoke
 from node.models import Onboarding, PortReservation, Reservation
 from tests.unit.deployments import world
@@ -46,7 +46,7 @@ def deployed(site: Site, **kinds: str) -> dict[str, Allocation]:
 def test_a_stopped_service_starts_again_with_its_name_and_ports(site: Site) -> None:
     web = deployed(site, web="service")["web"]
     deployment = Deployment.objects.get()
-    stop_ask(deployment, "enough")
+    request_deployment_stop(deployment, "enough")
     deployment_advance(deployment.pk)
     world.ended(web, "stopped")
     assert deployment_advance(deployment.pk) == states.COMPLETED

@@ -9,11 +9,11 @@ import pytest
 from django.db.models import F
 from django.utils import timezone
 
-from deployments.engine import wishes
+from deployments.engine import desired_state
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.services.names import layout_on
-from deployments.lifecycle.change.scale import change_scaled
+from deployments.lifecycle.allocation.services.names import load_name_layout
 from deployments.models import Allocation, BidRequest, Deployment, Update
+from deployments.operations.change.scale import build_scale_change
 from deployments.rules import states
 from node.outside import OUTSIDE
 from tests.support.reports import allocation_prepared, due
@@ -123,7 +123,7 @@ def test_copies_on_one_machine_have_their_names_before_they_are_up() -> None:
     prepare(row, "train-1", "train-2", "train-3")
     for one in Allocation.objects.all():
         world.started(one)
-    assert len(layout_on(copy("train-1").node_id, row.pk).named) == 3
+    assert len(load_name_layout(copy("train-1").node_id, row.pk).named) == 3
 
 
 def test_a_failed_copy_ends_its_group() -> None:
@@ -170,8 +170,8 @@ def test_a_restart_of_an_engine_costs_the_group_no_retry() -> None:
 
 def test_a_restart_of_one_copy_starts_none_before_all_have_ended() -> None:
     row = running(group())
-    wishes.allocation_restart_ask(copy("train-2"), **ALICE)
-    wishes.allocation_restart_ask(copy("train-3"), **ALICE)  # as after a change of their secret
+    desired_state.request_allocation_restart(copy("train-2"), **ALICE)
+    desired_state.request_allocation_restart(copy("train-3"), **ALICE)  # as after a change of their secret
     for name in ("train-1", "train-2"):
         world.ended(copy(name), "stopped")
     deployment_advance(row.pk)
@@ -185,10 +185,10 @@ def test_stop_and_start_of_one_copy_hold_for_the_group() -> None:
     given["allocations"]["board"] = tree(board=service())["allocations"]["board"]
     given["nodes"]["here"]["allocations"].append("board")
     row = running(given)
-    wishes.allocation_stop_ask(copy("train-2"), **ALICE)
+    desired_state.request_allocation_stop(copy("train-2"), **ALICE)
     played(row)
     assert runs() == [("board", 1)]
-    wishes.allocation_start_ask(copy("train-3"), **ALICE)
+    desired_state.request_allocation_start(copy("train-3"), **ALICE)
     played(row)
     assert len(runs()) == 4
 
@@ -197,7 +197,7 @@ def test_starting_a_failed_deployment_runs_its_completed_copies_too() -> None:
     row = running(group())
     world.ended(copy("train-1"), "completed")
     fails(row, "train-2")
-    assert len(wishes.deployment_start(row.pk, now=timezone.now(), **ALICE)) == 3
+    assert len(desired_state.start_ended_deployment(row.pk, now=timezone.now(), **ALICE)) == 3
 
 
 @pytest.mark.parametrize("canary", [0, 1])
@@ -229,7 +229,7 @@ def test_a_failed_update_brings_the_whole_former_group_back() -> None:
 @pytest.mark.parametrize("size", [1, 2, 4])
 def test_another_size_replaces_all_copies(size: int) -> None:
     row = running(group(type="service"))
-    scaled = change_scaled(row, row.owner, {"train": size}).ensemble
+    scaled = build_scale_change(row, row.owner, {"train": size}).ensemble
     assert all(
         f"DMS_GROUP_SIZE={size}" in one.workload.document()["environment"]
         for one in scaled.allocations.values()

@@ -11,13 +11,13 @@ from django.db import transaction
 from django.db.models import F
 from django.utils import timezone
 
-from deployments.engine.advance import deployment_advance, locked
-from deployments.engine.preview import next_step_of
-from deployments.engine.update.changes import update_cancel, update_promote
+from deployments.engine.advance import deployment_advance, lock_deployment
+from deployments.engine.preview import preview_next_step
+from deployments.engine.update.changes import cancel_update, promote_update
 from deployments.models import Allocation, Deployment, Update
-from deployments.placement.bids.services.bidding import demand_of
+from deployments.placement.bids.services.bidding import compute_demand
 from deployments.rules import states
-from deployments.rules.versions import only
+from deployments.rules.versions import extract_allocations
 from node.outside import OUTSIDE
 from tests.support.reports import allocation_prepared, due
 from tests.unit.deployments import world
@@ -79,7 +79,7 @@ class Shop:
 
     def wish(self, what: Callable[..., None]) -> None:
         with transaction.atomic():
-            what(locked(self.row.pk), actor="", name="alice", now=timezone.now())
+            what(lock_deployment(self.row.pk), actor="", name="alice", now=timezone.now())
         self.step()
 
     @property
@@ -87,7 +87,7 @@ class Shop:
         return self.row.updates.latest("pk").state
 
     def waits_for(self) -> list[str]:
-        return next_step_of(self.row, timezone.now()).waits_for
+        return preview_next_step(self.row, timezone.now()).waits_for
 
     def told(self) -> list[str]:
         return list(self.row.events.filter(kind="update").values_list("text", flat=True))
@@ -194,7 +194,7 @@ def test_pause_replaces_nothing_more_until_somebody_decides() -> None:
     shop.later(3600)
     assert (shop.running(), shop.state) == ("web-2:1 web-3:1", "halted")
     assert shop.waits_for() == ["somebody to cancel the update, or to apply another version"]
-    shop.wish(update_cancel)
+    shop.wish(cancel_update)
     shop.up("web-1")
     assert (shop.running(), shop.state) == ("web-1:1 web-2:1 web-3:1", "cancelled")
 
@@ -219,7 +219,7 @@ def test_the_way_back_follows_rollback() -> None:
     shop = Shop(web=copies(1, back))
     shop.apply(web=copies(2, back, parallelism=2))
     shop.up("web-1", "web-2")
-    shop.wish(update_cancel)
+    shop.wish(cancel_update)
     assert shop.running() == "web-1:1 web-1:2 web-2:1 web-2:2 web-3:1 web-3:2"
 
 
@@ -257,7 +257,7 @@ def test_a_canary_waits_for_promote() -> None:
         ["somebody to promote or cancel the update"],
     )
     assert shop.told()[-1] == "the update to version 2 waits for promote: its canaries are up"
-    shop.wish(update_promote)
+    shop.wish(promote_update)
     assert shop.running() == "web-1:2 web-2:2 web-3:1"
 
 
@@ -295,7 +295,7 @@ def test_a_version_that_never_gets_ready_goes_back_at_its_deadline() -> None:
 
 def test_a_provider_can_count_a_service_without_what_it_depends_on() -> None:
     ensemble, _ = world.parse_or_refuse(tree(db=service(), web=service(depends_on=["db"])))
-    assert len(demand_of(only(ensemble, ["web"])).parts) == 1
+    assert len(compute_demand(extract_allocations(ensemble, ["web"])).parts) == 1
 
 
 def test_a_bad_version_that_is_applied_during_the_launch_goes_back() -> None:

@@ -11,18 +11,18 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize
-from deployments.lifecycle.schedule.clock import schedule_advance
 from deployments.messages import After
 from deployments.models import Dataset, Schedule
 from deployments.needs.commands import AT_RISK
-from deployments.needs.leaving import preview_leaving, preview_site_end
-from deployments.needs.watching import begin_watch
-from deployments.storage.secret.rules.registries import login_name
+from deployments.needs.removal_warnings import preview_leaving, preview_site_end
+from deployments.needs.watch import start_needs_watch
+from deployments.operations.schedule.clock import advance_schedule
+from deployments.storage.secret.rules.registries import format_login_secret_name
 from node.actors.impact import UNKNOWN, Impact
 from node.actors.invocation import invoke
 from node.models import KeptContainer, Onboarding, Volume
 from tests.unit.deployments import world
-from tests.unit.deployments.lifecycle.sleep.test_sleep import notebook, running, unmeasured
+from tests.unit.deployments.operations.sleep.test_sleep import notebook, running, unmeasured
 from tests.unit.deployments.sleeping import fall_asleep
 from tests.unit.deployments.test_behaviors import site
 from tests.unit.deployments.updating import played, service, tree
@@ -96,7 +96,7 @@ def test_commands_name_a_sleeper_and_change_nothing_when_declined(site, django_c
 def test_only_new_losses_are_reported(site):
     fall_asleep(running(site))
     schedule(site, service())
-    assert begin_watch(list({finder for row in AT_RISK.values() for finder in row}), site.admin)() == []
+    assert start_needs_watch(list({finder for row in AT_RISK.values() for finder in row}), site.admin)() == []
     assert run(site.admin, "user/disable", ask_first=True, Name="bob") == []
     assert len(run(site.admin, "node/quota/set", Identity="alice", Cores=1)) == 1
     assert run(site.admin, "node/quota/set", ask_first=True, Identity="alice", Cores=1.25) == []
@@ -113,7 +113,7 @@ def test_smaller_offer_affects_only_work_without_another_machine(site):
     fall_asleep(running(site))
     schedule(site, service(cores=1.5))
     world.make_node()
-    recheck = begin_watch(AT_RISK["/dms/node/onboarding/onboard"], site.admin)
+    recheck = start_needs_watch(AT_RISK["/dms/node/onboarding/onboard"], site.admin)
     Onboarding.objects.filter(node=site.node).update(cpu_centicores=100)
     assert [warning.startswith(SLEEPER) for warning in recheck()] == [True]
     Onboarding.objects.update(cpu_centicores=100)
@@ -122,7 +122,7 @@ def test_smaller_offer_affects_only_work_without_another_machine(site):
 
 def test_service_outside_its_hours_is_named_once(site):
     deployment = running(site, notebook() | {"hours": "mon-sun 08:00-18:00"})
-    schedule_advance(Schedule.objects.get().pk, timezone.now().replace(hour=20) + timedelta(days=1))
+    advance_schedule(Schedule.objects.get().pk, timezone.now().replace(hour=20) + timedelta(days=1))
     played(deployment)
     assert run(site.admin, "user/disable", Name="alice") == [
         "the paused deployment lab of alice: the account of alice is closed"
@@ -141,7 +141,13 @@ def test_leaving_a_team_takes_its_registry_login(site):
     run(site.admin, "team/new", Name="uni/ml")
     run(site.admin, "organisation/member", Organisation="uni", User="alice", Level="member")
     run(site.admin, "team/member", Team="uni/ml", User="alice", Role="deployer")
-    site.ask(site.admin, "secret/set", Name=login_name("docker.io"), Secret="user:password", Team="uni/ml")
+    site.ask(
+        site.admin,
+        "secret/set",
+        Name=format_login_secret_name("docker.io"),
+        Secret="user:password",
+        Team="uni/ml",
+    )
     schedule(site, service())
     assert "docker.io" in decline(site.admin, "team/member", Team="uni/ml", User="alice", Role="")
     assert "schedule nightly" in decline(site.admin, "team/remove", Name="uni/ml")

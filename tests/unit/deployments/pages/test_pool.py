@@ -8,10 +8,10 @@ from django.test import Client
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment
-from deployments.placement.bids.rules.signed import GpuKind, Terms
+from deployments.placement.bids.rules.signed import BidTerms, GpuKind
 from deployments.placement.bids.services.bid_terms import count_gpu_kinds
-from deployments.placement.pool import lent
-from deployments.spec.ensemble import parse
+from deployments.placement.pool import lenders
+from deployments.spec.ensemble import parse_ensemble
 from dmsweb.accounts.services import user_create
 from node.machine.rules.gpu_state import find_gpu_states
 from node.machine.rules.hardware import GpuUse
@@ -58,7 +58,7 @@ def test_a_site_that_stops_answering_keeps_its_figures_but_takes_no_work(browser
 
     sites(browser, "?ask")
     cache.delete(f"pool-asked:{there.other.did}")
-    monkeypatch.setattr(lent, "bids_from", silent)
+    monkeypatch.setattr(lenders, "send_bid_request", silent)
     page = browser.get("/nodes/?ask")
     other = page.context["pool"].sites[1]
     assert (other.current, other.why, len(other.machines)) == (False, "it is switched off", 1)
@@ -75,9 +75,10 @@ def test_deploy_here_holds_for_a_form_and_for_a_compose_file(browser, there):
     assert browser.get(f"/deployments/new/?template=jupyterlab&on={there.peer_id}").context["asked"].pinned
     form = {"source": "services: {web: {image: nginx}}", "on": there.peer_id, "accept": there.other.did}
     assert browser.post("/deployments/new/", form).status_code == 302
-    assert [node.peer for node in parse(Deployment.objects.get().source).required().nodes.values()] == [
-        there.peer_id
-    ]
+    assert [
+        node.peer
+        for node in parse_ensemble(Deployment.objects.get().source).require_ensemble().nodes.values()
+    ] == [there.peer_id]
 
 
 def test_a_bid_counts_a_gpu_as_free_only_while_nobody_holds_a_part():
@@ -85,7 +86,7 @@ def test_a_bid_counts_a_gpu_as_free_only_while_nobody_holds_a_part():
     idle = Gpu(0, "NVIDIA", "L4", vram_bytes=24)
     kinds = count_gpu_kinds(find_gpu_states((idle, whole), (GpuUse(idle), GpuUse(whole)), held=[half]))
     assert kinds == (GpuKind("NVIDIA L4", 24, free=1, offered=2),)
-    assert Terms.parse(Terms(gpus=kinds).document()).gpus == kinds
+    assert BidTerms.parse(BidTerms(gpus=kinds).document()).gpus == kinds
 
 
 def test_home_fetches_the_sums_apart_and_they_count_lent_machines(browser, there):

@@ -8,10 +8,10 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Allocation
-from deployments.placement.bids.rules.request import Requested
-from deployments.remote.services.received_requests import request_answer
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.remote.services.received_requests import respond_to_bid_request
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
@@ -29,7 +29,7 @@ def machines(monkeypatch: pytest.MonkeyPatch) -> list[Node]:
     made = [world.make_node() for _ in range(3)]
     monkeypatch.setenv("DMS_NODE_ID", str(made[0].pk))
     for number, node in enumerate(made):
-        node_beat(node, timezone.now(), starting=True)
+        handle_node_heartbeat(node, timezone.now(), starting=True)
         Node.objects.filter(pk=node.pk).update(hardware={"address": f"10.0.0.{number}"})
     return made
 
@@ -86,7 +86,7 @@ def test_the_host_is_where_the_site_tells_others_that_it_is(
 def test_a_commit_tells_of_each_port_at_which_machine_it_is(machines: list[Node]) -> None:
     other, now = world.make_owner("orchestrator"), timezone.now()
     ensemble, _ = parse_or_refuse(tree(*machines[1:]))
-    request_answer(other, Requested.of(ensemble).document("ab" * 32, 1), now)
+    respond_to_bid_request(other, RequestedEnsemble.from_ensemble(ensemble).document("ab" * 32, 1), now)
     peers = {name: spec.peer for name, spec in ensemble.nodes.items()}
     answer = commit(other, machines[0], tree(*machines[1:]), nodes=peers)
     hosts = {name: [port.host for port in ports] for name, ports in answer.ports.items()}

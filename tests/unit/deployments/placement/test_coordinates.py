@@ -9,11 +9,17 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from deployments.models import BidRequest
-from deployments.placement.bids.rules.signed import Terms
-from deployments.placement.bids.services.rounds import round_answered
-from deployments.placement.matching import explain
+from deployments.placement.bids.rules.signed import BidTerms
+from deployments.placement.bids.services.rounds import record_site_bids
+from deployments.placement.matching import explain_bids
 from deployments.placement.services import edges
-from deployments.placement.services.choice import Priced, cheapest_first, light_limits, matched, problem_of
+from deployments.placement.services.choice import (
+    PricedBid,
+    build_light_speed_limits,
+    build_placement_problem,
+    rank_bidders_by_cost,
+    solve_within_time_limit,
+)
 from node.capability.rules.location import Coordinates
 from node.models import Node, Peer
 from node.outside import OUTSIDE
@@ -36,12 +42,12 @@ ENSEMBLE, _ = parse_or_refuse(
 
 
 def test_terms_tell_coordinates_or_none() -> None:
-    told = Terms(coordinates=SYDNEY).document()
+    told = BidTerms(coordinates=SYDNEY).document()
     assert told["Coordinates"] == ["-33.9", "151.2"]
-    assert Terms.parse(told).coordinates == SYDNEY
-    assert Terms().document()["Coordinates"] == []
-    assert Terms.parse({}).coordinates is None
-    assert Terms.parse({"Coordinates": []}).coordinates is None
+    assert BidTerms.parse(told).coordinates == SYDNEY
+    assert BidTerms().document()["Coordinates"] == []
+    assert BidTerms.parse({}).coordinates is None
+    assert BidTerms.parse({"Coordinates": []}).coordinates is None
 
 
 @pytest.mark.parametrize(
@@ -60,14 +66,14 @@ def test_terms_tell_coordinates_or_none() -> None:
 )
 def test_what_is_nowhere_on_earth_is_no_bid(told: Any) -> None:
     with pytest.raises(ValueError):
-        Terms.parse({"Coordinates": told})
+        BidTerms.parse({"Coordinates": told})
 
 
-def bids(name: str, count: int, where: Coordinates | None, price: int) -> list[Priced]:
+def bids(name: str, count: int, where: Coordinates | None, price: int) -> list[PricedBid]:
     """Return the bids of so many sites for an ensemble node, all from one place."""
-    terms = Terms(price={"amount": str(price), "currency": "EUR"}, coordinates=where)
+    terms = BidTerms(price={"amount": str(price), "currency": "EUR"}, coordinates=where)
     return [
-        Priced(name, Node(site=f"did:key:z{name}{price}{number}", name=f"{name}{price}"), terms)
+        PricedBid(name, Node(site=f"did:key:z{name}{price}{number}", name=f"{name}{price}"), terms)
         for number in range(count)
     ]
 
@@ -80,7 +86,9 @@ def test_who_is_too_far_takes_no_place_among_those_that_are_measured(where: Coor
         *bids("m", 2 * NUMBERS.edge_ways_max, where, 1),
         *bids("m", 3, PARIS, 2),
     ]
-    tied, _ = edges.likely(ENSEMBLE, cheapest_first(ENSEMBLE, priced), light_limits(priced))
+    tied, _ = edges.select_candidate_pairs(
+        ENSEMBLE, rank_bidders_by_cost(ENSEMBLE, priced), build_light_speed_limits(priced)
+    )
     # Who does not say where it is may be near, and is measured as ever.
     assert {other.name for _, other in tied.values()} == ({"m2"} if where else {"m1"})
 
@@ -94,14 +102,16 @@ def test_who_is_near_by_its_own_word_alone_gets_nothing() -> None:
         bids("m", 1, BERLIN, 2),
     )
 
-    def way(other: Priced, rtt_ms: float | None) -> dict[str, Any]:
+    def way(other: PricedBid, rtt_ms: float | None) -> dict[str, Any]:
         return {"source": str(here.node.pk), "target": str(other.node.pk), "rtt_ms": rtt_ms}
 
     # The far one's way is said to be quicker than light, the liar's was never measured.
-    problem = problem_of(ENSEMBLE, ["n", "m"], [here, far, near, liar], [way(far, 1.0), way(near, 20.0)])
-    placement = matched(problem)
+    problem = build_placement_problem(
+        ENSEMBLE, ["n", "m"], [here, far, near, liar], [way(far, 1.0), way(near, 20.0)]
+    )
+    placement = solve_within_time_limit(problem)
     assert placement.providers["m"] == str(near.node.pk)
-    whys = {why.offer.provider: why.reason.available for why in explain(problem, placement)}
+    whys = {why.offer.provider: why.reason.available for why in explain_bids(problem, placement)}
     assert whys[str(far.node.pk)].startswith("light takes 10")
     assert whys[str(liar.node.pk)] == "the connection was not measured"
 
@@ -125,6 +135,6 @@ def test_a_round_measures_what_light_allows(here: House, where: Coordinates | No
         submitted(here, **apart(here, there, {"rtt": 40}))
         request = BidRequest.objects.get()
         offered = [bid for bid in there.bids(request.request) if bid["V1"]["NodeID"] == "m"]
-        round_answered(request, Peer.objects.get(), {"Bids": offered})
-        edges.edges_measure(request)
+        record_site_bids(request, Peer.objects.get(), {"Bids": offered})
+        edges.measure_round_edges(request)
     assert len(BidRequest.objects.get().links) == measured

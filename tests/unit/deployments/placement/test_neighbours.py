@@ -9,12 +9,12 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.engine.fitting import fit_of
+from deployments.engine.update_fit import preview_update_fit
 from deployments.models import Allocation, Deployment
-from deployments.placement.queue.services.endings import endings
-from deployments.placement.queue.services.holdings import holdings_on
-from deployments.placement.quota.services import quota_set
-from deployments.placement.services.neighbours import NO_ROOM, PORT, VOLUME
+from deployments.placement.queue.services.endings import forecast_releases
+from deployments.placement.queue.services.holdings import load_holdings
+from deployments.placement.quota.services import set_quota
+from deployments.placement.services.neighbours import NO_CAPACITY, PORT, VOLUME
 from node.machine.services import ledger
 from node.models import PortReservation, Reservation
 from node.outside import OUTSIDE
@@ -40,7 +40,7 @@ def running(**services: dict[str, Any]) -> Deployment:
 def standing_by(row: Deployment, canary: int = 0, **services: dict[str, Any]) -> dict[str, Allocation]:
     """Change the deployment; return its new instances by name. The dry run must have foreseen their gaps."""
     row.refresh_from_db()
-    fit = fit_of(row, world.parse_or_refuse(tree(**services))[0], None, timezone.now())
+    fit = preview_update_fit(row, world.parse_or_refuse(tree(**services))[0], None, timezone.now())
     changed(row, tree(**services), canary=canary)
     deployment_advance(row.pk)
     new = {one.name: one for one in row.instances.filter(desired="standby")}
@@ -88,7 +88,7 @@ def test_the_room_of_an_instance_that_is_ending_spares_the_next_update_a_gap() -
 def test_the_dry_run_says_what_is_missing_beside_what_stays() -> None:
     row = running(db=service(cores=1), web=service(cores=0.5))
     larger = world.parse_or_refuse(tree(db=service(cores=1), web=service(cores=1.5)))[0]
-    fit = fit_of(row, larger, None, timezone.now())
+    fit = preview_update_fit(row, larger, None, timezone.now())
     assert (fit.fits, fit.reasons[0]["message"]) == (False, "cpu: 1.5 cores needed, 1 core available")
 
 
@@ -105,8 +105,8 @@ def test_copies_share_their_port_while_they_come_change_and_go(port: int) -> Non
 
 def test_a_full_node_and_a_full_quota_take_an_update() -> None:
     row = running(web=service(1, cores=2))
-    quota_set(row.owner, {"cpu_centicores": 200, "deployments": 1})
-    assert ways(standing_by(row, web=service(2, cores=2))) == {"web": (["web"], NO_ROOM)}
+    set_quota(row.owner, {"cpu_centicores": 200, "deployments": 1})
+    assert ways(standing_by(row, web=service(2, cores=2))) == {"web": (["web"], NO_CAPACITY)}
     finished(row)
 
 
@@ -206,7 +206,7 @@ def test_the_queue_expects_the_room_of_an_update_only_once() -> None:
     changed(row, tree(web=service(2, cores=2)) | limit)
     deployment_advance(row.pk)
     now = timezone.now()
-    [found] = endings(holdings_on([row.orchestrator], now), now).values()
+    [found] = forecast_releases(load_holdings([row.orchestrator], now), now).values()
     assert (Reservation.objects.count(), sum(one.amount.cpu_centicores for one in found)) == (2, 200)
 
 

@@ -12,15 +12,15 @@ from hypothesis import strategies as st
 
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
-from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.services.bidding import offers
 from deployments.rules.ports import PortBinding
-from deployments.spec.ensemble import parse, parse_document
-from deployments.spec.ensemble.document import ensemble_document, ensemble_of
-from deployments.spec.ensemble.manifest import allocation_manifest
-from deployments.spec.ensemble.parts import addresses_of
+from deployments.spec.ensemble import parse_ensemble, parse_ensemble_document
+from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
+from deployments.spec.ensemble.manifest import build_allocation_manifest
+from deployments.spec.ensemble.parts import build_address_variables
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.translate import translate
+from deployments.spec.translate import translate_compose
 from node.machine.rules.binding import format_port_binding, parse_port_binding
 from node.models import PortReservation, Reservation
 from tests.unit.deployments import world
@@ -37,7 +37,7 @@ def of(*ports: dict[str, Any]) -> dict[str, Any]:
 
 
 def compose(port: str) -> tuple[list[Any], list[str]]:
-    done = translate(f"services: {{db: {{image: a, ports: [{json.dumps(port)}]}}}}")
+    done = translate_compose(f"services: {{db: {{image: a, ports: [{json.dumps(port)}]}}}}")
     assert done.ensemble is not None, done.errors
     (node,) = done.ensemble.nodes.values()
     return [(port.address, port.public) for port in node.ports], [one.message for one in done.not_carried]
@@ -70,22 +70,22 @@ def test_a_binding_is_read_as_it_was_written(address: Any, port: int) -> None:
 
 @pytest.mark.parametrize("public", ["127.0.0.1", "localhost:20432", "::1:20432", "127.0.0.1:99999", "1:2:3"])
 def test_a_wrong_address_is_an_error_and_no_open_port(public: str) -> None:
-    parsed = parse(json.dumps(of({"public": public})))
+    parsed = parse_ensemble(json.dumps(of({"public": public})))
     assert [problem.path for problem in parsed.errors] == ["nodes.here.ports[0].public"]
 
 
 def test_it_goes_through_document_manifest_and_engine() -> None:
-    ensemble = parse(json.dumps(of({"public": "127.0.0.1:5432"}))).required()
-    assert ensemble_of(ensemble_document(ensemble)) == ensemble
-    assert parse_document(ensemble_document(ensemble)).required() == ensemble
+    ensemble = parse_ensemble(json.dumps(of({"public": "127.0.0.1:5432"}))).require_ensemble()
+    assert deserialize_ensemble(serialize_ensemble(ensemble)) == ensemble
+    assert parse_ensemble_document(serialize_ensemble(ensemble)).require_ensemble() == ensemble
     # Release 0.1 takes numbers alone here: it refuses the ensemble, where it would pass over a further member.
     assert ensemble.nodes["here"].document()["ports"][0]["public"] == "127.0.0.1:5432"
     port = {"public": 5432, "private": 5432, "protocol": "tcp", "address": "127.0.0.1"}
-    shown = allocation_manifest(
+    shown = build_allocation_manifest(
         id="a", type="service", node_id="n", handle={}, dns_name="db", status="running", ports=[port]
     )
     assert shown["ports"] == {"127.0.0.1:5432": 5432}
-    assert addresses_of({"db": [port]}, {"db": "192.0.2.1"}, {"db": "db"}) == {}
+    assert build_address_variables({"db": [port]}, {"db": "192.0.2.1"}, {"db": "db"}) == {}
     request = ExecutionRequest(
         execution_id="e",
         allocation_id="a",
@@ -94,7 +94,7 @@ def test_it_goes_through_document_manifest_and_engine() -> None:
         node_did="did:key:n",
         owner_did="did:key:o",
         type="service",
-        workload=Workload.of(DOCKER),
+        workload=Workload.from_params(DOCKER),
         cpu_centicores=1,
         ram_bytes=1,
         disk_bytes=1,
@@ -112,10 +112,10 @@ def test_it_goes_through_document_manifest_and_engine() -> None:
 def test_own_people_may_name_ports_that_other_sites_may_not() -> None:
     node, owner = world.make_node(), world.make_owner()
     tree = of({"public": "127.0.0.1:5432"})  # within the range for the own site
-    asked = Requested.of(parse(json.dumps(tree)).required())
+    asked = RequestedEnsemble.from_ensemble(parse_ensemble(json.dumps(tree)).require_ensemble())
     assert offers(node, asked, None, owner=owner)["here"] == []
     document = asked.document("e" * 8, 0)
-    (reason,) = offers(node, Requested.parse(document), None, owner=owner)["here"]
+    (reason,) = offers(node, RequestedEnsemble.parse(document), None, owner=owner)["here"]
     assert "outside allowed range" in reason["message"]
     # An earlier release would open the port to all: it reads this list, and no owner allows what is on it.
     assert document["Request"][0]["V1"]["Allowances"] == ["port_address"]
@@ -124,9 +124,11 @@ def test_own_people_may_name_ports_that_other_sites_may_not() -> None:
     assert deployment.allocations.get().ports == [
         {"public": 5432, "private": 5432, "protocol": "tcp", "address": "127.0.0.1"}
     ]
-    open_to_all = Requested.of(parse(json.dumps(of({"public": 5433}))).required())
+    open_to_all = RequestedEnsemble.from_ensemble(
+        parse_ensemble(json.dumps(of({"public": 5433}))).require_ensemble()
+    )
     assert offers(node, open_to_all, None, owner=owner)["here"] == []
-    theirs = Requested.parse(open_to_all.document("e" * 8, 0))
+    theirs = RequestedEnsemble.parse(open_to_all.document("e" * 8, 0))
     assert "outside allowed range" in offers(node, theirs, None, owner=owner)["here"][0]["message"]
 
 
@@ -180,9 +182,9 @@ def test_a_new_deployment_of_the_same_name_keeps_its_free_port() -> None:
 @pytest.mark.django_db
 def test_the_owner_may_offer_low_ports() -> None:
     node, owner = world.make_node(), world.make_owner()
-    parsed = parse(json.dumps(of({"public": 80})))
+    parsed = parse_ensemble(json.dumps(of({"public": 80})))
     assert "whose owner offers it" in parsed.warnings[0].message
-    asked = Requested.of(parsed.required())
+    asked = RequestedEnsemble.from_ensemble(parsed.require_ensemble())
     assert (
         "outside allowed range [1024-65535]" in offers(node, asked, None, owner=owner)["here"][0]["message"]
     )

@@ -21,12 +21,12 @@ from deployments.engine import admission
 from deployments.engine.advance import deployment_advance
 from deployments.entry.behaviors import site_allocations
 from deployments.models import Allocation, Deployment, Version
-from deployments.placement.quota.services import quota_set, used_by
+from deployments.placement.quota.services import set_quota, sum_quota_usage
 from deployments.remote.allocation_messages import OfAllocation
 from deployments.remote.messages import PartRequest
-from deployments.rules.paths import path_at
+from deployments.rules.paths import build_allocation_path
 from deployments.rules.states import ALLOCATION_TERMINAL
-from deployments.services.stop import overdue_stop
+from deployments.services.stop import stop_overdue_deployments
 from node.actors.registry import Call
 from node.models import Node, Reservation
 from tests.unit.deployments import world
@@ -99,20 +99,20 @@ def test_a_later_ensemble_changes_nothing_that_an_instance_runs(site: Orchestrat
 def test_the_quota_counts_the_instances_and_not_the_latest_ensemble(site: Orchestrator) -> None:
     cores(site, "one", 1)
     site.run("one")
-    quota_set(site.site, {"cpu_centicores": 120})
+    set_quota(site.site, {"cpu_centicores": 120})
     cores(site, "one", 0.01)
     with refused("quota_exceeded"):
         site.hold("two", number=2)
-    quota_set(site.site, {"cpu_centicores": 150})
+    set_quota(site.site, {"cpu_centicores": 150})
     site.send()
-    assert used_by([site.site])[site.site.pk].cpu_centicores == 150
+    assert sum_quota_usage([site.site])[site.site.pk].cpu_centicores == 150
     del site.wishes["one", 1]
     site.send()
-    assert used_by([site.site])[site.site.pk].cpu_centicores == 50
+    assert sum_quota_usage([site.site])[site.site.pk].cpu_centicores == 50
 
 
 def test_the_quota_counts_each_instance_of_one_allocation(site: Orchestrator) -> None:
-    quota_set(site.site, {"cpu_centicores": 50})
+    set_quota(site.site, {"cpu_centicores": 50})
     site.run("one")
     with refused("quota_exceeded"):
         site.hold("one", number=2)
@@ -127,7 +127,7 @@ def without_executor(site: Orchestrator) -> None:
 
 
 def with_less_quota(site: Orchestrator) -> None:
-    quota_set(site.site, {"cpu_centicores": 50})
+    set_quota(site.site, {"cpu_centicores": 50})
 
 
 def own_work(site: Orchestrator, number: float, **asked: Any) -> None:
@@ -166,7 +166,7 @@ def test_an_ended_instance_starts_again_only_where_the_node_would_bid(
 def test_the_right_to_an_ensemble_alone_starts_no_ended_instance(site: Orchestrator, handler: Any) -> None:
     site.run("one", "two")
     site.stop("one")
-    call = Call(site.site, site.node, timezone.now(), source="peer", path=path_at(ID, "start"))
+    call = Call(site.site, site.node, timezone.now(), source="peer", path=build_allocation_path(ID, "start"))
     asked = OfAllocation(epoch=1, alloc_name="n.one")
     with refused("not_authorized"):
         handler(call, asked)
@@ -186,7 +186,7 @@ def test_an_addition_does_not_extend_the_time_that_a_job_has_announced(site: Orc
     site.wish("run", "two", number=2).send()
     world.started(site.row("two", 2))
     deployment_advance(ID)
-    assert overdue_stop(site.node, deadline + timedelta(minutes=31)) == 1
+    assert stop_overdue_deployments(site.node, deadline + timedelta(minutes=31)) == 1
 
 
 @pytest.mark.parametrize("deadline", ["9999-12-31T23:59:59-23:00", "0001-01-01T00:00:00+23:00"])

@@ -13,17 +13,21 @@ from capabilities import selectors
 from capabilities.models import Anchor
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_peer_identity
-from deployments import removal
 from deployments.engine.advance import deployment_advance
-from deployments.engine.wishes import allocation_restart_ask, allocation_start_ask, allocation_stop_ask
+from deployments.engine.desired_state import (
+    request_allocation_restart,
+    request_allocation_start,
+    request_allocation_stop,
+)
 from deployments.entry.behaviors import secrets
 from deployments.models import Allocation, BidRequest, Deployment, Part
-from deployments.placement.bids.services.rounds import refusers, request_for
-from deployments.remote.rules.leases import SILENT
+from deployments.operations.cleanup import removal
+from deployments.placement.bids.services.rounds import build_site_bid_request, list_excluded_sites
+from deployments.remote.rules.leases import LOST_TIMEOUT
 from deployments.remote.services.routing import route_to_allocation
 from deployments.rules import states
-from deployments.rules.paths import ensemble_path
-from deployments.services.stop import stop_ask
+from deployments.rules.paths import build_ensemble_path
+from deployments.services.stop import request_deployment_stop
 from deployments.storage.files import behaviors as files
 from deployments.storage.files.messages import JobPartsRequest
 from deployments.storage.secret.messages import AllocationSecretsRequest
@@ -83,7 +87,7 @@ def untouched(name: str) -> bool:
 
 
 def stopped(there: Provider, deployment: Deployment, name: str) -> None:
-    allocation_stop_ask(current(name), **ANN)
+    request_allocation_stop(current(name), **ANN)
     there.states[name] = "terminated"
     steps(deployment)
 
@@ -152,7 +156,7 @@ def test_a_site_that_does_not_reach_the_generation_is_asked_again_after_a_pause(
 def test_stop_and_start_are_attempts_of_one_instance(pair: Deployment, there: Provider) -> None:
     stopped(there, pair, "two")
     ended = there.report(pair.pk)
-    allocation_start_ask(current("two"), **ANN)
+    request_allocation_start(current("two"), **ANN)
     reports(there, pair, ended)
     assert current("two").status == "pending", "the earlier end does not end the next attempt"
     there.states["two"] = "running"
@@ -170,7 +174,7 @@ def test_the_last_instance_starts_again_in_the_same_part(here: House, there: Pro
     there.status = "Completed"
     stopped(there, deployment, "one")
     assert (again(deployment).status, Part.objects.get().state) == (states.COMPLETED, Part.State.ENDED)
-    allocation_start_ask(current("one"), **ANN)
+    request_allocation_start(current("one"), **ANN)
     there.status, there.states = "Running", {"one": "running"}
     steps(deployment)
     assert (again(deployment).status, Allocation.objects.get().attempt) == (states.RUNNING, 2)
@@ -178,7 +182,7 @@ def test_the_last_instance_starts_again_in_the_same_part(here: House, there: Pro
 
 
 def test_a_restart_asks_for_the_next_attempt_once(pair: Deployment, there: Provider) -> None:
-    allocation_restart_ask(current("two"), **ANN)
+    request_allocation_restart(current("two"), **ANN)
     steps(pair)
     assert (there.jobs[pair.pk].instances["two", 1]["DesiredAttempt"], current("two").attempt) == (2, 2)
     assert not current("two").restarting and untouched("one")
@@ -209,7 +213,7 @@ def test_a_refused_addition_leaves_the_running_instance_alone(pair: Deployment, 
 def test_of_a_lost_site_only_leased_instances_move(here: House, pair: Deployment, there: Provider) -> None:
     take_work(here)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    silent_for(SILENT + timedelta(seconds=1))
+    silent_for(LOST_TIMEOUT + timedelta(seconds=1))
     assert (current("one").node, untouched("two")) == (here.node, True)
     there.other.failures = []
     assert reports(there, pair) == ""
@@ -272,13 +276,13 @@ def test_after_the_right_has_ended_an_instance_stops_but_does_not_start(
 ) -> None:
     there.refuses["part"] = Refusal("not_authorized", "the token has expired", status=403)
     there.odd["shutdown"] = {"OK": True}
-    allocation_stop_ask(current("two"), **ANN)
+    request_allocation_stop(current("two"), **ANN)
     steps(pair)
     asks(pair)
     assert there.other.seen[-2].payload() == {"Epoch": 1, "AllocName": "m.two~1"}
     there.states["two"] = "terminated"
     reports(there, pair)
-    allocation_start_ask(current("two"), **ANN)
+    request_allocation_start(current("two"), **ANN)
     steps(pair)
     two = Allocation.objects.get(name="two", round=1)
     assert (two.status, two.reason, "token has expired" in two.detail, untouched("one")) == (
@@ -293,7 +297,7 @@ def test_a_site_that_refuses_the_stop_learns_from_its_report_that_the_job_is_ove
     pair: Deployment, there: Provider
 ) -> None:
     there.refuses["part"] = Refusal("not_authorized", "the token has expired", status=403)
-    stop_ask(pair, "enough")
+    request_deployment_stop(pair, "enough")
     deployment_advance(pair.pk)
     assert reports(there, pair) == ""  # the part is under way
     steps(pair)
@@ -314,9 +318,9 @@ def test_a_token_for_the_earlier_messages_alone_keeps_the_part_whole(here: House
 def test_a_site_with_a_whole_part_is_asked_for_another_only_after_its_upgrade(
     pair: Deployment, there: Provider
 ) -> None:
-    assert "cannot take a second one" in refusers(pair)[there.other.did]
+    assert "cannot take a second one" in list_excluded_sites(pair)[there.other.did]
     Peer.objects.update(version=CHANGING)
-    assert refusers(pair) == {}
+    assert list_excluded_sites(pair) == {}
     stopped(there, pair, "two")
     assert wishes(there, pair) == {("one", 1): "run", ("two", 1): "stop"}
     assert (Part.objects.get().whole, untouched("one"), current("two").status) == (False, True, "terminated")
@@ -373,10 +377,13 @@ def test_a_deleted_deployment_stays_until_its_provider_knows_that_it_may_drop_th
     there.status = "Completed"
     stopped(there, deployment, "one")
     assert wishes(there, deployment) == {("one", 1): "stop"}
-    removal.deployments_delete([deployment.pk], actor="")
-    assert removal.take_away(lambda key: None) == 0
+    removal.delete_ended_deployments([deployment.pk], actor="")
+    assert removal.purge_deleted_deployments(lambda key: None) == 0
     steps(deployment)
-    assert (wishes(there, deployment), removal.take_away(lambda key: None)) == ({("one", 1): "retire"}, 1)
+    assert (wishes(there, deployment), removal.purge_deleted_deployments(lambda key: None)) == (
+        {("one", 1): "retire"},
+        1,
+    )
 
 
 def test_messages_name_the_round_of_an_instance(
@@ -394,8 +401,8 @@ def test_messages_name_the_round_of_an_instance(
     # Both may wait for their start at once.
     Allocation.objects.filter(name="one").update(status="pending")
     given: list[int] = []
-    monkeypatch.setattr(secrets, "secrets_given", lambda row, values: given.append(row.round))
-    path = f"{ensemble_path(pair.pk)}/secrets"
+    monkeypatch.setattr(secrets, "record_secrets_for_masking", lambda row, values: given.append(row.round))
+    path = f"{build_ensemble_path(pair.pk)}/secrets"
     call = Call(ensure_peer_identity(there.other.did), here.node, timezone.now(), source="peer", path=path)
     for number in (2, 1):
         secrets.ensemble_secrets(call, AllocationSecretsRequest(epoch=1, alloc_name=f"n.one~{number}"))
@@ -406,13 +413,13 @@ def test_files_go_to_an_instance_that_stands_by_but_not_to_one_that_has_ended(
     here: House, pair: Deployment, there: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     digest = "ab" * 32
-    store = SimpleNamespace(holds=lambda bundle, chunk: True, read=lambda chunk: b"data")
-    monkeypatch.setattr(files, "store_with", lambda owner, bundle: store)
+    store = SimpleNamespace(is_chunk_in_bundle=lambda bundle, chunk: True, read=lambda chunk: b"data")
+    monkeypatch.setattr(files, "locate_bundle_store", lambda owner, bundle: store)
     spec = {"execution": {"params": {"files": [{"bundle": digest}]}}}
     Allocation.objects.filter(name="one").update(
         spec=spec, current=False, desired="standby", status="pending"
     )
-    path = f"{ensemble_path(pair.pk)}/files"
+    path = f"{build_ensemble_path(pair.pk)}/files"
     call = Call(ensure_peer_identity(there.other.did), here.node, timezone.now(), source="peer", path=path)
     asked = JobPartsRequest(epoch=1, bundle=digest, chunks=[digest])
     assert len(files.ensemble_files(call, asked).chunks) == 1
@@ -423,9 +430,9 @@ def test_files_go_to_an_instance_that_stands_by_but_not_to_one_that_has_ended(
 
 def test_a_start_takes_back_the_stop_of_the_last_instance(here: House, there: Provider) -> None:
     deployment = running(here, there)
-    allocation_stop_ask(current("one"), **ANN)
+    request_allocation_stop(current("one"), **ANN)
     steps(deployment)
-    allocation_start_ask(current("one"), **ANN)
+    request_allocation_start(current("one"), **ANN)
     ended = there.report(deployment.pk, Status="Completed")
     ended["Allocations"][0]["status"] = "terminated"
     reports(there, deployment, ended)
@@ -446,10 +453,10 @@ def updated(deployment: Deployment) -> BidRequest:
 def test_only_a_direct_request_to_its_site_names_an_outdated_instance(pair: Deployment) -> None:
     request, peer = updated(pair), Peer.objects.get()
     told = {"Outdated": {"Instances": ["one~1"], "Back": False}}
-    assert request_for(request, peer) == request.request | told
+    assert build_site_bid_request(request, peer) == request.request | told
     assert "Outdated" not in request.request  # which is what gossip publishes
     peer.version = WHOLE
-    assert request_for(request, peer) == request.request
+    assert build_site_bid_request(request, peer) == request.request
 
 
 def test_an_instance_waits_for_what_its_site_has_found_in_its_way(pair: Deployment, there: Provider) -> None:

@@ -16,28 +16,28 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from deployments.engine.advance import deployment_advance
-from deployments.engine.due import jobs_left_alone
+from deployments.engine.sweeps import list_expired_jobs
 from deployments.entry.behaviors import sites as behaviors_remote
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job
-from deployments.placement.bids.rules.request import Requested
-from deployments.placement.bids.rules.signed import answer_read
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.placement.bids.rules.signed import parse_bid_response
 from deployments.remote.messages import BidRequestMessage, Wanted
 from deployments.remote.services import jobs, received_requests
-from deployments.remote.services.jobs import jobs_due, stop_grace_s
-from deployments.remote.services.received_requests import request_answer
+from deployments.remote.services.jobs import compute_stop_grace_s, list_jobs_due_to_report
+from deployments.remote.services.received_requests import respond_to_bid_request
 from deployments.remote.services.reports import (
-    Report,
-    report_answered,
-    report_due,
-    report_heard,
-    report_lost,
+    OutgoingJobReport,
+    find_due_job_report,
+    record_report_acknowledged,
+    record_report_undelivered,
+    respond_with_job_report,
 )
 from deployments.rules import states
-from deployments.rules.paths import path_at
-from deployments.services.stop import overdue_stop
-from deployments.spec.ensemble import parse_document
-from deployments.spec.ensemble.document import ensemble_document
-from deployments.spec.ensemble.parts import part_of
+from deployments.rules.paths import build_allocation_path
+from deployments.services.stop import stop_overdue_deployments
+from deployments.spec.ensemble import parse_ensemble_document
+from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.parts import extract_ensemble_part
 from deployments.storage.files.behaviors import allocation_results
 from deployments.storage.files.messages import ResultsRequest
 from node.actors.registry import Call
@@ -58,30 +58,30 @@ def tree(**more: Any) -> dict[str, Any]:
 
 def asked_for(tree: dict[str, Any], nonce: int = 1) -> dict[str, Any]:
     ensemble, _ = parse_or_refuse(tree)
-    return Requested.of(ensemble).document(ID, nonce)
+    return RequestedEnsemble.from_ensemble(ensemble).document(ID, nonce)
 
 
-def due(now: datetime | None = None) -> Report:
-    return report_due(ID, now or timezone.now()) or pytest.fail("a report is due")
+def due(now: datetime | None = None) -> OutgoingJobReport:
+    return find_due_job_report(ID, now or timezone.now()) or pytest.fail("a report is due")
 
 
 def left_alone_for(seconds: float) -> int:
     """Let the orchestrator have been silent for so long, and sweep. Return the number of jobs that the sweep found."""
     Job.objects.update(confirmed_at=timezone.now() - timedelta(seconds=seconds))
-    return len([deployment_advance(key) for key in jobs_left_alone(timezone.now())])
+    return len([deployment_advance(key) for key in list_expired_jobs(timezone.now())])
 
 
 def bid(node: Node, other: Identity, tree: dict[str, Any], nonce: int = 1) -> None:
-    request_answer(other, asked_for(tree, nonce), timezone.now())
+    respond_to_bid_request(other, asked_for(tree, nonce), timezone.now())
 
 
 def test_a_request_is_answered_with_a_signed_bid_once(node: Node, other: Identity) -> None:
-    first = request_answer(other, asked_for(tree()), timezone.now())
-    assert request_answer(other, asked_for(tree()), timezone.now()) == first
+    first = respond_to_bid_request(other, asked_for(tree()), timezone.now())
+    assert respond_to_bid_request(other, asked_for(tree()), timezone.now()) == first
     assert (BidRequest.objects.count(), Bid.objects.count()) == (1, 1)
     from capabilities.key.custody import node_key
 
-    answer = answer_read(first[0], ensemble_id=ID, nonce=1, keys={node.peer_id: node_key().public})
+    answer = parse_bid_response(first[0], ensemble_id=ID, nonce=1, keys={node.peer_id: node_key().public})
     assert (answer.ensemble_node, answer.peer, answer.reasons) == ("here", node.peer_id, ())
     assert answer.terms.valid_until is not None and answer.terms.fraction is not None
     for changed in (
@@ -90,9 +90,9 @@ def test_a_request_is_answered_with_a_signed_bid_once(node: Node, other: Identit
         {"V1": first[0]["V1"] | {"Signature": "AAAA"}, "Terms": first[0]["Terms"]},
     ):
         with pytest.raises(Refusal, match="signature"):
-            answer_read(changed, ensemble_id=ID, nonce=1, keys={node.peer_id: node_key().public})
+            parse_bid_response(changed, ensemble_id=ID, nonce=1, keys={node.peer_id: node_key().public})
     with pytest.raises(Refusal, match="round"):
-        answer_read(first[0], ensemble_id=ID, nonce=2, keys={node.peer_id: node_key().public})
+        parse_bid_response(first[0], ensemble_id=ID, nonce=2, keys={node.peer_id: node_key().public})
 
 
 def test_a_job_keeps_images_for_its_person_and_counts_for_its_site(node: Node, other: Identity) -> None:
@@ -127,7 +127,9 @@ def test_bidding_for_a_thousand_nodes_asks_the_database_as_often_as_for_ten(
         one = {"Resources": {"cpu": {"cores": 0.01}}, "PublicPorts": {"Dynamic": 1}}
         listed = [{"V1": one | {"NodeID": f"n{index}"}} for index in range(count)]
         with django_assert_max_num_queries(60):
-            bids = request_answer(other, {"ID": ID, "Nonce": number, "Request": listed}, timezone.now())
+            bids = respond_to_bid_request(
+                other, {"ID": ID, "Nonce": number, "Request": listed}, timezone.now()
+            )
         assert sum("V1" in one for one in bids) == min(count, 100)
 
 
@@ -152,10 +154,10 @@ def test_a_refusal_is_signed_and_says_every_reason(node: Node, other: Identity) 
     big = tree()
     big["allocations"]["one"]["resources"]["cpu"]["cores"] = 90
     big["nodes"]["here"]["location"] = {"accept": [{"continent": "Asia"}]}
-    (document,) = request_answer(other, asked_for(big), timezone.now())
+    (document,) = respond_to_bid_request(other, asked_for(big), timezone.now())
     from capabilities.key.custody import node_key
 
-    answer = answer_read(document, ensemble_id=ID, nonce=1, keys={node.peer_id: node_key().public})
+    answer = parse_bid_response(document, ensemble_id=ID, nonce=1, keys={node.peer_id: node_key().public})
     assert {one["check"] for one in answer.reasons} == {"location", "cpu"}
     assert Bid.objects.get().verdict == Bid.Verdict.REFUSED
     with pytest.raises(Refusal, match="has not bid|no bid"):
@@ -168,13 +170,13 @@ def test_a_refusal_is_signed_and_says_every_reason(node: Node, other: Identity) 
 )
 def test_a_request_that_makes_no_sense_is_refused_with_where(other: Identity, request_list: Any) -> None:
     with pytest.raises(Refusal) as refused:
-        request_answer(other, {"ID": ID, "Nonce": 1, "Request": request_list}, timezone.now())
+        respond_to_bid_request(other, {"ID": ID, "Nonce": 1, "Request": request_list}, timezone.now())
     assert refused.value.code == "invalid_bid_request"
     assert refused.value.reasons[0].path.startswith("Request")
 
 
 def test_a_plan_leaves_nothing_behind(node: Node, other: Identity) -> None:
-    assert request_answer(other, asked_for(tree()), timezone.now(), binding=False)
+    assert respond_to_bid_request(other, asked_for(tree()), timezone.now(), binding=False)
     assert not BidRequest.objects.exists()
 
 
@@ -206,7 +208,7 @@ def test_an_orchestrator_that_asks_too_early_for_results_is_told_to_wait(node: N
     commit(other, node, tree())
     allocate(other)
     deployment_advance(ID)
-    call = Call(other, node, timezone.now(), source="peer", path=path_at(ID, "results"))
+    call = Call(other, node, timezone.now(), source="peer", path=build_allocation_path(ID, "results"))
     asked = ResultsRequest.model_validate({"Epoch": 1, "AllocName": "here.two", "Bytes": 0})
     assert allocation_results(call, asked).awaited
     Allocation.objects.update(status=Allocation.Status.TERMINATED)
@@ -282,7 +284,7 @@ def test_an_ended_round_makes_room_and_its_messages_change_nothing(node: Node, o
     for late in (
         lambda: allocate(other),
         lambda: commit(other, node, tree(), epoch=1),
-        lambda: jobs.job_of(other, ID, 1),
+        lambda: jobs.get_job(other, ID, 1),
     ):
         with pytest.raises(Refusal) as stale:
             late()
@@ -300,9 +302,9 @@ def test_a_report_says_that_a_machine_is_lost(node: Node, other: Identity) -> No
     commit(other, node, tree())
     now = timezone.now()
     known = due(now)
-    assert {one.node_lost for one in known.state.instances()} == {False}
+    assert {one.node_lost for one in known.state.parse_instance_reports()} == {False}
     Node.objects.update(lost_at=now)
-    assert {one.node_lost for one in due(now).state.instances()} == {True}
+    assert {one.node_lost for one in due(now).state.parse_instance_reports()} == {True}
     assert due(now).digest != known.digest
 
 
@@ -327,7 +329,7 @@ def test_a_later_report_counts_as_later_by_a_clock_that_was_set_back(node: Node,
     for _ in range(2):
         report = due()
         told.append(report.state.sequence)
-        report_heard(report, WANTED, timezone.now(), timezone.now() - timedelta(seconds=60))
+        record_report_acknowledged(report, WANTED, timezone.now(), timezone.now() - timedelta(seconds=60))
     assert told == [ahead + 1, ahead + 2]
 
 
@@ -336,17 +338,17 @@ def test_a_report_is_due_until_it_was_heard(node: Node, other: Identity) -> None
     commit(other, node, tree())
     now = timezone.now()
     report = due(now)
-    assert {one.name: one.observed.status for one in report.state.instances()} == {
+    assert {one.name: one.observed.status for one in report.state.parse_instance_reports()} == {
         "one": "pending",
         "two": "pending",
     }
-    report_heard(report, WANTED, now, now)
-    assert report_due(ID, now) is None
-    assert report_due(ID, now + timedelta(seconds=NUMBERS.job_report_s + 1)) is not None
+    record_report_acknowledged(report, WANTED, now, now)
+    assert find_due_job_report(ID, now) is None
+    assert find_due_job_report(ID, now + timedelta(seconds=NUMBERS.job_report_s + 1)) is not None
     Deployment.objects.update(status=states.RUNNING)
     assert due(now).digest != report.digest
-    report_lost(Job.objects.get(), "away", now)
-    report_lost(Job.objects.get(), "away", now)
+    record_report_undelivered(Job.objects.get(), "away", now)
+    record_report_undelivered(Job.objects.get(), "away", now)
     row = Job.objects.get()
     assert (row.tries, row.trouble) == (2, "away")
     assert row.next_at == now + timedelta(seconds=2 * NUMBERS.job_report_s)
@@ -356,17 +358,19 @@ def test_who_has_asked_how_a_job_is_need_not_be_told(node: Node, other: Identity
     bid(node, other, tree())
     commit(other, node, tree())
     now = timezone.now()
-    answer = report_answered(ID, now)
+    answer = respond_with_job_report(ID, now)
     assert answer.status == states.COMMITTING
-    assert report_due(ID, now) is None
+    assert find_due_job_report(ID, now) is None
     Deployment.objects.update(status=states.PROVISIONING)
     Allocation.objects.update(attempt=1, execution_id="x-1")
-    assert report_due(ID, now) is None, "that a start has begun is told with what comes next"
+    assert find_due_job_report(ID, now) is None, "that a start has begun is told with what comes next"
     Allocation.objects.update(progress="pulling the image")
     assert due(now).state.sequence > answer.sequence
-    report_answered(ID, now + timedelta(seconds=4))
+    respond_with_job_report(ID, now + timedelta(seconds=4))
     late = now + timedelta(seconds=NUMBERS.job_report_s + 1)
-    assert report_due(ID, late) is not None, "a question puts off no report: the job's lease may need it"
+    assert find_due_job_report(ID, late) is not None, (
+        "a question puts off no report: the job's lease may need it"
+    )
 
 
 def test_under_a_lease_an_orchestrator_that_comes_back_is_found_before_it_is_over(
@@ -377,10 +381,10 @@ def test_under_a_lease_an_orchestrator_that_comes_back_is_found_before_it_is_ove
     now = timezone.now()
     allocate(other, lease_s=NUMBERS.job_lease_s, now=now)
     for _ in range(9):
-        report_lost(Job.objects.get(), "away", now)
+        record_report_undelivered(Job.objects.get(), "away", now)
     assert Job.objects.get().next_at == now + timedelta(seconds=NUMBERS.job_lease_retry_s)
     over = now + timedelta(seconds=NUMBERS.job_lease_s + 1)
-    report_lost(Job.objects.get(), "away", over)
+    record_report_undelivered(Job.objects.get(), "away", over)
     assert Job.objects.get().next_at == over + timedelta(seconds=NUMBERS.job_report_s * 2**9)
 
 
@@ -390,17 +394,19 @@ def test_a_lease_that_is_over_leaves_less_time_to_stop(node: Node, other: Identi
     now = timezone.now()
     allocate(other, lease_s=NUMBERS.job_lease_s, now=now)
     row = Allocation.objects.get(name="one")
-    assert stop_grace_s(row, now, NUMBERS.allocation_stop_grace_s) == NUMBERS.allocation_stop_grace_s
+    assert compute_stop_grace_s(row, now, NUMBERS.allocation_stop_grace_s) == NUMBERS.allocation_stop_grace_s
     over = now + timedelta(seconds=NUMBERS.job_lease_s + 1)
-    assert stop_grace_s(row, over, NUMBERS.allocation_stop_grace_s) == NUMBERS.lapse_stop_grace_s
+    assert compute_stop_grace_s(row, over, NUMBERS.allocation_stop_grace_s) == NUMBERS.lapse_stop_grace_s
     # What waits for its turn meanwhile has ended by the same time.
     assert (
-        stop_grace_s(row, over + timedelta(seconds=NUMBERS.sites_sweep_s), NUMBERS.allocation_stop_grace_s)
+        compute_stop_grace_s(
+            row, over + timedelta(seconds=NUMBERS.sites_sweep_s), NUMBERS.allocation_stop_grace_s
+        )
         == NUMBERS.lapse_stop_grace_s - 1
     )
-    assert stop_grace_s(row, over + timedelta(seconds=30), NUMBERS.allocation_stop_grace_s) == 0
+    assert compute_stop_grace_s(row, over + timedelta(seconds=30), NUMBERS.allocation_stop_grace_s) == 0
     Job.objects.update(lease_s=0.0)
-    assert stop_grace_s(row, over, NUMBERS.allocation_stop_grace_s) == NUMBERS.allocation_stop_grace_s
+    assert compute_stop_grace_s(row, over, NUMBERS.allocation_stop_grace_s) == NUMBERS.allocation_stop_grace_s
 
 
 @pytest.mark.parametrize(("lease_s", "lapsed"), [(NUMBERS.job_lease_s, True), (0.0, False)])
@@ -434,15 +440,15 @@ def test_a_lease_is_changed_by_whoever_wants_the_job_still(node: Node, other: Id
         return job.lease_s, (job.confirmed_at - begun).total_seconds()
 
     later = [begun + timedelta(seconds=number) for number in range(5)]
-    jobs.job_confirmed(Job.objects.get(), later[1])
+    jobs.record_job_confirmation(Job.objects.get(), later[1])
     assert agreed() == (20, 0)
-    jobs.job_confirmed(Job.objects.get(), later[2], 20.0)
+    jobs.record_job_confirmation(Job.objects.get(), later[2], 20.0)
     assert agreed() == (20, 2)
     report = due(begun)
-    report_heard(report, WANTED, later[3], later[3])
+    record_report_acknowledged(report, WANTED, later[3], later[3])
     assert agreed() == (20, 3)
-    report_heard(report, Wanted(wanted=True, lease_s=0), later[3], later[3])
-    jobs.job_confirmed(Job.objects.get(), later[4])
+    record_report_acknowledged(report, Wanted(wanted=True, lease_s=0), later[3], later[3])
+    jobs.record_job_confirmation(Job.objects.get(), later[4])
     assert agreed() == (0, 4)
 
 
@@ -463,9 +469,9 @@ def test_the_job_of_a_site_that_was_ended_ends_and_is_told_to_nobody(node: Node,
     bid(node, other, tree())
     commit(other, node, tree())
     later = timezone.now() + timedelta(seconds=NUMBERS.job_report_s + 1)
-    assert (left_alone_for(0), jobs_due(later)) == (0, [ID])
+    assert (left_alone_for(0), list_jobs_due_to_report(later)) == (0, [ID])
     record_agreement_end(other.did)
-    assert (left_alone_for(0), jobs_due(later)) == (1, [])
+    assert (left_alone_for(0), list_jobs_due_to_report(later)) == (1, [])
     deployment = Deployment.objects.get()
     assert deployment.status == states.FAILED
     assert deployment.reason == "this site has ended its agreement with orchestrator"
@@ -476,9 +482,9 @@ def test_a_part_holds_what_belongs_to_its_nodes_alone() -> None:
     root["allocations"]["far"] = world.allocation("service")
     root["nodes"]["there"] = {"allocations": ["far"], "peer": "12D3KooWpinned"}
     ensemble, _ = parse_or_refuse(root)
-    part = part_of(ensemble, ["there"])
+    part = extract_ensemble_part(ensemble, ["there"])
     assert (list(part.nodes), list(part.allocations), part.nodes["there"].peer) == (["there"], ["far"], "")
-    assert parse_document(ensemble_document(part)).required() == part
+    assert parse_ensemble_document(serialize_ensemble(part)).require_ensemble() == part
 
 
 def test_work_of_other_sites_comes_after_the_queue_unless_it_ends_in_time(
@@ -491,7 +497,7 @@ def test_work_of_other_sites_comes_after_the_queue_unless_it_ends_in_time(
         one = world.ensemble({"secret": world.allocation("service", resources=resources)})
         deployment_advance(world.submit(node, owner, one, queue=queue).pk)
     Deployment.objects.exclude(queued_at=None).update(queued_at=timezone.now() - timedelta(hours=2))
-    (refused,) = request_answer(other, asked_for(tree()), timezone.now())
+    (refused,) = respond_to_bid_request(other, asked_for(tree()), timezone.now())
     assert "kept for another deployment in the queue, which waits for 2 cores" in json.dumps(refused)
     short = tree(max_runtime="30m")
     bid(node, other, short, nonce=2)
@@ -503,5 +509,5 @@ def test_work_of_other_sites_comes_after_the_queue_unless_it_ends_in_time(
     assert deployment_advance(ID) == states.RUNNING
     # It holds to what it announced. Its orchestrator counts from the deadline at the latest.
     deadline = Deployment.objects.get(pk=ID).deadline_at
-    assert overdue_stop(node, deadline + timedelta(minutes=29)) == 0
-    assert overdue_stop(node, deadline + timedelta(minutes=31)) == 1
+    assert stop_overdue_deployments(node, deadline + timedelta(minutes=29)) == 0
+    assert stop_overdue_deployments(node, deadline + timedelta(minutes=31)) == 1

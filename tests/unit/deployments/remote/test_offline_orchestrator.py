@@ -7,10 +7,10 @@ from django.utils import timezone
 
 from capabilities.config.numbers import Numbers
 from deployments.engine.advance import deployment_advance
-from deployments.engine.due import jobs_left_alone
-from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.engine.sweeps import list_expired_jobs
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Bid, Job
-from deployments.remote.services.jobs import job_confirmed
+from deployments.remote.services.jobs import record_job_confirmation
 from node.models import Node, Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.billing.cost.books import DAY, HOUR, so_far
@@ -27,7 +27,7 @@ def guest(machine, site):
 
 
 def sweep():
-    for key in jobs_left_alone(timezone.now()):
+    for key in list_expired_jobs(timezone.now()):
         deployment_advance(key)
 
 
@@ -79,7 +79,7 @@ def test_own_downtime_neither_counts_nor_resets_the_silence(machine, node, guest
     stay_on(machine, node, 6 * DAY)
     machine.passes(30 * DAY)
     sweep()  # before the first heartbeat
-    node_beat(node, timezone.now())
+    handle_node_heartbeat(node, timezone.now())
     stay_on(machine, node, DAY - 1)
     assert not guest.row("two").stopping
     stay_on(machine, node, 2)
@@ -98,7 +98,7 @@ def test_lease_ends_during_a_suspend(machine, node, guest):
 def test_share_of_the_budget_counts_only_while_its_site_is_offline(machine, node, guest, share_s, runs_s):
     guest.run("two")
     for _ in range(3):
-        job_confirmed(Job.objects.get(), timezone.now(), budget_s=share_s)
+        record_job_confirmation(Job.objects.get(), timezone.now(), budget_s=share_s)
         stay_on(machine, node, runs_s - 1)
     assert not guest.row("two").stopping
     stay_on(machine, node, 2)
@@ -112,7 +112,7 @@ def test_suspended_hours_are_free(machine, node, guest, starting, hours):
     guest.run("two")
     stay_on(machine, node, HOUR)
     machine.passes(8 * HOUR)
-    node_beat(node, timezone.now(), starting=starting)
+    handle_node_heartbeat(node, timezone.now(), starting=starting)
     stay_on(machine, node, HOUR)
     assert so_far()[0] == hours * HOUR
 

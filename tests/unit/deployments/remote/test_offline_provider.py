@@ -8,18 +8,18 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments import removal
-from deployments.access.open.routes import route_of
-from deployments.billing.cost.rules.spans import second
-from deployments.billing.cost.services.budgets import budget_set, compute_budget_share_s
+from deployments.access.open.routes import resolve_service_route
+from deployments.billing.cost.rules.spans import to_epoch_second
+from deployments.billing.cost.services.budgets import compute_budget_share_s, set_budget
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.services.checkpoints import list_due_checkpoints, store_checkpoint
-from deployments.lifecycle.sleep.services import deployment_wake
 from deployments.models import Deployment, Part
-from deployments.pages.listing import totals_of
+from deployments.operations.cleanup import removal
+from deployments.operations.sleep.services import wake_sleeping_deployment
+from deployments.pages.listing import count_deployments_by_state
 from deployments.remote.goodbye.services import record_goodbye
-from deployments.services.sleep import sleep_begin
-from deployments.services.stop import stop_ask
+from deployments.services.sleep import mark_asleep
+from deployments.services.stop import request_deployment_stop
 from node.capability.rules.money import Money
 from node.models import Notice, Peer
 from node.peers.rules.delivery import Unreachable
@@ -98,8 +98,8 @@ def test_work_waits_beyond_the_limit_and_says_for_what(machine, here, there):
     switch_off(machine, there, 30 * DAY)
     name = deployment.allocations.get().node.name
     assert again(deployment).reason.startswith(f"waiting for {name}, offline since 1")
-    assert totals_of(Deployment.objects.all(), {}) == {deployment.shown: 1} == {"queued": 1}
-    assert deployment.reason in route_of(deployment.pk, "one").refusal().detail
+    assert count_deployments_by_state(Deployment.objects.all(), {}) == {deployment.shown: 1} == {"queued": 1}
+    assert deployment.reason in resolve_service_route(deployment.pk, "one").build_refusal().detail
 
     reports(there, deployment)
     deployment_advance(deployment.pk)
@@ -132,36 +132,36 @@ def test_goodbye_shows_at_once_and_shortens_no_lease(machine, here, there):
 def test_given_up_work_is_remembered_for_its_stored_limit(machine, here, there):
     deployment = running(here, there)
     switch_off(machine, there, 600)
-    stop_ask(deployment, "given up")
+    request_deployment_stop(deployment, "given up")
     switch_off(machine, there, 600)
     assert again(deployment).outcome == "unconfirmed"
-    removal.deployments_delete([deployment.pk], actor="")
+    removal.delete_ended_deployments([deployment.pk], actor="")
     machine.passes(6 * DAY)
-    assert removal.take_away(lambda key: None) == 0
+    assert removal.purge_deleted_deployments(lambda key: None) == 0
     machine.passes(DAY)
-    assert removal.take_away(lambda key: None) == 1
+    assert removal.purge_deleted_deployments(lambda key: None) == 1
 
 
 def test_request_leaves_a_service_on_an_offline_machine_asleep(machine, here, there):
     service = world.allocation("service", executor="docker", execution={"type": "docker", "image": "a"})
     deployment = running(here, there, allocations={"one": service}, sleep_after="1h")
-    stop_ask(deployment, "idle")
-    sleep_begin(deployment, timezone.now())
+    request_deployment_stop(deployment, "idle")
+    mark_asleep(deployment, timezone.now())
     there.status = "Completed"
     deployment_advance(deployment.pk)
     steps(deployment)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 999
 
-    deployment_wake(deployment.pk, "a visitor")  # nobody knows yet that the site is off
+    wake_sleeping_deployment(deployment.pk, "a visitor")  # nobody knows yet that the site is off
     deployment_advance(deployment.pk)
     bids_in(deployment)
     with pytest.raises(Refusal, match="offline since"):
-        deployment_wake(deployment.pk, "a visitor")
+        wake_sleeping_deployment(deployment.pk, "a visitor")
     assert (again(deployment).shown, deployment.failure) == ("sleeping", "")
 
 
 def test_silent_hours_count_only_once_the_provider_reports_them(machine, here, there):
-    deployment, spans = running(here, there), [["one~1", 0, second(timezone.now()), None]]
+    deployment, spans = running(here, there), [["one~1", 0, to_epoch_second(timezone.now()), None]]
     reports(there, deployment, there.report(deployment.pk, Metered=spans))
     switch_off(machine, there, 8 * HOUR)
     assert so_far(given=False)[0] == 0
@@ -172,7 +172,7 @@ def test_silent_hours_count_only_once_the_provider_reports_them(machine, here, t
 def test_paid_work_shares_the_rest_of_the_budget(machine, here, there):
     for there.price in ("1", "3", ""):
         running(here, there)
-    budget_set(here.root, Money.parse({"amount": "12", "currency": "EUR"}))
+    set_budget(here.root, Money.parse({"amount": "12", "currency": "EUR"}))
     machine.passes(HOUR)
     shares = [compute_budget_share_s(part, timezone.now()) for part in Part.objects.order_by("pk")]
     assert shares == [pytest.approx(2 * HOUR), pytest.approx(2 * HOUR), None]

@@ -13,14 +13,14 @@ from capabilities.models import Token
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, ensure_peer_identity
 from deployments.engine.advance import deployment_advance
-from deployments.manifest import manifest_of
+from deployments.entry.manifest import build_deployment_manifest
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Part
-from deployments.placement.bids.rules.signed import refusal_sign
+from deployments.placement.bids.rules.signed import sign_refusal
 from deployments.remote.messages import JobState
-from deployments.remote.services.provider_messages import bids_arrived, job_reported
+from deployments.remote.services.provider_messages import receive_job_report, receive_site_bids
 from deployments.rules import states
-from deployments.rules.paths import ensemble_path
-from deployments.services.unconfirmed_ends import unreached
+from deployments.rules.paths import build_ensemble_path
+from deployments.services.unconfirmed_ends import list_unreached_hosts
 from node.actors.rules.envelope import Envelope
 from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable
@@ -71,7 +71,9 @@ def test_a_provider_may_report_before_its_answer_to_the_commit_has_come(here: Ho
     def early(envelope: Envelope) -> Any:
         if envelope.behavior.endswith(("/commit", "/part")) and "commit" not in there.told:
             key, epoch = envelope.payload()["EnsembleID"], envelope.payload()["Epoch"]
-            allowed = authorize(ensure_peer_identity(there.other.did), f"{ensemble_path(key)}/report").allowed
+            allowed = authorize(
+                ensure_peer_identity(there.other.did), f"{build_ensemble_path(key)}/report"
+            ).allowed
             said.append((allowed, reports(there, deployment, there.report(key, epoch, Allocations=[]))))
         return there.answer(envelope)
 
@@ -90,7 +92,7 @@ def test_who_refuses_to_commit_keeps_no_right_to_the_ensemble(here: House, there
     steps(deployment)
     assert "commit" in there.told
     assert not authorize(
-        ensure_peer_identity(there.other.did), f"{ensemble_path(deployment.pk)}/report"
+        ensure_peer_identity(there.other.did), f"{build_ensemble_path(deployment.pk)}/report"
     ).allowed
 
 
@@ -119,7 +121,7 @@ def test_what_is_no_bid_of_its_site_is_not_used_and_that_is_said(
 
 def test_a_refusal_there_is_a_reason_here(here: House, there: Provider) -> None:
     there.spoil = lambda bids: [
-        refusal_sign(
+        sign_refusal(
             there.other.key,
             ensemble_id=bids[0]["V1"]["EnsembleID"],
             ensemble_node="n",
@@ -168,12 +170,14 @@ def test_bids_that_come_late_or_twice_do_no_harm(here: House, there: Provider) -
     request = BidRequest.objects.get()
     document = {"Bids": there.bids(request.request)}
     did, now = there.other.did, timezone.now()
-    assert bids_arrived("did:key:zSomebody", deployment.pk, 1, document, now) == "this site was not asked"
-    assert bids_arrived(did, deployment.pk, 1, document, now) == ""
-    assert "already" in bids_arrived(did, deployment.pk, 1, document, now)
+    assert (
+        receive_site_bids("did:key:zSomebody", deployment.pk, 1, document, now) == "this site was not asked"
+    )
+    assert receive_site_bids(did, deployment.pk, 1, document, now) == ""
+    assert "already" in receive_site_bids(did, deployment.pk, 1, document, now)
     bids_in(deployment)
-    assert "closed" in bids_arrived(did, deployment.pk, 1, document, now)
-    assert "has no round 7" in bids_arrived(did, deployment.pk, 7, document, now)
+    assert "closed" in receive_site_bids(did, deployment.pk, 1, document, now)
+    assert "has no round 7" in receive_site_bids(did, deployment.pk, 7, document, now)
     assert Bid.objects.filter(node__site=did).count() == 1
 
 
@@ -206,7 +210,7 @@ def test_a_commit_that_reaches_nobody_is_given_up_and_taken_back_later(here: Hou
 
 def test_who_is_asked_how_it_is_may_report_again_after_a_long_cut(here: House, there: Provider) -> None:
     deployment = running(here, there)
-    path = f"{ensemble_path(deployment.pk)}/report"
+    path = f"{build_ensemble_path(deployment.pk)}/report"
     Token.objects.update(expires_at=timezone.now())
     assert not authorize(ensure_peer_identity(there.other.did), path).allowed
     Part.objects.update(next_at=timezone.now())
@@ -226,7 +230,9 @@ def test_reports_are_taken_in_their_order_and_of_their_round_alone(here: House, 
     row = Allocation.objects.get()
     assert (row.status, row.reason, row.exit_code) == ("failed", "exit_code", 3)
     assert "was not given" in reports(there, deployment, there.report(deployment.pk, 9))
-    assert "was not given" in job_reported("did:key:zThief", JobState.model_validate(newer), timezone.now())
+    assert "was not given" in receive_job_report(
+        "did:key:zThief", JobState.model_validate(newer), timezone.now()
+    )
     assert "no longer exists" in reports(there, deployment, there.report("ff" * 32))
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.FAILED
@@ -269,7 +275,7 @@ def test_the_manifest_says_what_the_provider_reports(here: House, there: Provide
     report = there.report(deployment.pk, 1)
     report["Allocations"][0] |= {"priv_addr": "172.20.0.7"}
     reports(there, deployment, report)
-    manifest = manifest_of(again(deployment))
+    manifest = build_deployment_manifest(again(deployment))
     (row,) = manifest["allocations"].values()
     assert (row["status"], row["priv_addr"]) == ("running", "172.20.0.7")
     assert manifest["subnet"]["dns_records"] == {"one.internal": "172.20.0.7"}
@@ -373,9 +379,13 @@ def test_nobody_says_stopped_of_what_a_site_may_still_run(here: House, there: Pr
     Part.objects.update(stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.part_stop_unreachable_s + 1))
     deployment_advance(deployment.pk)
     found = again(deployment)
-    assert (found.status, found.outcome, unreached(found)) == (states.COMPLETED, "unconfirmed", ["there"])
+    assert (found.status, found.outcome, list_unreached_hosts(found)) == (
+        states.COMPLETED,
+        "unconfirmed",
+        ["there"],
+    )
     assert Allocation.objects.get().reason == "unconfirmed"
     there.other.failures, there.status, there.states = [], "Completed", {"one": "terminated"}
     asks(deployment)
     found = again(deployment)
-    assert (found.status, found.outcome, unreached(found)) == (states.COMPLETED, "stopped", [])
+    assert (found.status, found.outcome, list_unreached_hosts(found)) == (states.COMPLETED, "stopped", [])

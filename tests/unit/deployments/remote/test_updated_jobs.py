@@ -11,11 +11,11 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid
-from deployments.placement.bids.rules.request import Requested
-from deployments.placement.quota.services import quota_set, used_by
-from deployments.placement.services.neighbours import NO_ROOM, PORT
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.placement.quota.services import set_quota, sum_quota_usage
+from deployments.placement.services.neighbours import NO_CAPACITY, PORT
 from deployments.remote.services import jobs
-from deployments.remote.services.received_requests import request_answer
+from deployments.remote.services.received_requests import respond_to_bid_request
 from deployments.rules import states
 from node.models import Node, Reservation
 from tests.unit.deployments import world
@@ -46,7 +46,7 @@ def retire(site: Orchestrator, name: str, number: int = 1) -> Orchestrator:
 
 
 def cores_used(site: Orchestrator) -> int:
-    return used_by([site.site])[site.site.pk].cpu_centicores
+    return sum_quota_usage([site.site])[site.site.pk].cpu_centicores
 
 
 def test_two_instances_run_until_the_orchestrator_lets_the_new_one_serve(node: Node, other: Identity) -> None:
@@ -55,10 +55,18 @@ def test_two_instances_run_until_the_orchestrator_lets_the_new_one_serve(node: N
     assert site.report()["web", 2].in_way == ()
     site.wish("run", "web", number=2).send()
     played(site.job)
-    assert [jobs.instance_of(other, ID, 1, f"here.web{mark}").round for mark in ("", "~1", "~2")] == [1, 1, 2]
+    assert [jobs.get_job_instance(other, ID, 1, f"here.web{mark}").round for mark in ("", "~1", "~2")] == [
+        1,
+        1,
+        2,
+    ]
     assert (site.job.status, site.report()["web", 2].observed.up_at is not None) == (states.RUNNING, True)
     retire(site, "web").wish("run", "web", number=2, current=True).send()
-    assert [jobs.instance_of(other, ID, 1, f"here.web{mark}").round for mark in ("", "~1", "~2")] == [2, 1, 2]
+    assert [jobs.get_job_instance(other, ID, 1, f"here.web{mark}").round for mark in ("", "~1", "~2")] == [
+        2,
+        1,
+        2,
+    ]
     played(site.job)
     assert (site.job.status, Reservation.objects.get().allocation_id) == (
         states.RUNNING,
@@ -70,10 +78,10 @@ def test_an_instance_on_another_ensemble_node_is_found_before_it_serves(node: No
     site = running(node, other, web=service(1))
     site.tree = tree(web=service(2)) | {"nodes": {"renamed": {"allocations": ["web"]}}}
     site.hold("web", number=2)
-    assert jobs.instance_of(other, ID, 1, "renamed.web~2") == site.row("web", 2)
+    assert jobs.get_job_instance(other, ID, 1, "renamed.web~2") == site.row("web", 2)
 
 
-@pytest.mark.parametrize(("more", "gap"), [({"cores": 2}, NO_ROOM), ({"ports": [0]}, PORT)])
+@pytest.mark.parametrize(("more", "gap"), [({"cores": 2}, NO_CAPACITY), ({"ports": [0]}, PORT)])
 @pytest.mark.parametrize("preferences", [{}, {"lock_bids": 60}])
 def test_the_report_says_what_is_in_the_way_and_the_start_waits_for_its_end(
     node: Node, other: Identity, more: dict[str, Any], gap: str, preferences: dict[str, int]
@@ -100,16 +108,18 @@ def test_nothing_runs_in_the_room_of_an_instance_that_is_not_retired(node: Node,
 
 def test_a_site_cannot_call_the_instances_of_another_outdated(node: Node, other: Identity) -> None:
     running(node, other, web=service(cores=2))
-    asked = Requested.of(world.parse_or_refuse(tree(web=service(cores=2)))[0]).document(ID, 2)
+    asked = RequestedEnsemble.from_ensemble(world.parse_or_refuse(tree(web=service(cores=2)))[0]).document(
+        ID, 2
+    )
     asked["Outdated"] = {"Instances": ["web~1"], "Back": False}
-    request_answer(world.make_owner("stranger"), asked, timezone.now())
+    respond_to_bid_request(world.make_owner("stranger"), asked, timezone.now())
     assert Bid.objects.latest("pk").verdict == Bid.Verdict.REFUSED
-    request_answer(other, asked, timezone.now())
+    respond_to_bid_request(other, asked, timezone.now())
     assert Bid.objects.latest("pk").verdict == Bid.Verdict.OFFERED
 
 
 def test_a_job_counts_for_the_quota_with_the_larger_of_both_versions(node: Node, other: Identity) -> None:
-    quota_set(other, {"cpu_centicores": 75})
+    set_quota(other, {"cpu_centicores": 75})
     site = running(node, other, a=service(cores=0.5), b=service(cores=0.25))
     standing_by(site, "a~1 b~1", a=service(2, cores=0.1), b=service(2, cores=0.5))
     assert cores_used(site) == 75
@@ -120,7 +130,7 @@ def test_a_job_counts_for_the_quota_with_the_larger_of_both_versions(node: Node,
 
 
 def test_outdated_instances_that_are_never_retired_use_up_the_quota(node: Node, other: Identity) -> None:
-    quota_set(other, {"cpu_centicores": 50})
+    set_quota(other, {"cpu_centicores": 50})
     site = running(node, other, a=service(cores=0.5))
     standing_by(site, "a~1", b=service(cores=0.5))
     with pytest.raises(Refusal, match="quota"):
@@ -132,6 +142,6 @@ def test_a_smaller_version_is_taken_although_the_quota_has_shrunk_below_the_form
     node: Node, other: Identity
 ) -> None:
     site = running(node, other, web=service(cores=1))
-    quota_set(other, {"cpu_centicores": 50})
+    set_quota(other, {"cpu_centicores": 50})
     standing_by(site, "web~1", web=service(cores=0.5))
     assert site.row("web", 2).prepared_at

@@ -18,9 +18,9 @@ from deployments.models import Deployment, Part
 from deployments.spec.ensemble.names import VOLUME as VOLUME_NAME
 from deployments.storage.volume.remote import messages
 from deployments.storage.volume.remote.messages import StoredVolume
-from deployments.storage.volume.remote.selectors import demand_stored
-from deployments.storage.volume.remote.services import volume_assign, volumes_compare
-from deployments.storage.volume.removal import volume_delete
+from deployments.storage.volume.remote.selectors import require_hosted_volumes
+from deployments.storage.volume.remote.services import assign_remote_volume, sync_remote_volumes
+from deployments.storage.volume.removal import delete_volume
 from node.actors.invocation import invoke
 from node.models import Peer, Volume
 from node.peers.rules.delivery import Unreachable
@@ -129,7 +129,7 @@ def test_the_next_commit_names_the_volume_that_must_exist(here: House, there: Pr
 def test_a_volume_in_use_there_is_not_deleted(here: House, there: Provider, stored: str) -> None:
     running(here, there, **mounting())
     with pytest.raises(Refusal, match="is mounted by"):
-        volume_delete(Volume.objects.get())
+        delete_volume(Volume.objects.get())
 
 
 @across
@@ -165,7 +165,7 @@ def test_an_earlier_volume_belongs_to_the_only_person_who_ran_there(
     here: House, there: Provider, stored: str
 ) -> None:
     running(here, there)
-    volumes_compare(
+    sync_remote_volumes(
         there.other.did, [StoredVolume(peer=there.peer_id, name="data")], timezone.now(), whole=True
     )
     take_work(here)
@@ -180,7 +180,7 @@ def test_the_list_of_a_provider_brings_back_what_a_backup_lacks(
     theirs = running(here, there, **mounting("other"))
     Part.objects.create(deployment=_of_another(here, theirs), site=there.other.did, epoch=1)
     listed = [StoredVolume(peer=there.peer_id, name=name, used_bytes=7) for name in (stored, "before")]
-    volumes_compare(there.other.did, listed, timezone.now(), whole=True)
+    sync_remote_volumes(there.other.did, listed, timezone.now(), whole=True)
     found = {row.name: (row.owner, row.used_bytes, bool(row.missing_at)) for row in Volume.objects.all()}
     assert found == {"data": (here.root, 7, False), "before": (None, 7, False), "other": (here.root, 0, True)}
     told = submitted(here, **mounting("before"), metadata={"name": "next"}).events.get(data__has_key="volume")
@@ -193,7 +193,7 @@ def test_a_list_from_before_the_start_makes_nothing_missing(
 ) -> None:
     asked_at = timezone.now()
     running(here, there, **mounting())
-    volumes_compare(there.other.did, [], asked_at, whole=True)
+    sync_remote_volumes(there.other.did, [], asked_at, whole=True)
     assert Volume.objects.get().missing_at is None
 
 
@@ -201,10 +201,10 @@ def test_a_list_from_before_the_start_makes_nothing_missing(
 def test_an_assigned_volume_keeps_its_name_there(here: House, there: Provider, stored: str) -> None:
     node = running(here, there, **mounting()).allocations.get().node
     with pytest.raises(Refusal, match="has another volume called data"):
-        volume_assign(node, "data", here.root, "data")
+        assign_remote_volume(node, "data", here.root, "data")
     with pytest.raises(Refusal, match="mounts the volume"):
-        volume_assign(node, stored, here.person, "data")
-    volume_assign(node, "data", here.root, "older")
+        assign_remote_volume(node, stored, here.person, "data")
+    assign_remote_volume(node, "data", here.root, "older")
     running(here, there, **mounting("older"), metadata={"name": "next"})
     assert sent(there) == "data" and Deployment.objects.count() == 2
 
@@ -215,9 +215,9 @@ def test_a_provider_refuses_a_commit_without_the_volume_of_that_site() -> None:
     record_volume_mount(
         node, owner=site, folder=derive_keeper_folder(site.did), name="data", now=timezone.now()
     )
-    demand_stored(site, {node.peer_id: ["data"]})
+    require_hosted_volumes(site, {node.peer_id: ["data"]})
     with pytest.raises(Refusal, match="volume delete data"):
-        demand_stored(other, {node.peer_id: ["data"]})
+        require_hosted_volumes(other, {node.peer_id: ["data"]})
 
 
 @across

@@ -11,20 +11,24 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments import removal
 from deployments.engine import provider
 from deployments.engine.advance import deployment_advance
-from deployments.engine.due import jobs_left_alone
+from deployments.engine.sweeps import list_expired_jobs
 from deployments.entry.behaviors import site_allocations
-from deployments.lifecycle.allocation.services.kept import containers_kept
+from deployments.lifecycle.allocation.services.kept_containers import list_kept_containers
 from deployments.models import Allocation, AllocationSample, Deployment, Job
+from deployments.operations.cleanup import removal
 from deployments.remote import messages
 from deployments.remote.allocation_messages import UsageRequest
 from deployments.remote.services import jobs
-from deployments.remote.services.reports import report_answered, report_due, report_heard
-from deployments.remote.services.routing import to_allocation
+from deployments.remote.services.reports import (
+    find_due_job_report,
+    record_report_acknowledged,
+    respond_with_job_report,
+)
+from deployments.remote.services.routing import resolve_allocation_inbox
 from deployments.rules import states
-from deployments.rules.paths import path_at
+from deployments.rules.paths import build_allocation_path
 from node.actors.registry import Call
 from node.capability.rules.preferences import GUEST_HOURS, parse_preferences
 from node.models import Node, Peer, Reservation
@@ -47,7 +51,7 @@ def runs(row: Allocation) -> bool:
 
 def silent_for(seconds: float) -> None:
     Job.objects.update(confirmed_at=timezone.now() - timedelta(seconds=seconds))
-    for key in jobs_left_alone(timezone.now()):
+    for key in list_expired_jobs(timezone.now()):
         deployment_advance(key)
 
 
@@ -61,7 +65,7 @@ def test_an_instance_holds_room_and_starts_only_when_it_is_to_run(site: Orchestr
     site.wish("run", "one").send(environment={"DMS_TWO_HOST": "h"})
     assert site.row("one").execution_id
     assert site.row("one").spec["execution"]["params"]["environment"] == ["DMS_TWO_HOST=h"]
-    assert report_answered(ID, timezone.now()).generation == 2
+    assert respond_with_job_report(ID, timezone.now()).generation == 2
 
 
 def test_repeated_late_and_reordered_parts_change_nothing(site: Orchestrator) -> None:
@@ -71,7 +75,7 @@ def test_repeated_late_and_reordered_parts_change_nothing(site: Orchestrator) ->
     site.start("one")
     before = rows()
     for message in random.Random(1).sample(site.sent * 2, 2 * len(site.sent)):
-        provider.part_accept(site.site, message, timezone.now())
+        provider.accept_part_request(site.site, message, timezone.now())
     assert rows() == before
 
 
@@ -249,22 +253,25 @@ def test_a_later_instance_starts_after_the_end_of_the_one_that_it_replaces(site:
 def test_an_instance_that_has_moved_here_is_reached_by_its_round(site: Orchestrator) -> None:
     site.run("one")
     site.run("two", number=2)
-    assert jobs.instance_of(site.site, ID, 1, "m.two~2") == site.row("two", 2)
+    assert jobs.get_job_instance(site.site, ID, 1, "m.two~2") == site.row("two", 2)
 
 
 def test_messages_reach_the_instance_whose_round_they_name(site: Orchestrator) -> None:
     site.run("one")
     site.hold("one", number=2)
     site.wish("standby", "one", number=2).send()
-    found = [jobs.instance_of(site.site, ID, 1, name).round for name in ("n.one", "n.one~1", "n.one~2")]
+    found = [jobs.get_job_instance(site.site, ID, 1, name).round for name in ("n.one", "n.one~1", "n.one~2")]
     assert found == [1, 1, 2]
     for name in ("n.one~3", "n.one~x", f"n.one~{2**70}"):
         with pytest.raises(Refusal) as refused:
-            jobs.instance_of(site.site, ID, 1, name)
+            jobs.get_job_instance(site.site, ID, 1, name)
         assert refused.value.status == 404
-    assert to_allocation(site.row("one", 2).pk, "/dms/allocation/logs", {})[1]["AllocName"] == "n.one~2"
+    assert (
+        resolve_allocation_inbox(site.row("one", 2).pk, "/dms/allocation/logs", {})[1]["AllocName"]
+        == "n.one~2"
+    )
     AllocationSample.objects.create(allocation=site.row("one"), ram_used_bytes=7)
-    call = Call(site.site, site.node, timezone.now(), source="peer", path=path_at(ID, "stats"))
+    call = Call(site.site, site.node, timezone.now(), source="peer", path=build_allocation_path(ID, "stats"))
     for name, used in (("", [7]), ("n.one~1", [7]), ("n.one~2", [])):
         usage = site_allocations.allocation_usage(call, UsageRequest(epoch=1, alloc_name=name))
         assert [one["ram_used_bytes"] for one in usage.samples] == used
@@ -276,10 +283,14 @@ def test_a_whole_job_goes_on_untouched_when_its_orchestrator_is_upgraded(site: O
     allocate(site.site, lease_s=20)
     for name in ("one", "two"):
         world.started(site.row(name))
-    assert report_answered(ID, timezone.now()).generation is None
+    assert respond_with_job_report(ID, timezone.now()).generation is None
     site.generation = 4
     site.wish("run", "one", leased=True).wish("run", "two", leased=False).send()
-    assert (runs(site.row("one")), runs(site.row("two")), report_answered(ID, timezone.now()).generation) == (
+    assert (
+        runs(site.row("one")),
+        runs(site.row("two")),
+        respond_with_job_report(ID, timezone.now()).generation,
+    ) == (
         True,
         True,
         5,
@@ -311,12 +322,12 @@ def test_a_part_for_a_job_that_is_not_here_is_refused(site: Orchestrator) -> Non
 
 def test_a_late_answer_to_a_report_does_not_end_what_is_wanted_again(site: Orchestrator) -> None:
     site.run("one")
-    report = report_due(ID, timezone.now()) or pytest.fail("a report is due")
+    report = find_due_job_report(ID, timezone.now()) or pytest.fail("a report is due")
     site.send()
-    report_heard(report, messages.Wanted(wanted=False), timezone.now(), timezone.now())
+    record_report_acknowledged(report, messages.Wanted(wanted=False), timezone.now(), timezone.now())
     assert not site.job.stopping
-    report = report_due(ID, timezone.now()) or pytest.fail("a report is due")
-    report_heard(report, messages.Wanted(wanted=False), timezone.now(), timezone.now())
+    report = find_due_job_report(ID, timezone.now()) or pytest.fail("a report is due")
+    record_report_acknowledged(report, messages.Wanted(wanted=False), timezone.now(), timezone.now())
     assert site.job.stopping
 
 
@@ -326,16 +337,16 @@ def test_a_kept_container_goes_when_its_instance_is_left_out(site: Orchestrator)
     site.tree["allocations"]["one"] |= {"executor": "docker", "execution": execution}
     site.run("one")
     site.stop("one")
-    assert containers_kept().count() == 1
+    assert list_kept_containers().count() == 1
     site.wishes = {}
     site.send()
-    assert (containers_kept().count(), site.job.status) == (0, states.COMPLETED)
+    assert (list_kept_containers().count(), site.job.status) == (0, states.COMPLETED)
 
 
 def test_a_job_that_is_being_deleted_is_not_there_to_start_again(site: Orchestrator) -> None:
     site.run("one")
     site.stop("one")
-    removal.deployments_delete([ID], actor="")
+    removal.delete_ended_deployments([ID], actor="")
     with pytest.raises(Refusal) as refused:
         site.start("one")
     assert refused.value.code == "not_found"

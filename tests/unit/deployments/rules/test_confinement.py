@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deployments.rules.confinement import ensemble_violations, violations
-from deployments.rules.host_paths import host_path, reaches_engine
+from deployments.rules.confinement import list_ensemble_violations, list_execution_violations
+from deployments.rules.host_paths import classify_host_path, exposes_engine_socket
 from node.allowance.rules import ALLOWANCES
 
 FORBIDDEN: list[tuple[str, Any, str]] = [
@@ -91,13 +91,13 @@ def test_forbidden_options_are_refused_in_every_spelling(
     params: dict[str, Any] = {data.draw(spellings(name)): value}
     if nested:
         params = {"image": "x", data.draw(spellings("host_config")): params}
-    reasons = violations(params, [], (), path="allocations.web")
+    reasons = list_execution_violations(params, [], (), path="allocations.web")
     assert f"confinement.{allowance}" in {reason.check for reason in reasons}
     for reason in reasons:
         assert reason.path.startswith("allocations.web.execution.params.")
         assert reason.message
         assert reason.check.removeprefix("confinement.") in command_in(reasons)
-    assert not violations(params, [], set(ALLOWANCES), path="allocations.web")
+    assert not list_execution_violations(params, [], set(ALLOWANCES), path="allocations.web")
 
 
 def command_in(reasons):
@@ -106,7 +106,7 @@ def command_in(reasons):
 
 
 def test_one_command_allows_all_that_a_mount_needs():
-    reasons = violations({"mounts": [{"Source": "unix:///run/docker.sock"}]}, [], (), path="a")
+    reasons = list_execution_violations({"mounts": [{"Source": "unix:///run/docker.sock"}]}, [], (), path="a")
     assert {"docker_socket", "host_paths"} <= set(command_in(reasons))
 
 
@@ -115,14 +115,14 @@ def test_one_allowance_enables_nothing_else(case: tuple[str, Any, str], other: s
     name, value, allowance = case
     if other == allowance:
         return
-    reasons = violations({name: value}, [], {other}, path="a")
+    reasons = list_execution_violations({name: value}, [], {other}, path="a")
     assert f"confinement.{allowance}" in {reason.check for reason in reasons}
 
 
 @pytest.mark.parametrize("source", SOCKETS)
 def test_every_way_to_the_engines_socket_needs_its_own_allowance(source: str) -> None:
     volume = {"type": "local", "src": source, "mount_destination": "/x"}
-    reasons = violations({}, [volume], {"host_paths"}, path="a")
+    reasons = list_execution_violations({}, [volume], {"host_paths"}, path="a")
     assert [reason.check for reason in reasons] == ["confinement.docker_socket"]
     assert reasons[0].path == "a.volumes[0].src"
 
@@ -130,14 +130,14 @@ def test_every_way_to_the_engines_socket_needs_its_own_allowance(source: str) ->
 @given(st.lists(st.sampled_from(["..", ".", "", "x", "run", "var", "docker.sock"]), max_size=8))
 def test_a_path_whose_plain_form_is_the_socket_never_passes(parts: list[str]) -> None:
     path = "/" + "/".join(parts)
-    assert host_path(path) == "outside"
+    assert classify_host_path(path) == "outside"
     if posixpath.normpath("/" + path.lstrip("/")) in {
         "/run/docker.sock",
         "/var/run/docker.sock",
         "/run",
         "/",
     }:
-        assert reaches_engine(path)
+        assert exposes_engine_socket(path)
 
 
 HARMLESS = st.fixed_dictionaries(
@@ -172,14 +172,14 @@ HARMLESS = st.fixed_dictionaries(
 )
 def test_harmless_executions_pass(params: dict[str, Any], name: str) -> None:
     volume = {"type": "local", "src": name, "mount_destination": "/data", "read_only": False}
-    assert violations(params, [volume], (), path="a") == ()
+    assert list_execution_violations(params, [volume], (), path="a") == ()
     allocation = {
         "executor": "docker",
         "resources": {"gpus": [{"vendor": "NVIDIA"}]},
         "execution": {"type": "docker", **params},
         "volume": [volume],
     }
-    assert ensemble_violations({"version": "V1", "allocations": {"web": allocation}}, ()) == ()
+    assert list_ensemble_violations({"version": "V1", "allocations": {"web": allocation}}, ()) == ()
 
 
 def test_an_ensemble_is_walked_whole() -> None:
@@ -193,7 +193,7 @@ def test_an_ensemble_is_walked_whole() -> None:
             }
         }
     }
-    assert [reason.path for reason in ensemble_violations(document, ())] == [
+    assert [reason.path for reason in list_ensemble_violations(document, ())] == [
         "allocations.a.execution.params.privileged",
         "allocations.b.execution.Privileged",
         "allocations.b.volume[0].src",
@@ -205,16 +205,16 @@ def test_the_owners_folder_is_no_host_path() -> None:
     inside = {"src": "/srv/dms/volumes/me/data"}
     sly = {"src": "/srv/dms/volumes/me/../you/data"}
     folder = "/srv/dms/volumes/me"
-    assert violations({}, [inside], (), path="a", owner_folder=folder) == ()
-    assert violations({}, [sly], (), path="a", owner_folder=folder)
-    assert violations({}, [{"src": folder + "x"}], (), path="a", owner_folder=folder)
+    assert list_execution_violations({}, [inside], (), path="a", owner_folder=folder) == ()
+    assert list_execution_violations({}, [sly], (), path="a", owner_folder=folder)
+    assert list_execution_violations({}, [{"src": folder + "x"}], (), path="a", owner_folder=folder)
 
 
 def test_nesting_too_deep_is_refused() -> None:
     params: dict[str, Any] = {"privileged": True}
     for _ in range(500):
         params = {"more": params}
-    assert violations(params, [], (), path="a")
+    assert list_execution_violations(params, [], (), path="a")
 
 
 @given(
@@ -224,5 +224,7 @@ def test_nesting_too_deep_is_refused() -> None:
     )
 )
 def test_any_document_is_answered(value: Any) -> None:
-    violations({"volumes": value, "x": value, "network_mode": value}, [{"src": value}], (), path="a")
-    ensemble_violations({"allocations": value}, ())
+    list_execution_violations(
+        {"volumes": value, "x": value, "network_mode": value}, [{"src": value}], (), path="a"
+    )
+    list_ensemble_violations({"allocations": value}, ())

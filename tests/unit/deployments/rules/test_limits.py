@@ -6,10 +6,10 @@ import json
 
 import pytest
 
-from deployments.placement.bids.rules.request import needed
-from deployments.rules.limits import ceiling, furthest_over
-from deployments.spec.ensemble import parse, parse_document
-from deployments.spec.ensemble.document import ensemble_document
+from deployments.placement.bids.rules.request import to_ledger_resources
+from deployments.rules.limits import choose_overusers_to_stop, compute_resource_limits
+from deployments.spec.ensemble import parse_ensemble, parse_ensemble_document
+from deployments.spec.ensemble.document import serialize_ensemble
 from node.machine.rules.resources import Resources
 from tests.unit.deployments import world
 
@@ -29,7 +29,7 @@ OFFERED = Resources(800, 8 << 30, 16 << 30)
     ],
 )
 def test_a_limit_lies_between_the_reservation_and_the_offer(details: dict, most: Resources) -> None:
-    assert ceiling(details, RESERVED, OFFERED) == most
+    assert compute_resource_limits(details, RESERVED, OFFERED) == most
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def test_a_limit_lies_between_the_reservation_and_the_offer(details: dict, most:
     ],
 )
 def test_the_one_furthest_over_its_reservation_ends(used: dict, offered: int, ends: list[str]) -> None:
-    assert furthest_over(used, {"a": 2, "b": 3}, offered) == ends
+    assert choose_overusers_to_stop(used, {"a": 2, "b": 3}, offered) == ends
 
 
 @pytest.mark.parametrize(
@@ -58,9 +58,9 @@ def test_the_one_furthest_over_its_reservation_ends(used: dict, offered: int, en
 def test_a_workload_with_a_limit_needs_no_disk_of_its_own(disk: dict, fault: str) -> None:
     resources = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": disk}
     tree = world.ensemble({"one": world.allocation(resources=resources)})
-    parsed = parse(json.dumps(tree))
+    parsed = parse_ensemble(json.dumps(tree))
     assert [problem.message for problem in parsed.errors] == ([fault] if fault else [])
     if not fault:
         # Other sites read it back from the form in which it is sent.
-        again = parse_document(ensemble_document(parsed.required())).required()
-        assert needed(again.allocations["one"].resources).disk_bytes == 0
+        again = parse_ensemble_document(serialize_ensemble(parsed.require_ensemble())).require_ensemble()
+        assert to_ledger_resources(again.allocations["one"].resources).disk_bytes == 0

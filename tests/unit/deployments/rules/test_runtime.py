@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from deployments.rules.runtime import allocation_limits, lasts_s
+from deployments.rules.runtime import compute_max_duration_s, compute_runtime_limits
 from tests.unit.deployments import world
 
 
@@ -34,10 +34,10 @@ def test_an_ensemble_has_ended_after(
     allocations: dict[str, Any], root: dict[str, Any], seconds: float | None
 ) -> None:
     ensemble, _ = world.parse_or_refuse(world.ensemble(allocations, **root))
-    assert lasts_s(ensemble) == seconds
+    assert compute_max_duration_s(ensemble) == seconds
 
 
 def test_a_supervisor_may_start_anything_again() -> None:
     groups = {"supervisor": {"strategy": "OneForOne", "allocations": ["a"]}}
     ensemble, _ = world.parse_or_refuse(world.ensemble({"a": task("2m")}, **groups))
-    assert allocation_limits(ensemble) == {}
+    assert compute_runtime_limits(ensemble) == {}

@@ -14,9 +14,9 @@ from django.utils import timezone
 
 from capabilities.models import AuditEntry
 from capabilities.services import ensure_user_identity
+from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.models import Allocation, Bid, BidRequest, Deployment, DeploymentEvent
-from deployments.outside import OUTSIDE
-from deployments.services.timeline import record
+from deployments.services.timeline import record_timeline_event
 from dmsweb.accounts.services import user_create
 from dmsweb.accounts.token.services import token_create
 from node.models import NodeEvent, PortReservation, Reservation, UsageSample
@@ -230,7 +230,7 @@ class Lines:
 
 def test_a_log_is_text(here, people, monkeypatch):
     source = Lines()
-    monkeypatch.setattr(OUTSIDE, "logs", source)
+    monkeypatch.setattr(WORKER_INTERFACES, "logs", source)
     alice = bearer(people["alice"].user)
     allocation = Allocation.objects.filter(owner=people["alice"])[0]
     answer = alice.get(f"/api/v1/allocations/{allocation.pk}/logs/", {"stream": "stderr", "tail": "5"})
@@ -244,7 +244,7 @@ def test_a_log_is_text(here, people, monkeypatch):
 
 
 def test_only_the_owner_reads_a_log_with_its_secrets(here, people, monkeypatch):
-    monkeypatch.setattr(OUTSIDE, "logs", Lines())
+    monkeypatch.setattr(WORKER_INTERFACES, "logs", Lines())
     allocation = Allocation.objects.filter(owner=people["alice"])[0]
     path = f"/api/v1/allocations/{allocation.pk}/logs/"
     assert bearer(people["alice"].user).get(path, {"exact": "1"}).content == b"one\ntwo\n"
@@ -261,7 +261,7 @@ async def test_a_followed_log_ends_when_its_reader_leaves(monkeypatch):
     from asgiref.sync import sync_to_async
 
     source = Lines()
-    monkeypatch.setattr(OUTSIDE, "logs", source)
+    monkeypatch.setattr(WORKER_INTERFACES, "logs", source)
     stack = house()
     made = await sync_to_async(stack.__enter__)()
     try:
@@ -283,8 +283,8 @@ async def test_a_followed_log_ends_when_its_reader_leaves(monkeypatch):
 def test_timelines_are_filtered_and_handed_over_as_files(here, people):
     alice = bearer(people["alice"].user)
     deployment = Deployment.objects.filter(owner=people["alice"])[0]
-    record(deployment, "shutdown", "asked for", actor="did:key:x")
-    record(deployment, "notice", "said")
+    record_timeline_event(deployment, "shutdown", "asked for", actor="did:key:x")
+    record_timeline_event(deployment, "notice", "said")
     found = alice.get("/api/v1/events/", {"deployment": deployment.pk, "actor": "did:key:x"}).json()
     assert [row["kind"] for row in found["items"]] == ["shutdown"]
     both = {"deployment": deployment.pk, "kind__in": "shutdown,notice"}

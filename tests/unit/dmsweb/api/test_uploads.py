@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.bundle import digest_of, framed
+from deployments.spec.formats.bundle import compute_chunk_digest, encode_chunk_frames
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from dmsweb.accounts.token.services import token_create
 from dmsweb.api.uploads import KIND, PATH, Uploads, chunks
@@ -40,13 +40,13 @@ async def taken(blocks: Iterable[bytes]) -> list[bytes]:
 
 def test_chunks_survive_any_cut() -> None:
     for size in (1_000, 65_536, 1 << 20):
-        assert asyncio.run(taken(cut(framed(PARTS), size))) == PARTS
+        assert asyncio.run(taken(cut(encode_chunk_frames(PARTS), size))) == PARTS
 
 
 @pytest.mark.parametrize(
     ("data", "why"),
     [
-        (framed([b"one"])[:-1], "ends in the middle"),
+        (encode_chunk_frames([b"one"])[:-1], "ends in the middle"),
         ((BUNDLE_CHUNK_BYTES + 1).to_bytes(4, "big"), "at most 524288 bytes"),
     ],
 )
@@ -81,8 +81,11 @@ def test_only_who_may_deploy_may_upload() -> None:
             {"authorization": f"Bearer {token_create(user, 'test', capabilities=some)}"}
             for some in ([], reads)
         )
-        data = cut(framed(PARTS), 65_536)
-        assert asyncio.run(answered(allowed, data)) == (200, {"Parts": [digest_of(chunk) for chunk in PARTS]})
+        data = cut(encode_chunk_frames(PARTS), 65_536)
+        assert asyncio.run(answered(allowed, data)) == (
+            200,
+            {"Parts": [compute_chunk_digest(chunk) for chunk in PARTS]},
+        )
 
         status, problem = asyncio.run(answered(other, data))
         assert (status, problem["capability"]) == (403, "/dms/node/deployment/files/add")

@@ -10,9 +10,9 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, Deployment
-from deployments.placement.bids.rules.request import Requested
-from deployments.placement.plan.services import plan
-from deployments.remote.services.received_requests import request_answer
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.placement.plan.services import plan_placement
+from deployments.remote.services.received_requests import respond_to_bid_request
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
 from node.actors import invocation
@@ -64,7 +64,7 @@ def test_it_counts_for_who_gives_it_and_for_nobody_else(people):
     assert f"{command} bob" in lacks(people, "bob", mounting(read_only=True))
     ask(alice, GIVE, Allowance="host_paths", Path="/srv/media", For=["bob", "charlie"])
     assert not lacks(people, "bob", mounting())
-    assert plan(owner=people.identity("charlie"), node=people.node, ensemble=mounting()).placeable
+    assert plan_placement(owner=people.identity("charlie"), node=people.node, ensemble=mounting()).placeable
 
 
 def test_a_team_has_it_as_long_as_somebody_is_in_it(people):
@@ -86,7 +86,9 @@ def test_other_sites_have_what_everybody_has(people):
     alice = people.identity("alice")
     for number, whom in enumerate((["alice"], ["everybody"]), 1):
         ask(alice, GIVE, Allowance="host_paths", Path="/srv/media", For=whom)
-        request_answer(site, Requested.of(ensemble).document("ab" * 32, number), timezone.now())
+        respond_to_bid_request(
+            site, RequestedEnsemble.from_ensemble(ensemble).document("ab" * 32, number), timezone.now()
+        )
     refused, offered = Bid.objects.order_by("pk")
     assert "./dms allow host_paths --for everybody" in refused.reasons[0]["hint"]
     assert offered.verdict == Bid.Verdict.OFFERED

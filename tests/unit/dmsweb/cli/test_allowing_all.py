@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from deployments.placement.plan.services import plan
-from deployments.spec.translate import translate
-from deployments.spec.translate.allowed import with_one_command
+from deployments.placement.plan.services import plan_placement
+from deployments.spec.translate import translate_compose
+from deployments.spec.translate.allowance_notes import merge_allowance_notes
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
 from node.allowance.rules import (
@@ -60,13 +60,13 @@ def pressed(page):
 
 
 def test_the_command_of_a_refusal_gives_all_and_withdraws_all(people, monkeypatch):
-    alice, bob, text = people.identity("alice"), people.identity("bob"), translate(FILE).text
+    alice, bob, text = people.identity("alice"), people.identity("bob"), translate_compose(FILE).text
     monkeypatch.setattr(Session, "call", lambda session, path, payload: ask(alice, path, **payload))
     with pytest.raises(Refusal, match="needs 4 allowances") as refused:
         world.submit(people.node, bob, text)
     assert sum("./dms allow" in one.hint for one in refused.value.reasons) == 1
     command = refused.value.hint.partition("to run: ./dms ")[2]
-    assert plan(owner=bob, node=people.node, ensemble=text).reasons[0]["hint"].endswith(command)
+    assert plan_placement(owner=bob, node=people.node, ensemble=text).reasons[0]["hint"].endswith(command)
     assert run(shlex.split(command)) == 0
     assert stored() == {(one, "bob") for one in NEEDED}
     assert world.submit(people.node, bob, text)
@@ -104,7 +104,9 @@ def test_a_command_gives_what_is_needed_and_no_more(needed):
 
 
 def test_the_differences_of_a_file_name_one_command_for_what_is_still_missing():
-    notes = with_one_command(translate(FILE), {"devices /dev/dri", "host_paths /srv/b"}).not_carried
+    notes = merge_allowance_notes(
+        translate_compose(FILE), {"devices /dev/dri", "host_paths /srv/b"}
+    ).not_carried
     (hint,) = (note.hint for note in notes if "./dms allow" in note.hint)
     assert hint.endswith("./dms allow docker_socket host_paths '/srv/my files'")
 
@@ -127,7 +129,7 @@ def test_the_button_below_a_plan_deploys_nothing(people):
 
 
 def test_the_button_of_a_next_version_gives_all_and_reviews(people):
-    first = translate("services: {hub: {image: hub}}").text
+    first = translate_compose("services: {hub: {image: hub}}").text
     row = world.submit(people.node, people.identity("alice"), first)
     path, alice = reverse("deployment-change", args=[row.pk]), people.client("alice")
     button = pressed(alice.post(path, {"source": FILE}))
@@ -137,8 +139,8 @@ def test_the_button_of_a_next_version_gives_all_and_reviews(people):
 
 def test_the_button_of_a_failed_deployment_starts_it_again(people, monkeypatch):
     # With other nodes to ask, the refusal comes from the bids.
-    monkeypatch.setattr("deployments.gate.others_asked", lambda owner, config: True)
-    row = world.submit(people.node, people.identity("bob"), translate(FILE).text)
+    monkeypatch.setattr("deployments.submission.gate.may_run_elsewhere", lambda owner, config: True)
+    row = world.submit(people.node, people.identity("bob"), translate_compose(FILE).text)
     assert deployment_advance(row.pk) == "Failed"
     alice = people.client("alice")
     alice.post(reverse("deployment-start", args=[row.pk]), pressed(alice.get(f"/deployments/{row.pk}/")))

@@ -93,7 +93,7 @@ def test_no_entry_has_more_examples_than_the_help_shows():
 def test_the_example_of_a_contract_has_all_terms_that_one_needs():
     command = COMMANDS["dms contract new"].command
     given = command.make_context("new", shlex.split(entries().examples["contract new"][0])).params
-    assert _asked(given).request()
+    assert _asked(given).to_request()
 
 
 def test_a_long_list_of_options_has_groups_and_no_rest():

@@ -10,8 +10,8 @@ import click
 import pytest
 
 from capabilities.rules.refusal import not_found
-from deployments.rules.names import name_of
-from deployments.spec.ensemble.parse import parse
+from deployments.rules.names import derive_deployment_name
+from deployments.spec.ensemble.parse import parse_ensemble
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import meant, meant_with_services
 from dmsweb.cli.deployment.source import Source, text_of
@@ -48,8 +48,8 @@ def test_the_folder_means_the_name_that_deploy_gives(
     for file, text in files.items():
         (folder / file).write_text(text)
     monkeypatch.chdir(folder / inside)
-    deployed = parse(text_of(Session(), Source(()), strict=False)[0]).required()
-    assert meant(Session(), "") == name_of(deployed) == name
+    deployed = parse_ensemble(text_of(Session(), Source(()), strict=False)[0]).require_ensemble()
+    assert meant(Session(), "") == derive_deployment_name(deployed) == name
 
 
 def test_a_folder_without_a_project_asks_for_a_name(folder: Path) -> None:

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.text import decode_text_file
-from deployments.rules.names import name_checked
+from deployments.rules.names import validate_deployment_name
 from dmsweb.cli.common.reading import read_text
 
 LINES = st.lists(st.text(st.characters(codec="utf-8", exclude_characters="\r\n\0\ufeff")), min_size=1)
@@ -36,6 +36,6 @@ def test_a_file_that_cannot_be_read_is_refused_with_its_name_and_the_cause(tmp_p
 @pytest.mark.parametrize("name", ["shop\r", "a\x1b[2Jb", "\u202egpj.exe"])
 def test_a_name_with_a_control_character_is_refused(name):
     with pytest.raises(Refusal) as refusal:
-        name_checked(name)
+        validate_deployment_name(name)
     assert refusal.value.code == "invalid_name" and refusal.value.detail.isascii()
-    assert name_checked("Köln, 東京") == "Köln, 東京"
+    assert validate_deployment_name("Köln, 東京") == "Köln, 東京"

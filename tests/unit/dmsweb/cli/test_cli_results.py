@@ -12,8 +12,8 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import NOTICE
-from deployments.access.logs.text import Piece, broken
-from deployments.spec.formats.results import still_held
+from deployments.access.logs.text import LogPiece, build_broken_notice
+from deployments.spec.formats.results import describe_retained_path
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.deployment.waiting import tell_results
 from dmsweb.cli.files.results import Results, Wanted
@@ -133,10 +133,14 @@ def test_waiting_for_a_deployment_tells_lost_results_from_unwritten_ones(
 
 @pytest.mark.parametrize(
     ("notices", "left_out", "code"),
-    [([], [], 0), ([broken("the engine is away")], [], 125), ([], [still_held("/work/out")], 125)],
+    [
+        ([], [], 0),
+        ([build_broken_notice("the engine is away")], [], 125),
+        ([], [describe_retained_path("/work/out")], 125),
+    ],
 )
 def test_rm_deletes_a_run_only_if_its_output_and_results_have_come_back(
-    notices: list[Piece],
+    notices: list[LogPiece],
     left_out: list[str],
     code: int,
     monkeypatch: pytest.MonkeyPatch,

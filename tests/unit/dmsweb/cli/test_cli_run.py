@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble import parse
-from deployments.spec.ensemble.text.shorthand import Unclear
+from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.text.shorthand import ShorthandError
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.stdin import has_input
 from dmsweb.cli.main import run
@@ -33,7 +33,7 @@ def test_everything_is_carried():
     tree = single(
         gpus="2", environment=["A=1"], ports=["53/udp", "20000:80"], volumes=["data:/d:ro"], name="mine"
     ).ensemble()
-    ensemble = parse(json.dumps(tree)).required()
+    ensemble = parse_ensemble(json.dumps(tree)).require_ensemble()
     spec, node = ensemble.allocations["main"], ensemble.nodes["here"]
     assert (spec.type, len(spec.resources.gpus), spec.resources.ram_bytes) == ("task", 2, 64 << 20)
     assert spec.workload.document()["environment"] == ["A=1"]
@@ -47,8 +47,8 @@ def test_the_words_of_the_command_arrive_as_they_are(words):
     # Only a template's mark is refused, as everywhere in ensembles.
     if any("{{" in word or "{$" in word for word in words):
         return
-    parsed = parse(literal(single(command=words).ensemble()))
-    assert parsed.required().allocations["main"].workload.document()["cmd"] == words
+    parsed = parse_ensemble(literal(single(command=words).ensemble()))
+    assert parsed.require_ensemble().allocations["main"].workload.document()["cmd"] == words
 
 
 def test_variables_come_from_options_files_and_the_caller(tmp_path):
@@ -65,9 +65,9 @@ def test_variables_come_from_options_files_and_the_caller(tmp_path):
         ([], "\nA=${NO}", "NO is not set"),
     ):
         file.write_text(text)
-        with pytest.raises(Unclear, match=said):
+        with pytest.raises(ShorthandError, match=said):
             variables(names, [str(file)], environ)
-    with pytest.raises(Unclear, match="No such file"):
+    with pytest.raises(ShorthandError, match="No such file"):
         variables([], ["/nowhere"], {})
 
 
@@ -92,13 +92,13 @@ def test_only_a_pipe_or_a_file_with_something_in_it_is_input(tmp_path):
 
 @pytest.mark.parametrize("text", ["", "a", "1:2:3", "80/sctp", "x:80"])
 def test_a_port_that_is_none_is_explained(text):
-    with pytest.raises(Unclear, match="PRIVATE"):
+    with pytest.raises(ShorthandError, match="PRIVATE"):
         port(text)
 
 
 @pytest.mark.parametrize("text", ["", "data", "data:d", ":/d", "data:/d:x"])
 def test_a_volume_that_is_none_is_explained(text):
-    with pytest.raises(Unclear, match="NAME:/path"):
+    with pytest.raises(ShorthandError, match="NAME:/path"):
         volume(text)
 
 

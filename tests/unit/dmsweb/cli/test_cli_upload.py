@@ -14,11 +14,11 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble import parse
-from deployments.spec.ensemble.parts import for_release
-from deployments.spec.formats.bundle import digest_of, unframed
+from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.parts import downgrade_for_release
+from deployments.spec.formats.bundle import compute_chunk_digest, decode_chunk_frames
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.spec.formats.ignore import Ignored
+from deployments.spec.formats.ignore import IgnoreRules
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.files import upload as uploading
 from dmsweb.cli.files.compose import converted
@@ -41,8 +41,8 @@ class Played:
 
     def call(self, path: str, payload: Mapping[str, Any]) -> dict[str, Any]:
         if path.endswith("missing"):
-            return {"Missing": self.store.missing(payload["Parts"])}
-        return {"Type": self.store.complete(payload["Bundle"]).type}
+            return {"Missing": self.store.list_missing_chunks(payload["Parts"])}
+        return {"Type": self.store.commit_bundle(payload["Bundle"]).type}
 
     def carry(self, path: str, *, body: Iterable[bytes], size: int) -> io.BytesIO:
         data = b"".join(body)
@@ -51,7 +51,7 @@ class Played:
             raise Refusal("connection_lost", "the connection broke")
         assert size <= NUMBERS.files_request_max_bytes
         self.bodies.append(data)
-        for part in unframed(data):
+        for part in decode_chunk_frames(data):
             self.store.add(part)
         return io.BytesIO()
 
@@ -97,11 +97,11 @@ def test_a_missing_group_that_overtakes_a_stored_one_does_not_send_it_again(tmp_
     site.store.add(b"stored")
     sender = uploading.Sender(site, Mock())
     for chunk in (b"stored", b"new"):
-        sender.take(digest_of(chunk), chunk)
+        sender.take(compute_chunk_digest(chunk), chunk)
     for call in reversed(threads.submit.call_args_list):
         send, *arguments = call.args
         send(*arguments)
-    assert [chunk for body in site.bodies for chunk in unframed(body)] == [b"new"]
+    assert [chunk for body in site.bodies for chunk in decode_chunk_frames(body)] == [b"new"]
 
 
 def test_a_new_file_changes_only_the_part_in_which_it_lies(tmp_path: Path) -> None:
@@ -122,7 +122,7 @@ def test_what_the_folder_ignores_stays_behind(tmp_path: Path) -> None:
         (tmp_path / name).write_text(name)
     (tmp_path / ".dockerignore").write_text("*\n")
     (tmp_path / ".dmsignore").write_text("# comment\n\n**/*.pyc\n/cache/\n!cache/deep/keep\n.d*\n")
-    ignored = Ignored.for_upload(files_of(tmp_path))
+    ignored = IgnoreRules.for_upload(files_of(tmp_path))
     found = [os.fsdecode(entry.path) for entry in Reader(tmp_path, lambda *_: None, ignored).entries()]
     assert found == [".", "cache", "cache/deep", "cache/deep/keep", "data", "data/cache", "keep.py", "sub"]
 
@@ -131,7 +131,7 @@ def test_a_file_that_changes_meanwhile_is_named(tmp_path: Path, folder: Path) ->
     site: Any = Played(Store(tmp_path / "store"))
     uploads = Uploads()
     uploads.folder = folder.parent
-    uploads.packed("./top")
+    uploads.pack_path("./top")
     (folder / "7.txt").write_text("text 8")
     with pytest.raises(Refusal, match=r"\./top changed while it was read"):
         uploads.upload(site)
@@ -144,7 +144,7 @@ def test_a_folder_that_is_too_large_is_named_with_its_size(
     uploads = Uploads()
     uploads.folder = folder.parent
     with pytest.raises(Refusal, match=r"\./top has 3 MiB in 301 files; 1 MiB") as refusal:
-        uploads.packed("./top")
+        uploads.pack_path("./top")
     assert "volume sync FOLDER NAME" in refusal.value.hint
 
 
@@ -167,7 +167,7 @@ def test_a_changed_time_sends_no_content_again(tmp_path: Path, folder: Path) -> 
         os.utime(path, (5, 5))
     site.bodies.clear()
     second = uploading.upload(site, folder, "top", dated=True)
-    sent = {digest_of(part) for body in site.bodies for part in unframed(body)}
+    sent = {compute_chunk_digest(part) for body in site.bodies for part in decode_chunk_frames(body)}
     assert second.digest != first.digest and sent == {second.digest, *second.bundle.list}
 
 
@@ -222,7 +222,7 @@ def test_a_short_text_has_its_time_except_for_earlier_releases() -> None:
     execution = {"type": "docker", "image": "x", "files": [file]}
     one = {"type": "task", "executor": "docker", "resources": resources, "execution": execution}
     tree = {"version": "V1", "allocations": {"one": one}, "nodes": {"here": {"allocations": ["one"]}}}
-    ensemble = parse(json.dumps(tree)).required()
+    ensemble = parse_ensemble(json.dumps(tree)).require_ensemble()
     for version, time in (("0.3.0", "1700000000.25"), ("0.2.0", None)):
-        (sent,) = for_release(ensemble, version).allocations["one"].workload.document()["files"]
+        (sent,) = downgrade_for_release(ensemble, version).allocations["one"].workload.document()["files"]
         assert sent.get("modified") == time

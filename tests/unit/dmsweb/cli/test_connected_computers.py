@@ -14,11 +14,17 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.subnet.clients.rules import CLIENT, NETWORK, NO_KEY, key_pair, public_key_of
-from deployments.access.subnet.clients.services import OF_A_PERSON_MAX, clients_review
-from deployments.access.subnet.rules.parties import Memory, Outage
-from deployments.access.subnet.rules.wire import Endpoint, Holding, Link, Plan, Report, Way
-from deployments.access.subnet.services import reported
+from deployments.access.subnet.clients.rules import (
+    CLIENT,
+    NETWORK,
+    NO_KEY,
+    generate_wireguard_keys,
+    parse_wireguard_key,
+)
+from deployments.access.subnet.clients.services import PER_PERSON_MAX, disconnect_stale_clients
+from deployments.access.subnet.rules.parties import Outage, PlannerState
+from deployments.access.subnet.rules.wire import Endpoint, Holding, Link, NetworkPlan, Report, Way
+from deployments.access.subnet.services import record_router_report
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, Router, Subnet, SubnetClient
 from dmsweb.accounts.services import user_switch
@@ -33,7 +39,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.updating import played, service, tree
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
-ROUTER_KEY = key_pair()[1]
+ROUTER_KEY = generate_wireguard_keys()[1]
 
 
 class Scene:
@@ -55,7 +61,7 @@ class Scene:
         self.ask("bob", "/dms/node/deployment/share", With="charlie", Level=level)
 
     def connect(self, who: str = "charlie", **more: Any) -> dict[str, Any]:
-        return self.ask(who, f"{CLIENT}/new", **{"PublicKey": key_pair()[1]} | more)
+        return self.ask(who, f"{CLIENT}/new", **{"PublicKey": generate_wireguard_keys()[1]} | more)
 
     def route(self, **more: Any) -> None:
         """Let the engine and the played router take turns."""
@@ -64,17 +70,17 @@ class Scene:
             for router in Router.objects.all():
                 report = Report(
                     member=router.node.peer_id,
-                    generation=router.planned.generation,
-                    holdings=tuple(Holding(segment=one) for one in router.planned.segments),
+                    generation=router.parsed_plan.generation,
+                    holdings=tuple(Holding(segment=one) for one in router.parsed_plan.segments),
                     public_key=ROUTER_KEY,
                     endpoints=(Endpoint(host="203.0.113.1", port=40_000),),
                 )
-                reported(self.row.pk, router.node_id, report.model_copy(update=more))
+                record_router_report(self.row.pk, router.node_id, report.model_copy(update=more))
 
     def admitted(self) -> set[str | None]:
         """Return the keys of the computers that the routers let in."""
         self.route()
-        return {one.public_key for row in Router.objects.all() for one in row.planned.members if one.via}
+        return {one.public_key for row in Router.objects.all() for one in row.parsed_plan.members if one.via}
 
     def listed(self, who: str = "charlie") -> list[dict[str, Any]]:
         return list(self.ask(who, f"{CLIENT}/list")["Clients"])
@@ -108,7 +114,7 @@ def test_a_computer_gets_its_configuration_when_the_router_has_reported(scene: S
     (entry,) = scene.listed()
     lines = entry["Configuration"].splitlines()
     assert {NO_KEY, f"PublicKey = {ROUTER_KEY}", "Endpoint = 203.0.113.1:40000"} <= {*lines}
-    assert f"AllowedIPs = {Subnet.objects.get().planned.segments[0].subnet}" in lines
+    assert f"AllowedIPs = {Subnet.objects.get().parsed_plan.segments[0].subnet}" in lines
     assert not entry["Connected"]
     scene.route(links=(Link(to=f"client:{entry['ID']}", way=Way.DIRECT),))
     assert scene.listed()[0]["Connected"]
@@ -154,10 +160,10 @@ ENDS = {
 @pytest.mark.parametrize("how", ENDS)
 def test_a_computer_leaves_with_the_right(scene: Scene, how: str) -> None:
     key = scene.connect(Name="laptop")["PublicKey"]
-    clients_review(timezone.now())
+    disconnect_stale_clients(timezone.now())
     assert scene.admitted() == {key}
     ENDS[how](scene)
-    clients_review(timezone.now())
+    disconnect_stale_clients(timezone.now())
     assert scene.admitted() == set()
     assert not SubnetClient.objects.exists()
     assert key not in str(list(Subnet.objects.values()))
@@ -183,7 +189,7 @@ def test_a_key_of_a_router_or_of_another_computer_is_refused(scene: Scene) -> No
 
 
 def test_one_person_cannot_fill_the_network(scene: Scene) -> None:
-    for _ in range(OF_A_PERSON_MAX):
+    for _ in range(PER_PERSON_MAX):
         scene.connect()
     with pytest.raises(Refusal, match="you have 8 computers"):
         scene.connect()
@@ -203,11 +209,11 @@ def test_a_computer_does_not_outlast_the_api_token_that_connects_it(scene: Scene
     headers = {"authorization": f"Bearer {token_create(scene.people.bob, days=1)}"}
 
     def new(**more: Any) -> Any:
-        asked = {"ID": "shop", "PublicKey": key_pair()[1]} | more
+        asked = {"ID": "shop", "PublicKey": generate_wireguard_keys()[1]} | more
         return client.post(f"/api/v1{CLIENT}/new", asked, content_type="application/json", headers=headers)
 
     assert (new(ForS=2 * 86_400).status_code, new().status_code) == (403, 200)
-    clients_review(timezone.now() + timedelta(days=1))
+    disconnect_stale_clients(timezone.now() + timedelta(days=1))
     assert scene.listed("bob") == []
 
 
@@ -215,14 +221,14 @@ def test_any_text_is_a_key_in_its_one_spelling_or_is_refused() -> None:
     chance = random.Random(37)
     for _ in range(500):
         key = base64.b64encode(chance.randbytes(32)).decode()
-        assert public_key_of(f" {key}\n") == key
+        assert parse_wireguard_key(f" {key}\n") == key
         at = chance.randrange(len(key))
         with pytest.raises(Refusal, match="no public key"):
-            public_key_of(
+            parse_wireguard_key(
                 key[:at] + chance.choice(["", "é", "\x00", "-", "AA", "\nPostUp = x"]) + key[at + 1 :]
             )
     with pytest.raises(Refusal, match="no public key"):
-        public_key_of(base64.b64encode(bytes(32)).decode())
+        parse_wireguard_key(base64.b64encode(bytes(32)).decode())
 
 
 def test_the_command_writes_a_private_file_and_sends_only_the_public_key(
@@ -262,7 +268,7 @@ def three_machines(scene: Scene) -> None:
         {"id": key, "shares": [{"ranges": [f"10.216.2.{16 * at}/28"], "router": f"10.216.2.{16 * at + 1}"}]}
         for at, key in enumerate("abcd")
     ]
-    plan = Plan.model_validate(
+    plan = NetworkPlan.model_validate(
         {
             "generation": 1,
             "segments": [{"subnet": "10.216.0.0/22"}],
@@ -275,7 +281,7 @@ def three_machines(scene: Scene) -> None:
     report = Report(
         member="a", links=tuple(Link(to=to, way=way, round_trip_ms=2.5) for to, way in ways.items())
     )
-    memory = Memory(outages=(Outage(left="a", right="d", since=timezone.now()),))
+    memory = PlannerState(outages=(Outage(left="a", right="d", since=timezone.now()),))
     Subnet.objects.create(
         deployment=scene.row,
         plan=plan.model_dump(mode="json"),

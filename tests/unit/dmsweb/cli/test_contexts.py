@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble.parse import parse
-from deployments.spec.formats.ignore import Ignored, Patterns
+from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.formats.ignore import IgnorePatterns, IgnoreRules
 from dmsweb.cli.files.context import packed_by, with_contexts
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.scan import scan
@@ -42,18 +42,18 @@ def test_a_digest_takes_the_place_of_each_folder(tmp_path: Path) -> None:
         with_contexts(TEXT, packed_by(uploads))
     (tmp_path / "app" / "Dockerfile").write_text("FROM x")
     text = with_contexts(TEXT, packed_by(uploads))
-    app, other = (uploads.context(*one) for one in (("./app", "Dockerfile"), ("other", "")))
+    app, other = (uploads.pack_build_context(*one) for one in (("./app", "Dockerfile"), ("other", "")))
     assert text == TEXT.replace("build: ./app", f'build: "{app}"').replace(": other", f': "{other}"')
-    ensemble = parse(text).required()
+    ensemble = parse_ensemble(text).require_ensemble()
     params = ensemble.allocations["web"].workload.document()
     assert (params["image"], params["build"]) == ("web", {"context": app})
-    (first, second) = parse(TEXT).errors
+    (first, second) = parse_ensemble(TEXT).errors
     assert "the folder './app' is not here" in first.message and second.line == 9
 
 
 def test_the_dockerfile_travels_even_if_it_is_ignored(tmp_path: Path) -> None:
     (tmp_path / ".dockerignore").write_text("*\n")
-    ignored = Ignored.for_build(files_of(tmp_path), "docker/web")
+    ignored = IgnoreRules.for_build(files_of(tmp_path), "docker/web")
     paths = (b"secret", b"docker/other", b"docker/web")
     assert [ignored.matches(path) for path in paths] == [True, True, False]
     assert not ignored.matches_all(b"docker")
@@ -82,7 +82,7 @@ def test_an_image_gets_nothing_that_docker_leaves_out(
         tmp_path / "top", {"Dockerfile": "FROM x", "tls/server.key": "private", "data/a": "", **files}
     )
     store = Store(tmp_path / "store")
-    ignored = Ignored.for_build(files_of(top), "Dockerfile") if by_command_line else None
+    ignored = IgnoreRules.for_build(files_of(top), "Dockerfile") if by_command_line else None
     digest = scan(top, lambda _, data: store.add(data), ignored=ignored).digest
     assert by_command_line == (store.file(digest, "tls/server.key", 100) is None)
     folder = Folder(store, digest, lambda: None, again=False)
@@ -97,11 +97,13 @@ def test_a_changed_time_changes_a_mounted_folder_but_builds_nothing_again(tmp_pa
     for time in (1, 2):
         os.utime(tmp_path / "source", (time, time))
         uploads = Uploads()
-        digests.append((uploads.packed(str(tmp_path)), uploads.context(str(tmp_path), "Dockerfile")))
+        digests.append(
+            (uploads.pack_path(str(tmp_path)), uploads.pack_build_context(str(tmp_path), "Dockerfile"))
+        )
     assert digests[0][0] != digests[1][0] and digests[0][1] == digests[1][1]
 
 
 def test_a_hostile_pattern_is_judged_and_a_wrong_one_is_named() -> None:
-    assert not Patterns(b"*a" * 200 + b"b\n" + b"**/" * 30_000 + b"c", "x").matches("a" * 250)
+    assert not IgnorePatterns(b"*a" * 200 + b"b\n" + b"**/" * 30_000 + b"c", "x").matches("a" * 250)
     with pytest.raises(Refusal, match=r"\.dockerignore, line 2: '\[a' is no pattern"):
-        Patterns(b"a\n[a", ".dockerignore")
+        IgnorePatterns(b"a\n[a", ".dockerignore")

@@ -8,8 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from deployments.spec.formats.entries import FOLDER, LINK, ROOT, Entry, Unfit, with_links
-from deployments.spec.formats.ignore import Ignored
+from deployments.spec.formats.entries import (
+    FOLDER,
+    LINK,
+    ROOT,
+    BundleEntry,
+    InvalidBundleError,
+    include_external_links,
+)
+from deployments.spec.formats.ignore import IgnoreRules
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.scan import scan
 from workers.storage.files.context import Folder
@@ -24,23 +31,27 @@ def test_only_a_build_gets_a_link_that_leads_out(tmp_path: Path) -> None:
     (top / "ignored").symlink_to("/etc")
     (top / ".dockerignore").write_text("ignored\n.dockerignore\n")
     assert len(scan(top).left_out) == 2
-    ignored = Ignored.for_build(files_of(top), "")
+    ignored = IgnoreRules.for_build(files_of(top), "")
     found = scan(top, lambda _, data: store.add(data), ignored=ignored, for_image=True)
     assert not found.left_out
-    store.complete(found.digest)
+    store.commit_bundle(found.digest)
     folder = Folder(store, found.digest, lambda: None, again=False)
-    assert list(folder.entries())[2:] == [Entry(b"enabled/site", LINK, to=b"/etc/available/site")]
+    assert list(folder.entries())[2:] == [BundleEntry(b"enabled/site", LINK, to=b"/etc/available/site")]
     assert not any(path.is_symlink() for path in tree_of(store, found.digest).rglob("*"))
     with tarfile.open(fileobj=io.BytesIO(b"".join(folder.archive({}, [""])))) as archive:
         assert not any(entry.issym() for entry in archive)
 
 
 def test_nothing_lies_behind_such_a_link() -> None:
-    entries = [Entry(ROOT, FOLDER, links=((b"a", b"/etc"),)), Entry(b"a", FOLDER), Entry(b"a/b", FOLDER)]
-    assert [entry.type for entry in with_links(entries)] == [FOLDER] * 3
+    entries = [
+        BundleEntry(ROOT, FOLDER, links=((b"a", b"/etc"),)),
+        BundleEntry(b"a", FOLDER),
+        BundleEntry(b"a/b", FOLDER),
+    ]
+    assert [entry.type for entry in include_external_links(entries)] == [FOLDER] * 3
 
 
 @pytest.mark.parametrize("links", ['{"a/b":"/x"}', '{"..":"/x"}', '{"a":""}', '{"a":1}', '["a"]'])
 def test_a_link_without_a_valid_name_or_target_is_refused(links: str) -> None:
-    with pytest.raises(Unfit):
-        Entry.parse(f'{{"path":".","type":"folder","mode":493,"links":{links}}}'.encode())
+    with pytest.raises(InvalidBundleError):
+        BundleEntry.parse(f'{{"path":".","type":"folder","mode":493,"links":{links}}}'.encode())

@@ -16,13 +16,13 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from deployments.access.logs.frames import TEXT
-from deployments.access.open.routes import route_of
-from deployments.access.open.services import Ticket, open_refused
+from deployments.access.open.routes import resolve_service_route
+from deployments.access.open.services import PortTicket, find_port_refusal
+from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.engine.advance import deployment_advance
-from deployments.metrics import of_deployments
 from deployments.models import Allocation, AllocationTombstone, Deployment, Version
-from deployments.outside import OUTSIDE
-from deployments.removal import take_away
+from deployments.monitoring.metrics import collect_deployment_metrics
+from deployments.operations.cleanup.removal import purge_deleted_deployments
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment import control, lists, show, stats, waiting
 from dmsweb.cli.log import logs
@@ -67,7 +67,7 @@ def moved(people: Any, monkeypatch: pytest.MonkeyPatch) -> Moved:
     monkeypatch.setattr(
         source, "ask_node", lambda _, asked: b"[]" if isinstance(asked, questions.LogAttempts) else b'""'
     )
-    monkeypatch.setattr(OUTSIDE, "logs", source.AllocationLogs())
+    monkeypatch.setattr(WORKER_INTERFACES, "logs", source.AllocationLogs())
     made = move(people)
     owner, now = people.identity("bob"), timezone.now()
     record_volume_mount(
@@ -157,7 +157,7 @@ def test_lists_have_replaced_instances_only_on_request(moved: Moved) -> None:
     for asked, count in (({}, 1), ({"IncludeReplaced": True}, 2)):
         assert len(moved.call("/dms/node/deployment/info", ID="shop", **asked)["Allocations"]) == count
     assert moved.call("/dms/node/allocation/stats", EnsembleID="shop")["Total"] == 1
-    counted = [one for metric in of_deployments(moved.old.node) for one in metric.samples]
+    counted = [one for metric in collect_deployment_metrics(moved.old.node) for one in metric.samples]
     assert sum(sample.value for sample in counted if sample.name == "dms_allocations") == 1
     (row,) = moved.people.client("bob").get("/deployments/").context["listing"].rows
     assert (row.allocations, row.places) == (1, (moved.new.node.name,))
@@ -200,8 +200,10 @@ def test_the_log_of_an_attempt_comes_from_the_machine_that_made_it(moved: Moved,
 
 def test_a_ticket_for_a_port_outlasts_the_move(moved: Moved) -> None:
     bob = moved.people.identity("bob")
-    assert open_refused(bob, Ticket(bob.pk, moved.old.pk, 80, site=False)) is None
-    assert [copy.key for copy in route_of(moved.old.deployment_id, "web").copies] == [moved.new.pk]
+    assert find_port_refusal(bob, PortTicket(bob.pk, moved.old.pk, 80, site=False)) is None
+    assert [copy.key for copy in resolve_service_route(moved.old.deployment_id, "web").copies] == [
+        moved.new.pk
+    ]
 
 
 def test_commands_show_the_replaced_instance_only_on_request(moved: Moved, dms: Any) -> None:
@@ -301,7 +303,7 @@ def test_deleting_takes_all_versions_and_instances_and_leaves_a_tombstone_of_eac
             moved.deployment, moved.new.node, f"here.z{number}", current=False, attempt=2, replaces=before
         )
     moved.call("/dms/node/deployment/delete", ID="shop")
-    assert take_away(lambda key: None) == 1
+    assert purge_deleted_deployments(lambda key: None) == 1
     connection.check_constraints()
     assert not (Deployment.objects.exists() or Version.objects.exists() or Allocation.objects.exists())
     assert dict(AllocationTombstone.objects.values_list("allocation_id", "node_name")) == {

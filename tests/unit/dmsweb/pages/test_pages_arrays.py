@@ -22,7 +22,7 @@ from dmsweb.sockets.live import allowed_groups
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.lifecycle.array.batch import Batch
+from tests.unit.deployments.operations.array.batch import Batch
 from tests.unit.dmsweb.pages.test_pages_form import NEW, SUMMARY, fields
 from workers.streams.log.storage import RESULTS, attempt_folder, keep_pieces
 

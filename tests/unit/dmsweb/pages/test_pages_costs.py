@@ -16,7 +16,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from deployments.billing.cost.rules.papers import Deed
+from deployments.billing.cost.rules.signed_documents import Deed
 from deployments.billing.cost.rules.terms import Model
 from deployments.models import Budget, Charge, Contract, Statement
 from dmsweb.cli.common.session import Session

@@ -12,9 +12,9 @@ from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample, Bid, BidRequest, Deployment, DeploymentEvent
-from deployments.pages.examples import about, examples
-from deployments.pages.rules.progress import steps
-from deployments.services.timeline import record
+from deployments.pages.examples import extract_leading_comment, load_examples
+from deployments.pages.rules.progress import build_launch_steps
+from deployments.services.timeline import record_timeline_event
 from node.models import Node
 from tests.support.rows import instance_row
 from tests.unit.deployments.world import GIB, allocation, ensemble
@@ -192,9 +192,9 @@ def test_deploy_again_starts_from_the_same_text(people):
 
 def test_examples_are_offered(people):
     page = people.client("bob").get("/deployments/new/?example=hello")
-    assert "hello" in {example.name for example in examples()}
+    assert "hello" in {example.name for example in load_examples()}
     assert page.context["source"].strip()
-    assert about("# One.\n# Two.\n#\n# More.\nversion: V1") == "One. Two."
+    assert extract_leading_comment("# One.\n# Two.\n#\n# More.\nversion: V1") == "One. Two."
 
 
 def test_a_partial_has_no_bar(people):
@@ -236,7 +236,7 @@ START = at(0)
     ],
 )
 def test_steps(status, events, states):
-    told = steps(
+    told = build_launch_steps(
         status=status,
         created=START,
         bids_at=START + timedelta(seconds=1),
@@ -345,7 +345,7 @@ def test_a_restart_is_shown_with_its_reason_and_every_attempt_can_be_read(people
 
 def test_the_timeline_shows_one_kind_and_can_be_exported(people):
     deployment = people.deploy("bob")
-    record(deployment, "notice", "mind the gap")
+    record_timeline_event(deployment, "notice", "mind the gap")
     path = f"/deployments/{deployment.pk}/details/"
     whole = people.client("bob").get(path).content.decode()
     assert "mind the gap" in whole and "submitted by" in whole

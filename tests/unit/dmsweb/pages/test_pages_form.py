@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from deployments.models import Bid, Deployment, Secret
-from deployments.pages.form.draft import named
-from deployments.pages.form.rules import Fit, command_for, with_secrets, without_secrets
-from deployments.spec.ensemble import parse
+from deployments.pages.form.draft import find_site_template
+from deployments.pages.form.rules import Fit, append_secret_lines, format_deploy_command, split_secret_lines
+from deployments.spec.ensemble import parse_ensemble
 from node.models import Node, Reservation
 from node.outside import OUTSIDE
 
@@ -31,12 +31,14 @@ def docker_and_no_probe(monkeypatch: pytest.MonkeyPatch, request: pytest.Fixture
 
 
 def fields(template: str = "container", **values: str) -> dict[str, Any]:
-    given = {f"field-{name}": value for name, value in (named(template).samples | values).items()}
+    given = {
+        f"field-{name}": value for name, value in (find_site_template(template).samples | values).items()
+    }
     return {"mode": "form", "template": template, "size": "own", **given}
 
 
 def main_of(deployment: Deployment) -> Any:
-    return parse(deployment.source).required().allocations["main"]
+    return parse_ensemble(deployment.source).require_ensemble().allocations["main"]
 
 
 def test_the_fields_count_and_no_text_beside_them(people):
@@ -141,12 +143,14 @@ def test_fields_of_a_template_that_is_gone_deploy_nothing(people):
 def test_a_template_shows_each_of_its_fields(people, template):
     page = people.client("bob").get(f"{NEW}?template={template}").content.decode()
     assert [
-        name for name in (*named(template).defaults, "folder") if f'name="field-{name}"' not in page
+        name
+        for name in (*find_site_template(template).defaults, "folder")
+        if f'name="field-{name}"' not in page
     ] == []
 
 
 def test_the_command_ends_only_after_the_whole_text():
-    first, *text, last = command_for("a: 1\r\nEND\r\n", ["--team", "my lab/x"]).split("\n")
+    first, *text, last = format_deploy_command("a: 1\r\nEND\r\n", ["--team", "my lab/x"]).split("\n")
     assert shlex.split(first)[1:] == ["deploy", "-f", "-", "--team", "my lab/x", f"<<{last}"]
     assert text == ["a: 1", "END"] and last not in text
 
@@ -154,4 +158,4 @@ def test_the_command_ends_only_after_the_whole_text():
 @given(st.lists(st.from_regex(r"\A(lab/x/)?[A-Za-z][\w.-]{0,8}\Z"), max_size=4))
 def test_chosen_secrets_are_told_from_other_variables(names):
     others = "A=1\nB=x${secret:B}\nC=${secret:D}"
-    assert without_secrets(with_secrets(others, names)) == (others, tuple(names))
+    assert split_secret_lines(append_secret_lines(others, names)) == (others, tuple(names))

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from deployments.outside import OUTSIDE
-from deployments.spec.ensemble import parse
+from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.spec.ensemble import parse_ensemble
 from tests.support.git_server import git, serving
 from workers.storage.files.git import fetched
 from workers.storage.files.store import Store
@@ -20,8 +20,10 @@ DOCKERFILE = "FROM dms.local/base:1\n"
 def read(people, tmp_path, monkeypatch):
     """Return a function that serves a repository with these files, and gives its address to the form."""
     monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
-    monkeypatch.setattr(OUTSIDE, "files", lambda did: Store.of(tmp_path, did))
-    monkeypatch.setattr(OUTSIDE, "repository", lambda did, named: fetched(Store.of(tmp_path, did), named))
+    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: Store.of(tmp_path, did))
+    monkeypatch.setattr(
+        WORKER_INTERFACES, "repository", lambda did, named: fetched(Store.of(tmp_path, did), named)
+    )
 
     def answer(files):
         folder = tmp_path / "served" / "shop.git"
@@ -40,12 +42,16 @@ def read(people, tmp_path, monkeypatch):
 def test_its_compose_file_counts_with_its_variables_and_the_folders_that_it_builds(read):
     compose = "name: shop\nservices: {web: {build: ./web}, db: {image: 'db:${TAG}'}}"
     page = read({"compose.yaml": compose, ".env": "TAG=7", "web/Dockerfile": DOCKERFILE})
-    made = parse(page.context["source"]).required().allocations
+    made = parse_ensemble(page.context["source"]).require_ensemble().allocations
     assert made["db"].workload.image == "db:7" and made["web"].workload.build
 
 
 def test_a_dockerfile_alone_becomes_one_service(read):
-    (only,) = parse(read({"Dockerfile": DOCKERFILE}).context["source"]).required().allocations.values()
+    (only,) = (
+        parse_ensemble(read({"Dockerfile": DOCKERFILE}).context["source"])
+        .require_ensemble()
+        .allocations.values()
+    )
     assert only.workload.build and only.type == "service"
 
 

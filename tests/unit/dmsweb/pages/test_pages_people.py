@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from capabilities.people.models import Membership, Organisation, Team, TeamMembership
-from deployments.placement.quota.services import quota_set
+from deployments.placement.quota.services import set_quota
 from dmsweb.accounts.models import User
 from dmsweb.accounts.roles import role_assign, role_get, role_of, role_set
 from dmsweb.accounts.services import users
@@ -26,8 +26,8 @@ def test_the_page_is_for_who_may_see_accounts(people):
 
 
 def test_limits_are_said_in_words(people):
-    quota_set(None, {"gpus": 1, "deployments": 3})
-    quota_set(people.identity("bob"), {"cpu_centicores": 400, "gpus": -1})
+    set_quota(None, {"gpus": 1, "deployments": 3})
+    set_quota(people.identity("bob"), {"cpu_centicores": 400, "gpus": -1})
     bob = next(row for row in users() if row["name"] == "bob")
     assert (bob["limits"], bob["last_login"]) == (["3 deployments", "4 cores"], None)
     assert b"3 deployments, 4 cores" in people.client("alice").get("/people/").content

@@ -8,8 +8,8 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.assignments import Ending
-from deployments.lifecycle.allocation.services.reports import allocation_ended
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
+from deployments.lifecycle.allocation.services.reports import record_allocation_end
 from deployments.models import Bid, Deployment, PriceLimit
 from node.actors.invocation import invoke
 from node.models import Node
@@ -78,7 +78,7 @@ def test_whoever_starts_it_again_is_asked_too(people, price, said):
     browser.post(f"{page}/shutdown/")
     deployment_advance(deployment.pk)
     for row in deployment.allocations.all():
-        allocation_ended(row, Ending("stopped"))
+        record_allocation_end(row, ExecutionEnd("stopped"))
     assert deployment_advance(deployment.pk) == "Completed"
     Node.objects.update(price=price)
     browser.post("/account/price/", {"limit": "0.03 EUR"})

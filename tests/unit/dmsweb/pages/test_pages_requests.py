@@ -14,9 +14,9 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from deployments.models import Bid, BidRequest, Deployment
-from deployments.placement.bids.rules.request import Requested
-from deployments.placement.bids.selectors import outcome
-from deployments.remote.services.received_requests import RECEIVED, request_answer
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.placement.bids.selectors import derive_bid_outcome
+from deployments.remote.services.received_requests import RECEIVED_REQUESTS_GROUP, respond_to_bid_request
 from node.models import Node, Peer
 from node.outside import OUTSIDE
 from tests.unit.deployments.world import allocation, ensemble, parse_or_refuse
@@ -41,9 +41,9 @@ def ask(peer: Peer, ensemble_id: str, cores: int = 1, nonce: int = 1) -> BidRequ
     """Have the site ask for one ensemble node with so many cores."""
     one = allocation("service")
     one["resources"]["cpu"]["cores"] = cores
-    requested = Requested.of(parse_or_refuse(ensemble({"one": one}))[0])
+    requested = RequestedEnsemble.from_ensemble(parse_or_refuse(ensemble({"one": one}))[0])
     invoker = Identity.objects.get(did=peer.did)
-    request_answer(invoker, requested.document(ensemble_id, nonce), timezone.now())
+    respond_to_bid_request(invoker, requested.document(ensemble_id, nonce), timezone.now())
     return BidRequest.objects.latest("pk")
 
 
@@ -113,8 +113,8 @@ def test_a_request_that_is_answered_is_told_to_open_pages(
         lambda *groups: told.extend(groups),
     )
     ask(lab, "ab" * 32)
-    assert told == [RECEIVED]
-    assert f'data-live-group="{RECEIVED}"' in people.client("alice").get(PAGE).content.decode()
+    assert told == [RECEIVED_REQUESTS_GROUP]
+    assert f'data-live-group="{RECEIVED_REQUESTS_GROUP}"' in people.client("alice").get(PAGE).content.decode()
 
 
 @pytest.mark.parametrize(
@@ -129,4 +129,4 @@ def test_a_request_that_is_answered_is_told_to_open_pages(
     ],
 )
 def test_the_best_that_became_of_its_bids_is_its_outcome(counts: dict[str, Any], end: str) -> None:
-    assert outcome(counts, timezone.now()) == end
+    assert derive_bid_outcome(counts, timezone.now()) == end

@@ -27,8 +27,8 @@ from capabilities.services import (
 )
 from capabilities.token.rules.tokens import issue_token
 from deployments.models import Deployment, Job, Part, Version
-from deployments.pages.rules.graph import Curve, Member, Vertex, Way, draw
-from deployments.remote.selectors import jobs
+from deployments.pages.rules.graph import Curve, GraphEdge, Vertex, VertexAllocation, draw_ensemble_graph
+from deployments.remote.selectors import list_running_jobs
 from node.models import ShownToken
 from tests.unit.deployments.world import GIB
 from tests.unit.dmsweb.elsewhere import Spread, node_of, site_known
@@ -168,9 +168,9 @@ def test_the_right_of_another_site_rests_on_what_it_was_given_for_jobs(
     owner = ensure_peer_identity(spread.peer.did)
     job.allocations.update(owner=owner)
     node = spread.people.node.identity
-    assert jobs(spread.people.identity("alice"))[0].by == "no valid token"
+    assert list_running_jobs(spread.people.identity("alice"))[0].by == "no valid token"
     grant_capabilities(node, owner.did, ["/dms/deployment"], timedelta(hours=1))
-    (listed,) = jobs(spread.people.identity("alice"))
+    (listed,) = list_running_jobs(spread.people.identity("alice"))
     assert listed.allowed and listed.by.startswith("token ")
 
 
@@ -183,11 +183,11 @@ def test_a_job_that_a_chain_let_in_names_who_began_the_chain(spread: Spread, job
     token = issue_token(key, action="delegate", subject=owner.did, capabilities=["/dms"], expires_ns=ends_ns)
     ShownToken.objects.create(subject=owner.did, text=token.text(), expires_at=ns_to_datetime(ends_ns))
     add_root_anchor(organisation.did)
-    (listed,) = jobs(spread.people.identity("alice"))
+    (listed,) = list_running_jobs(spread.people.identity("alice"))
     assert listed.allowed
     assert listed.by == "a token from the institute, which came with the request"
     remove_root_anchor(organisation.did)
-    assert jobs(spread.people.identity("alice"))[0].by == "no valid token"
+    assert list_running_jobs(spread.people.identity("alice"))[0].by == "no valid token"
 
 
 def test_two_sites_of_one_name_are_told_apart_on_every_page(spread: Spread) -> None:
@@ -223,17 +223,17 @@ def test_a_spread_deployment_is_listed_with_its_nodes(spread: Spread) -> None:
 @pytest.mark.parametrize(
     ("way", "state", "label"),
     [
-        (Way(1, "a", "b", 10, 0, 3.1), "kept", "3.1 of 10 ms"),
-        (Way(1, "a", "b", 10, 0, 9.4), "near", "9.4 of 10 ms"),
-        (Way(1, "a", "b", 10, 0, 10.4), "broken", "10.4 of 10 ms"),
-        (Way(1, "a", "b", 10, 0, None, "no connection"), "broken", "≤ 10 ms"),
-        (Way(1, "a", "b", 0, 100), "not measured", "≥ 100 Kbit/s"),
-        (Way(1, "a", "b", 0, 100, 3.1, "", 250.4), "kept", "250 of 100 Kbit/s"),
-        (Way(1, "a", "b", 10, 100, 3.1, "", 99.4), "broken", "3.1 of 10 ms, 99 of 100 Kbit/s"),
-        (Way(1, "a", "b", 0, 100, 0.0, "", math.inf), "kept", "≥ 100 Kbit/s"),
+        (GraphEdge(1, "a", "b", 10, 0, 3.1), "kept", "3.1 of 10 ms"),
+        (GraphEdge(1, "a", "b", 10, 0, 9.4), "near", "9.4 of 10 ms"),
+        (GraphEdge(1, "a", "b", 10, 0, 10.4), "broken", "10.4 of 10 ms"),
+        (GraphEdge(1, "a", "b", 10, 0, None, "no connection"), "broken", "≤ 10 ms"),
+        (GraphEdge(1, "a", "b", 0, 100), "not measured", "≥ 100 Kbit/s"),
+        (GraphEdge(1, "a", "b", 0, 100, 3.1, "", 250.4), "kept", "250 of 100 Kbit/s"),
+        (GraphEdge(1, "a", "b", 10, 100, 3.1, "", 99.4), "broken", "3.1 of 10 ms, 99 of 100 Kbit/s"),
+        (GraphEdge(1, "a", "b", 0, 100, 0.0, "", math.inf), "kept", "≥ 100 Kbit/s"),
     ],
 )
-def test_an_edge_says_how_it_stands(way: Way, state: str, label: str) -> None:
+def test_an_edge_says_how_it_stands(way: GraphEdge, state: str, label: str) -> None:
     assert (way.state, way.label) == (state, label)
 
 
@@ -254,11 +254,12 @@ def along(first: Curve, second: Curve) -> bool:
 @pytest.mark.parametrize("columns", [1, 2, 5])
 def test_twenty_nodes_and_their_ways_do_not_cover_each_other(columns: int, seed: int) -> None:
     vertices = [
-        Vertex(f"n{number}", "", "running", (Member("a", "running"),) * (number % 7)) for number in range(20)
+        Vertex(f"n{number}", "", "running", (VertexAllocation("a", "running"),) * (number % 7))
+        for number in range(20)
     ]
     chance = random.Random(seed)
-    ways = [Way(number, f"n{number % 20}", f"n{chance.randrange(20)}", 10) for number in range(30)]
-    drawn = draw(vertices, ways, columns=columns, box_width=168)
+    ways = [GraphEdge(number, f"n{number % 20}", f"n{chance.randrange(20)}", 10) for number in range(30)]
+    drawn = draw_ensemble_graph(vertices, ways, columns=columns, box_width=168)
     for one in drawn.boxes:
         assert one.x >= 0 and one.x + drawn.box_width <= drawn.width
         assert one.y >= 0 and one.y + drawn.box_height <= drawn.height

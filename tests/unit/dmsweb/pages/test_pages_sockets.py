@@ -10,7 +10,7 @@ from asgiref.sync import sync_to_async
 from channels.layers import get_channel_layer
 
 from capabilities.config.numbers import NUMBERS
-from deployments.outside import OUTSIDE
+from deployments.access.worker_interfaces import WORKER_INTERFACES
 from dmsweb.asgi import application
 from dmsweb.sockets.live import PAGES
 from node.pages import live
@@ -173,7 +173,7 @@ async def everything(communicator):
 async def test_a_log_is_followed_to_its_end(people, clients, monkeypatch):
     allocation = await sync_to_async(allocate)(people)
     source = Log(b"one\n", "zwei ü\n".encode()[:6], "zwei ü\n".encode()[6:], b"\xff\n")
-    monkeypatch.setattr(OUTSIDE, "logs", source)
+    monkeypatch.setattr(WORKER_INTERFACES, "logs", source)
     communicator = socket(clients["bob"], f"/ws/logs/{allocation.pk}/?stream=stderr")
     assert await communicator.connect()
     assert await everything(communicator) == ("one\nzwei ü\n\ufffd\n", "")
@@ -183,7 +183,7 @@ async def test_a_log_is_followed_to_its_end(people, clients, monkeypatch):
 async def test_the_id_in_the_address_of_a_log_means_the_instance_that_serves(people, clients, monkeypatch):
     monkeypatch.setenv("DMS_NODE_ID", str(people.node.pk))
     moved, source = await sync_to_async(move)(people), Log(b"one\n")
-    monkeypatch.setattr(OUTSIDE, "logs", source)
+    monkeypatch.setattr(WORKER_INTERFACES, "logs", source)
     for name, row in ((moved.id, moved.new), (f"{moved.id}~1", moved.old)):
         communicator = socket(clients["bob"], f"/ws/logs/{name}/")
         assert await communicator.connect()
@@ -192,7 +192,7 @@ async def test_the_id_in_the_address_of_a_log_means_the_instance_that_serves(peo
 
 async def test_a_strangers_log_and_a_bad_stream_are_refused(people, clients, monkeypatch):
     allocation = await sync_to_async(allocate)(people)
-    monkeypatch.setattr(OUTSIDE, "logs", Log(b"secret"))
+    monkeypatch.setattr(WORKER_INTERFACES, "logs", Log(b"secret"))
     assert await refused(socket(clients["charlie"], f"/ws/logs/{allocation.pk}/"))
     assert await refused(socket(clients["bob"], f"/ws/logs/{allocation.pk}/?stream=both%00"))
     assert await refused(socket(clients["bob"], "/ws/logs/nope/"))
@@ -201,7 +201,7 @@ async def test_a_strangers_log_and_a_bad_stream_are_refused(people, clients, mon
 async def test_reading_stops_when_the_page_is_closed(people, clients, monkeypatch):
     allocation = await sync_to_async(allocate)(people)
     source = Log(forever=True)
-    monkeypatch.setattr(OUTSIDE, "logs", source)
+    monkeypatch.setattr(WORKER_INTERFACES, "logs", source)
     communicator = socket(clients["bob"], f"/ws/logs/{allocation.pk}/")
     assert await communicator.connect()
     await communicator.receive()
@@ -216,7 +216,7 @@ async def test_a_failing_log_says_so(people, clients, monkeypatch):
             yield b""
 
     allocation = await sync_to_async(allocate)(people)
-    monkeypatch.setattr(OUTSIDE, "logs", Broken())
+    monkeypatch.setattr(WORKER_INTERFACES, "logs", Broken())
     communicator = socket(clients["bob"], f"/ws/logs/{allocation.pk}/")
     assert await communicator.connect()
     text, problem = await everything(communicator)
@@ -226,7 +226,7 @@ async def test_a_failing_log_says_so(people, clients, monkeypatch):
 async def test_followed_logs_of_one_person_leave_one_for_another(people, clients, monkeypatch):
     allocation = await sync_to_async(allocate)(people)
     monkeypatch.setitem(NUMBERS.__dict__, "log_followers_max", 2)
-    monkeypatch.setattr(OUTSIDE, "logs", Log(b"", forever=True))
+    monkeypatch.setattr(WORKER_INTERFACES, "logs", Log(b"", forever=True))
     first = socket(clients["bob"], f"/ws/logs/{allocation.pk}/")
     assert await first.connect()
     await first.receive()

@@ -11,10 +11,10 @@ from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import AllocationSample, Deployment
-from deployments.pages.rules.load import Reading, load_of
-from deployments.pages.rules.texts import text_difference
+from deployments.pages.rules.load import ReplicaReading, compute_service_load
+from deployments.pages.rules.text_diff import compute_text_difference
 from deployments.rules.events import EventKind
-from deployments.services.timeline import record
+from deployments.services.timeline import record_timeline_event
 from node.actors import invocation
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
@@ -186,7 +186,9 @@ def test_a_finished_task_has_its_results(people):
     row = running(people, "task")
     ended(row, "completed")
     assert primary(people, row) == ["Read the log"]
-    record(row, EventKind.RESULTS, "left 1 file", allocation=row.allocations.get(), places=["/out/a.txt"])
+    record_timeline_event(
+        row, EventKind.RESULTS, "left 1 file", allocation=row.allocations.get(), places=["/out/a.txt"]
+    )
     assert primary(people, row) == ["Get results"]
     results = "/deployments/bob/shop/files/web/?path=%2Fout"
     assert results in main_of(people, row)
@@ -221,12 +223,15 @@ def test_a_card_sums_the_use_of_its_copies_against_their_limit(people):
 
 
 def test_an_old_reading_is_not_shown_as_the_present_use():
-    assert load_of([Reading("a", 300, 5), Reading("a", 200, 9)], 10, fresh_s=35).used is None
-    load = load_of([Reading("a", 40, 0), Reading("a", 0, 10)], 10, fresh_s=35)
+    assert (
+        compute_service_load([ReplicaReading("a", 300, 5), ReplicaReading("a", 200, 9)], 10, fresh_s=35).used
+        is None
+    )
+    load = compute_service_load([ReplicaReading("a", 40, 0), ReplicaReading("a", 0, 10)], 10, fresh_s=35)
     assert (load.used, load.near, load.curve) == (10, True, "0.0,27.0 100.0,1.0")
 
 
 def test_a_changed_line_marks_the_words_that_differ():
-    gone, new = text_difference("image: web:1.7\n", "image: web:1.8\n").rows
+    gone, new = compute_text_difference("image: web:1.7\n", "image: web:1.8\n").rows
     assert (gone.pieces, new.pieces) == (("image: web:", "1.7", ""), ("image: web:", "1.8", ""))
-    assert text_difference("a\n", "b\n").rows[0].pieces == ("a", "", "")
+    assert compute_text_difference("a\n", "b\n").rows[0].pieces == ("a", "", "")

@@ -20,12 +20,12 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity, Token
 from capabilities.services import grant_capabilities
-from deployments.access.browse import answers
-from deployments.access.open.visits import address_of, visit_ask, visit_enter
+from deployments.access.browse import responses
+from deployments.access.open.visits import ensure_web_address, issue_visit_ticket, redeem_visit_ticket
+from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.billing.cost.views import tables
 from deployments.models import Array, ExecSession, WebAddress
-from deployments.outside import OUTSIDE
-from deployments.remote.services.grants import ensemble_ungrant
+from deployments.remote.services.grants import revoke_ensemble_access
 from deployments.storage.volume.remote import messages as stored
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.roles import role_assign
@@ -57,8 +57,8 @@ SERVED_BY = {
     "forward": "ws/port/<str:ticket>/",
     "followed log": "deployments/lifecycle/allocation/logs.py",
     "long log": "deployments/lifecycle/allocation/logs.py",
-    "file": "deployments/access/browse/answers.py",
-    "volume file": "deployments/access/browse/answers.py",
+    "file": "deployments/access/browse/responses.py",
+    "volume file": "deployments/access/browse/responses.py",
     "results": "deployments/storage/files/views.py",
     "array results": "deployments/pages/arrays/results.py",
     "costs": "deployments/billing/cost/views/tables.py",
@@ -122,12 +122,12 @@ class Site(Things):
         return {name: way for name, way in found.items() if name != "upload" or not by_login}
 
     def _visit(self, port: int) -> Headers:
-        address, user = address_of(self.allocation, port), self.people.charlie
+        address, user = ensure_web_address(self.allocation, port), self.people.charlie
         login = self.browser.session.session_key
-        ticket = visit_ask(
+        ticket = issue_visit_ticket(
             address=address, identity=user.identity, user=user.pk, login=login, now=timezone.now()
         )
-        cookie = f"{gate.cookie_name(False)}={visit_enter(address.name, ticket)}"
+        cookie = f"{gate.cookie_name(False)}={redeem_visit_ticket(address.name, ticket)}"
         return {"host": f"{address.name}.localhost", "cookie": cookie}
 
     def publish(self, access: str) -> dict[str, Way]:
@@ -160,16 +160,16 @@ async def played(monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> AsyncIterato
             yield "month"
             await asyncio.Event().wait()
 
-    monkeypatch.setattr(tables, "chunks", endless)
+    monkeypatch.setattr(tables, "stream_text_file", endless)
     monkeypatch.setattr(live, "_get_publisher", lambda: SimpleNamespace(announce=announce))
     monkeypatch.setattr(front, "GATE", gate.Gate())
     monkeypatch.setattr(watch, "SHORT_S", 0.0)
     check_every(monkeypatch, 10 * PATIENCE_S)  # only an announcement ends a connection in time
-    monkeypatch.setattr(OUTSIDE, "probe", None, raising=False)
+    monkeypatch.setattr(WORKER_INTERFACES, "probe", None, raising=False)
     for name in ("logs", "terminals", "results"):
-        monkeypatch.setattr(OUTSIDE, name, Behind(tmp_path / "results.tar"))
+        monkeypatch.setattr(WORKER_INTERFACES, name, Behind(tmp_path / "results.tar"))
     async with serving() as ports:
-        monkeypatch.setattr(OUTSIDE, "connections", ports)
+        monkeypatch.setattr(WORKER_INTERFACES, "connections", ports)
         yield
 
 
@@ -332,7 +332,7 @@ async def test_another_site_loses_its_connections_with_its_right(people: Any, of
             Peer.objects.create(did=site.did, blocked_at=timezone.now())
             exclusions.clear_blocked_cache()
         else:
-            ensemble_ungrant(site.did, row.deployment_id)
+            revoke_ensemble_access(site.did, row.deployment_id)
             invoke(
                 identity=people.identity("alice"),
                 path="/dms/cap/revoke",
@@ -348,7 +348,7 @@ async def test_a_download_ends_its_session_if_the_client_leaves_before_the_respo
     people: Any, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     way = (await sync_to_async(lambda: Site(people).ways())())[name]
-    made, reached, left, answer = [], threading.Event(), threading.Event(), answers._answer
+    made, reached, left, answer = [], threading.Event(), threading.Event(), responses._build_stream_response
 
     def late(*arguments: Any) -> Any:
         made.append(answer(*arguments))  # this reference keeps the garbage collector from ending the session
@@ -356,7 +356,7 @@ async def test_a_download_ends_its_session_if_the_client_leaves_before_the_respo
         left.wait(PATIENCE_S)
         return made[0]
 
-    monkeypatch.setattr(answers, "_answer", late)
+    monkeypatch.setattr(responses, "_build_stream_response", late)
     connection = Connection(*way)
     assert await asyncio.to_thread(reached.wait, PATIENCE_S)
     asyncio.get_running_loop().call_later(0.2, left.set)

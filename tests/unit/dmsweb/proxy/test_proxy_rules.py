@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from deployments.access.open.rules import TOKEN_PREFIX, names_for
+from deployments.access.open.rules import TOKEN_PREFIX, suggest_web_names
 from dmsweb.proxy.rules.headers import from_elsewhere, to_browser, to_service
 from dmsweb.proxy.rules.hosts import location, service_host, service_named
 
@@ -45,9 +45,11 @@ def test_without_a_domain_only_this_machine_has_names() -> None:
 
 
 def test_names_are_short_and_valid() -> None:
-    assert names_for("My Lab ü!", "web", 8888) == ["my-lab-u", "my-lab-u-web", "my-lab-u-8888"]
-    assert names_for("漢字", "漢字", 80)[0] == "service"
-    assert all(len(name) <= 46 and not name.endswith("-") for name in names_for("x" * 200, "y" * 63, 65535))
+    assert suggest_web_names("My Lab ü!", "web", 8888) == ["my-lab-u", "my-lab-u-web", "my-lab-u-8888"]
+    assert suggest_web_names("漢字", "漢字", 80)[0] == "service"
+    assert all(
+        len(name) <= 46 and not name.endswith("-") for name in suggest_web_names("x" * 200, "y" * 63, 65535)
+    )
 
 
 def test_headers_of_one_connection_and_of_the_site_do_not_pass() -> None:

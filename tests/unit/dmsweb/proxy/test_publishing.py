@@ -10,11 +10,11 @@ import pytest
 from django.apps import apps
 from django.utils import timezone
 
-from deployments.access.open.publishing import open_to_all
-from deployments.access.open.visits import allocation_at
+from deployments.access.open.publishing import allows_anonymous_visit
+from deployments.access.open.visits import find_address_allocation
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, WebAddress
-from deployments.removal import deployments_forget
+from deployments.operations.cleanup.removal import prune_old_deployments
 from dmsweb.accounts.roles import role_assign
 from node.actors.invocation import invoke
 from tests.unit.deployments.world import allocation, ensemble
@@ -47,11 +47,11 @@ def end(key, ago=timedelta()):
 
 def open_for_strangers():
     """Return the ids of the deployments that somebody reaches without a login."""
-    found = [(address, allocation_at(address)) for address in WebAddress.objects.all()]
+    found = [(address, find_address_allocation(address)) for address in WebAddress.objects.all()]
     return [
         there.deployment_id
         for address, there in found
-        if there and open_to_all(address, there.deployment_id, "", timezone.now())
+        if there and allows_anonymous_visit(address, there.deployment_id, "", timezone.now())
     ]
 
 
@@ -68,7 +68,7 @@ def test_a_deleted_deployment_takes_its_publication_and_its_domain_with_it(peopl
     publish(people, first, "alice", Domain="notebook.example.org")
     end(first)
     if how == "retention":
-        deployments_forget(timezone.now() + timedelta(days=1_000))
+        prune_old_deployments(timezone.now() + timedelta(days=1_000))
     else:
         ask(people, how, **({"ID": first} if how == "delete" else {"All": True}))
     assert "Public" not in deploy(people, Replace=True)

@@ -15,10 +15,10 @@ from asgiref.sync import sync_to_async
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.access.open.selectors import publications_of
+from deployments.access.open.selectors import list_publications
+from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedError
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, WebAddress
-from deployments.outside import OUTSIDE, Unopened
 from dmsweb.asgi import application
 from dmsweb.proxy import front, gate, http
 from node.actors.invocation import invoke
@@ -70,7 +70,7 @@ class Shop:
         row = await Allocation.objects.select_related("version").aget(pk=key)
         if row.status != "running" or row.name in self.closed:
             self.refused.set()
-            raise Unopened("port_closed", f"nothing listens on port {port} of {row}")
+            raise OpenFailedError("port_closed", f"nothing listens on port {port} of {row}")
         serve = partial(self._serve, row.name, f"{row.name} {row.version.number}".encode())
         async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
             made = await asyncio.get_running_loop().create_connection(
@@ -107,7 +107,7 @@ async def do(work: Callable[..., Any], **given: Any) -> Any:
 async def shop(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
     made = Shop(people)
     monkeypatch.setattr(OF_THE_NODE, "probe", None)
-    monkeypatch.setattr(OUTSIDE, "connections", made)
+    monkeypatch.setattr(WORKER_INTERFACES, "connections", made)
     monkeypatch.setattr(front, "GATE", gate.Gate())
     monkeypatch.setattr(http, "POOL", http.Pool())
     monkeypatch.setattr(copies, "NUMBERS", replace(NUMBERS, visit_route_s=1e-6))
@@ -217,7 +217,7 @@ async def test_the_publication_of_a_dropped_service_ends(shop: Shop) -> None:
     await do(shop.apply, db=service(2), play=False)
     await do(shop.ask, verb="update/cancel", ID="shop")
     await do(played, row=shop.row)
-    assert await do(publications_of, deployment_id=shop.row.pk)
+    assert await do(list_publications, deployment_id=shop.row.pk)
     await do(shop.apply, db=service())
     await do(shop.apply, db=service(), web=service())
     assert (await visitor().get("/")).status_code == 401

@@ -12,8 +12,8 @@ import pytest
 from django.db.backends.utils import CursorWrapper
 from django.utils import timezone
 
-from deployments.access.open.traffic import find_busy_instances, last_uses, traffic_of
-from deployments.engine.update.course import want_copies
+from deployments.access.open.traffic import find_busy_instances, load_last_uses, summarize_traffic
+from deployments.engine.update.active_update import set_replica_counts
 from deployments.models import Allocation, Deployment, ServiceToken, TrafficHour, WebAddress
 from dmsweb.proxy import front, meter, metering
 from dmsweb.proxy.rules.use import Polls
@@ -106,7 +106,7 @@ async def test_held_requests_spread_over_replicas_as_their_ports_open(shop):
 
 async def test_held_requests_wait_for_the_replicas_that_autoscaling_adds(shop):
     requests = await hold_six_requests(shop, 3, autoscale={"max": 4, "requests": 3})
-    await do(lambda: want_copies(shop.row, {"web": 2}, timezone.now()))
+    await do(lambda: set_replica_counts(shop.row, {"web": 2}, timezone.now()))
     await do(played, row=shop.row)
     assert await count_responses(shop, requests) == {"web-1": 3, "web-2": 3}
 
@@ -209,7 +209,7 @@ async def test_a_tab_that_repeats_itself_is_no_use(shop):
     async def last_use_after(path, headers, method="GET"):
         assert (await visitor().request(method, path, headers=headers)).is_success
         await metering.METER._storing
-        return last_uses([shop.row.pk])[shop.row.pk]
+        return load_last_uses([shop.row.pk])[shop.row.pk]
 
     await last_use_after("/lab/api/workspaces/default", TAB, "PUT")
     first = await last_use_after("/api/kernels?1798650000000", TAB)
@@ -289,7 +289,7 @@ async def test_requests_and_errors_count_for_their_service_and_token(shop):
     await visitor().post("/", headers=bearer(token))
     await until(lambda: sum(TrafficHour.objects.values_list("requests", flat=True)) == 3)
     bob = await do(shop.people.identity, name="bob")
-    web = (await do(traffic_of, identity=bob, deployment=shop.row, now=timezone.now()))["web"]
+    web = (await do(summarize_traffic, identity=bob, deployment=shop.row, now=timezone.now()))["web"]
     assert {name: (sums.requests, sums.failed) for name, sums in web.callers.items()} == {
         "Without a token": (1, 0),
         f"chat ({token[:12]})": (2, 1),

@@ -24,9 +24,9 @@ from capabilities.services import revoke_issued_token
 from deployments.access.exec import services as execs
 from deployments.access.exec.rules import SshCommand
 from deployments.access.exec.services import EXEC
+from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedError
 from deployments.models import Allocation, ExecSession, SshLogin
-from deployments.outside import OUTSIDE, Unopened
-from deployments.services.stop import stop_ask
+from deployments.services.stop import request_deployment_stop
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.services import password_set, user_switch
 from dmsweb.accounts.token.services import token_create, token_revoke
@@ -104,7 +104,7 @@ class Source:
 @pytest.fixture
 def source(monkeypatch):
     made = Source()
-    monkeypatch.setattr(OUTSIDE, "terminals", made)
+    monkeypatch.setattr(WORKER_INTERFACES, "terminals", made)
     return made
 
 
@@ -460,7 +460,7 @@ async def test_an_end_with_the_allocation_says_so(session, source, monkeypatch):
 
 
 async def test_what_cannot_be_opened_says_why(people, session, source):
-    source.fault = Unopened("gone", "its container does not run")
+    source.fault = OpenFailedError("gone", "its container does not run")
     answer = await sync_to_async(ask)(people, session.allocation)
     opened = socket(f"/ws/exec/{answer.ticket}/", client=session.client)
     assert await opened.connect()
@@ -508,7 +508,7 @@ async def test_ssh_is_told_why_its_command_was_killed(session, monkeypatch, chan
     if changes:
         await Allocation.objects.aupdate(**changes)
     else:
-        await sync_to_async(stop_ask)(session.allocation.deployment, reason)
+        await sync_to_async(request_deployment_stop)(session.allocation.deployment, reason)
     monkeypatch.setattr(played, "wait", lambda: 137)
     played.output.put(None)
     assert reason in (await heard(opened))["error"]["detail"]
@@ -559,7 +559,7 @@ async def test_revocation_ends_what_closed_ssh_sessions_left(people, session, so
         end_revoked_ssh_logins(killer)
         assert killed_markers == []
         act(people, session.client)
-        for fault in (Unopened("node_away", "its node is away"), None, None):
+        for fault in (OpenFailedError("node_away", "its node is away"), None, None):
             killer.fault = fault
             end_revoked_ssh_logins(killer)
         assert killed_markers == ([marker] if killed else [])

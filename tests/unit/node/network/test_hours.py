@@ -36,7 +36,7 @@ def test_a_machine_that_is_only_cut_off_ends_what_it_has_before_it_runs_elsewher
 
 def test_a_part_that_counts_as_lost_before_its_lease_is_over_runs_twice_and_that_is_seen(monkeypatch):
     for module in (leases, orchestrator):
-        monkeypatch.setattr(module, "SILENT", timedelta(seconds=10))
+        monkeypatch.setattr(module, "LOST_TIMEOUT", timedelta(seconds=10))
     found = Hours(replace(SMALL, cuts=1.0), 1).run()
     assert found.twice_s > 0
 

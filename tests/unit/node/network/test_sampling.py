@@ -8,7 +8,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from deployments.placement.bids.rules.sampling import Tally, Wave, answered, begin, entitled, lot, widen
+from deployments.placement.bids.rules.sampling import (
+    BidTally,
+    Wave,
+    compute_lot,
+    count_response,
+    entitled,
+    plan_next_wave,
+    start_tally,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -17,27 +25,27 @@ TEN_THOUSAND = [f"provider-{number}" for number in range(10_000)]
 
 def asked(request: str, providers: list[str], able: frozenset[str] | None, wanted: int, known: int):
     """Return the tally at the end, and who answered; those who are not able say nothing."""
-    tally: Tally | None = begin(wanted, known)
+    tally: BidTally | None = start_tally(wanted, known)
     last, heard = tally, list[str]()
     while tally is not None:
         for name in providers:
-            if tally.wave.asks(request, name) and (able is None or name in able):
+            if tally.wave.includes_provider(request, name) and (able is None or name in able):
                 heard.append(name)
-                tally = answered(tally, good=True)
-        last, tally = tally, widen(tally)
+                tally = count_response(tally, good=True)
+        last, tally = tally, plan_next_wave(tally)
     return last, heard
 
 
 @settings(deadline=None)
 @given(st.text(max_size=20), st.text(max_size=20))
 def test_a_lot_is_the_same_for_everybody_and_within_its_bounds(request, node):
-    assert lot(request, node) == lot(request, node)
-    assert 0.0 <= lot(request, node) < 1.0
+    assert compute_lot(request, node) == compute_lot(request, node)
+    assert 0.0 <= compute_lot(request, node) < 1.0
 
 
 def test_lots_are_spread_evenly_and_differ_by_request():
-    one = [lot("one", name) for name in TEN_THOUSAND]
-    two = [lot("two", name) for name in TEN_THOUSAND]
+    one = [compute_lot("one", name) for name in TEN_THOUSAND]
+    two = [compute_lot("two", name) for name in TEN_THOUSAND]
     for drawn in (one, two):
         assert abs(statistics.mean(drawn) - 0.5) < 0.01
         counts = [sum(part / 10 <= value < (part + 1) / 10 for value in drawn) for part in range(10)]
@@ -48,14 +56,14 @@ def test_lots_are_spread_evenly_and_differ_by_request():
 @settings(deadline=None)
 @given(st.integers(1, 20), st.integers(1, 100_000), st.lists(st.integers(0, 30), max_size=30))
 def test_waves_widen_without_a_gap_until_enough_came_or_everybody_was_asked(wanted, known, came):
-    tally: Tally | None = begin(wanted, known)
+    tally: BidTally | None = start_tally(wanted, known)
     assert tally is not None
     assert tally.wave.above == 0.0
     for count in [*came, *[0] * 40]:
         before = tally
         for _ in range(count):
-            before = answered(before, good=True)
-        tally = widen(before)
+            before = count_response(before, good=True)
+        tally = plan_next_wave(before)
         if tally is None:
             assert before.good >= wanted or before.wave.rate == 1.0
             return
@@ -78,7 +86,7 @@ def test_ten_thousand_that_can_all_do_it_send_few_answers(number, wanted):
 @pytest.mark.parametrize("known", [2_000, 10_000, 50_000])
 @pytest.mark.parametrize("share", [1.0, 0.1, 0.01])
 def test_it_works_when_the_number_is_roughly_known_and_few_can(known, share):
-    able = frozenset(name for name in TEN_THOUSAND if lot("able", name) < share)
+    able = frozenset(name for name in TEN_THOUSAND if compute_lot("able", name) < share)
     for number in range(4):
         tally, heard = asked(f"request-{number}", TEN_THOUSAND, able, 5, known)
         assert tally.good >= 5
@@ -91,7 +99,7 @@ def test_fewer_than_wanted_are_all_found():
     tally, heard = asked("request", TEN_THOUSAND, able, 5, 10_000)
     assert set(heard) == able
     assert tally.wave.rate == 1.0
-    assert tally.enough
+    assert tally.has_enough
 
 
 def test_nobody_answers_twice():
@@ -101,8 +109,8 @@ def test_nobody_answers_twice():
 
 def test_a_bid_of_somebody_who_was_not_asked_or_came_later_does_not_count():
     wave = Wave(0, 0.0, 0.5)
-    low = next(name for name in TEN_THOUSAND if lot("r", name) < 0.5)
-    high = next(name for name in TEN_THOUSAND if lot("r", name) >= 0.5)
+    low = next(name for name in TEN_THOUSAND if compute_lot("r", name) < 0.5)
+    high = next(name for name in TEN_THOUSAND if compute_lot("r", name) >= 0.5)
     assert entitled("r", low, wave, known_since=1.0, asked_at=2.0) == ""
     assert "not asked" in entitled("r", high, wave, known_since=1.0, asked_at=2.0)
     assert "after the request" in entitled("r", low, wave, known_since=3.0, asked_at=2.0)

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from deployments.lifecycle.rights.rules import DROPPED
-from deployments.placement.bids.rules.request import Requested
-from deployments.rules.confinement import violations
-from deployments.spec.ensemble import parse
-from deployments.spec.translate import translate
+from deployments.lifecycle.rights.rules import DROPPED_CAPABILITIES
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.rules.confinement import list_execution_violations
+from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.translate import translate_compose
 from node.allowance.rules import ALLOWANCES
 from tests.unit.workers.executors.test_docker_spec import AROUND, request
 from workers.executors.docker.rules import container, state
@@ -31,7 +31,7 @@ nodes: {{n: {{allocations: [web]}}}}
 
 def made(option: str, **changes: Any) -> dict[str, Any]:
     """Return the engine's document of a container with this option, with its HostConfig on the same level."""
-    result = parse(TEXT.format(option=option))
+    result = parse_ensemble(TEXT.format(option=option))
     assert result.ensemble is not None, result.errors
     assert not result.warnings
     params = result.ensemble.allocations["web"].workload.document()
@@ -54,7 +54,7 @@ def made(option: str, **changes: Any) -> dict[str, Any]:
         ("pids_limit: -1", "PidsLimit", AROUND.pids_max),
         ("oom_score_adj: 500", "OomScoreAdj", 500),
         ("cap_drop: [ALL], cap_add: [CHOWN]", "CapAdd", ["CHOWN"]),
-        ("cap_drop: [ALL]", "CapDrop", [*DROPPED, "ALL"]),
+        ("cap_drop: [ALL]", "CapDrop", [*DROPPED_CAPABILITIES, "ALL"]),
         ('security_opt: ["no-new-privileges:true"]', "SecurityOpt", ["no-new-privileges"]),
     ],
 )
@@ -108,10 +108,13 @@ def test_harmless_options_need_no_allowance(option: str, member: str, wanted: An
 def test_options_that_reach_the_machine_need_their_allowance(
     option: str, allowance: str, member: str, wanted: Any
 ) -> None:
-    result = parse(TEXT.format(option=option))
+    result = parse_ensemble(TEXT.format(option=option))
     assert result.ensemble is not None
     params = result.ensemble.allocations["web"].workload.document()
-    refused = {reason.check for reason in violations(params, (), set(ALLOWANCES) - {allowance}, path="a")}
+    refused = {
+        reason.check
+        for reason in list_execution_violations(params, (), set(ALLOWANCES) - {allowance}, path="a")
+    }
     assert refused == {f"confinement.{allowance}"}
     assert made(option, allowances=frozenset({allowance}))[member] == wanted
     # Even without that check nothing of it reaches the engine.
@@ -141,7 +144,7 @@ def test_a_kept_container_serves_no_attempt_with_other_rights() -> None:
 def test_one_device_can_be_allowed_alone() -> None:
     params = {"image": "app", "devices": ["/dev/dri:/dev/dri", "/dev/sda"]}
     allowed = {"devices /dev/dri"}
-    (refused,) = violations(params, (), allowed, path="a")
+    (refused,) = list_execution_violations(params, (), allowed, path="a")
     assert (refused.path, refused.needed) == (
         "a.execution.params.devices[1]",
         "the node's allowance devices /dev/sda",
@@ -179,7 +182,7 @@ def test_labels_never_hide_a_container_from_its_site() -> None:
     ],
 )
 def test_a_wrong_option_is_named(option: str, word: str) -> None:
-    result = parse(TEXT.format(option=option))
+    result = parse_ensemble(TEXT.format(option=option))
     assert result.ensemble is None
     assert [word in error.message for error in result.errors] == [True]
 
@@ -218,7 +221,7 @@ def test_the_check_of_an_image(config: dict[str, Any], expected: dict[str, Any] 
 
 
 def test_a_cpuset_goes_from_a_compose_file_to_the_engine_and_not_to_an_earlier_release() -> None:
-    ensemble = translate("services: {web: {image: app, cpuset: '0-1'}}").ensemble
+    ensemble = translate_compose("services: {web: {image: app, cpuset: '0-1'}}").ensemble
     asked = request(workload=ensemble.allocations["web"].workload)
     assert container.container(asked, AROUND)["HostConfig"]["CpusetCpus"] == "0-1"
-    assert "cpuset" in Requested.of(ensemble).later_features
+    assert "cpuset" in RequestedEnsemble.from_ensemble(ensemble).later_features

@@ -30,7 +30,7 @@ def request(**changes: Any) -> ExecutionRequest:
         "node_did": "did:key:n",
         "owner_did": "did:key:o",
         "type": "task",
-        "workload": Workload.of(changes.pop("params", {"image": "app"})),
+        "workload": Workload.from_params(changes.pop("params", {"image": "app"})),
         "cpu_centicores": 150,
         "ram_bytes": 1 << 30,
         "disk_bytes": 1 << 30,
@@ -110,7 +110,7 @@ def test_what_only_the_owner_can_enable_needs_the_allowance() -> None:
 def test_the_command_line_follows_the_engines_rule(
     params: dict[str, Any], image: dict[str, Any], line: list[str]
 ) -> None:
-    assert container.command_line(Workload.of(params), image) == line
+    assert container.command_line(Workload.from_params(params), image) == line
     assert container.wrapped(line)[2:] == line
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.storage.secret.rules.registries import images_in
+from deployments.storage.secret.rules.registries import list_dockerfile_images
 from workers.executors.docker.rules.dockerfile import (
     SHELL,
     Step,
@@ -115,7 +115,7 @@ def test_a_mount_has_the_defaults_of_buildkit() -> None:
     )
     assert command_of(one(text), SHELL, {})[2] == "uv sync"
     # The site decides with this list who may change a deployment, and which login the build gets.
-    assert images_in(f"FROM a\n{text} --from=other") == ["a", "t"]
+    assert list_dockerfile_images(f"FROM a\n{text} --from=other") == ["a", "t"]
 
 
 @pytest.mark.parametrize(

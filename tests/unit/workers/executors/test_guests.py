@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from tests.unit.workers.executors.test_docker_spec import request
 from workers.executors.base import ExecutorError
 from workers.executors.vm.agent import Agent, AgentCommand
@@ -64,7 +64,7 @@ def test_the_uefi_firmware_is_the_first_whole_one_without_secure_boot(tmp_path: 
 )
 def test_an_agent_that_answers_anything_is_an_error_of_the_command(tmp_path: Path, said: bytes) -> None:
     with pytest.raises(ExecutorError, match="guest agent"):
-        AgentCommand(Agent(lambda words: said, "vm", tmp_path), Command(argv=("ls",)))
+        AgentCommand(Agent(lambda words: said, "vm", tmp_path), ExecCommand(argv=("ls",)))
 
 
 @pytest.mark.parametrize(
@@ -73,7 +73,7 @@ def test_an_agent_that_answers_anything_is_an_error_of_the_command(tmp_path: Pat
 def test_so_is_the_state_of_a_command_in_another_form(tmp_path: Path, state: object) -> None:
     answers = iter([{"pid": 7}, state])
     agent = Agent(lambda words: json.dumps({"return": next(answers)}).encode(), "vm", tmp_path)
-    command = AgentCommand(agent, Command(argv=("ls",)))
+    command = AgentCommand(agent, ExecCommand(argv=("ls",)))
     with pytest.raises(ExecutorError, match="not understood"):
         command.read()
 
@@ -96,7 +96,7 @@ def test_a_command_is_killed_only_while_its_number_is_its_own(tmp_path: Path, st
         started.append(request["arguments"]["path"])
         return b'{"return": {"pid": 7}}'
 
-    AgentCommand(Agent(guest, "vm", tmp_path), Command(argv=("sleep", "9"))).close()
+    AgentCommand(Agent(guest, "vm", tmp_path), ExecCommand(argv=("sleep", "9"))).close()
     assert started == programs
 
 

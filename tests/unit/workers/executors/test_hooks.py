@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from deployments.access.logs.query import LogQuery
-from deployments.placement.bids.rules.request import Requested
-from deployments.rules.confinement import violations
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.rules.confinement import list_execution_violations
 from deployments.spec.ensemble.workload.hooks import HOOKS, PreStartHook
-from deployments.spec.translate import translate
+from deployments.spec.translate import translate_compose
 from deployments.spec.translate.notes import Translation
 from tests.unit.workers.executors.test_docker_spec import request
 from workers.executors.docker.hooks.journal import CUT, OUTPUT_MAX_BYTES, Journal
@@ -19,7 +19,7 @@ from workers.executors.docker.hooks.rules import request_for
 
 
 def web(members: str) -> Translation:
-    return translate(f"services:\n  web: {{image: a, {members}}}")
+    return translate_compose(f"services:\n  web: {{image: a, {members}}}")
 
 
 @pytest.mark.parametrize("kind", HOOKS)
@@ -28,8 +28,10 @@ def test_a_privileged_hook_needs_the_allowance_and_a_later_release(kind: str) ->
     assert done.ensemble is not None, done.errors
     assert [one.path for one in done.not_carried] == [f"services.web.{kind}[0].privileged"]
     params = done.ensemble.allocations["web"].workload.document()
-    assert [one.check for one in violations(params, (), (), path="web")] == ["confinement.privileged"]
-    assert kind in Requested.of(done.ensemble).later_features
+    assert [one.check for one in list_execution_violations(params, (), (), path="web")] == [
+        "confinement.privileged"
+    ]
+    assert kind in RequestedEnsemble.from_ensemble(done.ensemble).later_features
 
 
 @pytest.mark.parametrize(

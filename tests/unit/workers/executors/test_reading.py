@@ -19,7 +19,7 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.cursor import Cursor
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import Piece
+from deployments.access.logs.text import LogPiece
 from workers.executors.process import logs
 from workers.executors.process.shim import Log
 from workers.streams.log import files as logfiles
@@ -58,10 +58,10 @@ class Written:
         shutil.copytree(self.folder, self.kept_in)
         shutil.rmtree(self.folder)
 
-    def live(self, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
+    def live(self, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
         return logs.read(self.folder, query, ended=self.over.is_set, stopped=stopped)
 
-    def kept(self, query: LogQuery) -> Iterator[list[Piece]]:
+    def kept(self, query: LogQuery) -> Iterator[list[LogPiece]]:
         return logfiles.read(self.kept_in, query.stream, tail=query.tail, since_ns=query.since_ns)
 
     def runs(self) -> bool:
@@ -92,7 +92,7 @@ def test_a_slow_log_on_a_busy_machine_skips_nothing_and_repeats_nothing() -> Non
     pieces = [(now - 100 * 10**9, 1, b"one\n"), (now - 99 * 10**9, 1, b"two\n")]
     clock = iter([now - 100 * 10**9])
 
-    def live(query: LogQuery, _: Any) -> Iterator[list[Piece]]:
+    def live(query: LogQuery, _: Any) -> Iterator[list[LogPiece]]:
         return ([one] for one in pieces if one[0] >= (query.since_ns or 0))
 
     source = SimpleNamespace(live=live, runs=lambda: True)

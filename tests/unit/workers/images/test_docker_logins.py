@@ -89,6 +89,6 @@ def test_a_damaged_file_is_no_login(text: str, config: Path) -> None:
 
 def test_a_workload_may_bring_its_own() -> None:
     given = {"registry_login": {"username": "me", "password": SECRET}}
-    login = own(Workload.of(given))
+    login = own(Workload.from_params(given))
     assert login is not None and sent(login) == {"username": "me", "password": SECRET}
     assert own(Workload()) is None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ipaddress import IPv4Network
 
-from deployments.access.subnet.rules.wire import Share
+from deployments.access.subnet.rules.wire import AddressShare
 from workers.network.names.parts import SegmentShare
 from workers.network.names.pools import LATEST, AddressPool, AddressPools, Entry
 from workers.network.names.routes import TABLES, captured, routes_in
@@ -38,7 +38,7 @@ def test_an_instance_beside_another_gets_a_new_address_without_the_names():
 
 
 def share(*ranges: str) -> SegmentShare:
-    return SegmentShare(subnet="10.0.0.0/24", share=Share(ranges=ranges, router="10.0.0.254"))
+    return SegmentShare(subnet="10.0.0.0/24", share=AddressShare(ranges=ranges, router="10.0.0.254"))
 
 
 def test_a_member_of_a_network_over_several_machines_gives_out_only_its_share():

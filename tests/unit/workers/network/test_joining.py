@@ -8,7 +8,7 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Router
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
@@ -27,7 +27,7 @@ def router(monkeypatch):
     host, other = (with_engine(world.make_node()) for _ in range(2))
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     monkeypatch.setattr(joining, "get_local_node_ids", lambda: (host.pk, host.identity.did))
-    node_beat(other, timezone.now(), starting=True)
+    handle_node_heartbeat(other, timezone.now(), starting=True)
     deployment = world.submit(host, world.make_owner(), spread({"web": host.peer_id, "db": other.peer_id}))
     while not Router.objects.exists():
         deployment_advance(deployment.pk)
@@ -47,7 +47,7 @@ def test_the_plan_is_carried_out_although_answers_get_lost(router, monkeypatch):
     engine_with(monkeypatch, [unreachable("no answer")] * (joining.TRIES - 1))
     joining.catch_up(router.deployment_id)
     router.refresh_from_db()
-    assert router.reported.generation == router.planned.generation
+    assert router.parsed_report.generation == router.parsed_plan.generation
 
 
 def test_the_task_looks_again_soon_while_the_engine_is_away(router, monkeypatch):

@@ -10,14 +10,14 @@ from ipaddress import IPv4Network as Network
 import pytest
 
 from deployments.access.subnet.rules.wire import (
+    AddressForward,
+    AddressShare,
     Endpoint,
-    Forward,
     Link,
-    Member,
     Name,
-    Plan,
+    NetworkMember,
+    NetworkPlan,
     Segment,
-    Share,
     Way,
 )
 from tests.support.plans import contradictory_plan
@@ -43,24 +43,24 @@ def key(number: int) -> str:
     return base64.b64encode(bytes([number]) * 32).decode()
 
 
-def member(name: str, number: int, **members: object) -> Member:
+def member(name: str, number: int, **members: object) -> NetworkMember:
     shares = tuple(
-        Share(
+        AddressShare(
             segment=segment,
             ranges=(Network((subnet[512 + 32 * number], 27)),),
             router=subnet[513 + 32 * number],
         )
         for segment, subnet in (("", USUAL), ("back", BACK))
     )
-    return Member(**{"id": name, "shares": shares, "public_key": key(100 + number), **members})
+    return NetworkMember(**{"id": name, "shares": shares, "public_key": key(100 + number), **members})
 
 
-def plan(*others: Member, **members: object) -> Plan:
+def plan(*others: NetworkMember, **members: object) -> NetworkPlan:
     segments = (Segment(subnet=USUAL), Segment(key="back", subnet=BACK))
-    return Plan(generation=1, segments=segments, members=(member("me", 0), *others), **members)
+    return NetworkPlan(generation=1, segments=segments, members=(member("me", 0), *others), **members)
 
 
-def laid_out(planned: Plan):
+def laid_out(planned: NetworkPlan):
     return layout_of(planned, "me", key(100), PLACE)
 
 
@@ -104,9 +104,11 @@ def test_a_client_of_another_router_is_reached_through_that_one():
 
 def test_an_old_address_leads_to_the_last_one_unless_it_has_a_name_again():
     first, second, third, used = (USUAL[600 + number] for number in range(4))
-    steps = tuple(Forward(old=old, new=new) for old, new in ((first, second), (second, third), (used, third)))
+    steps = tuple(
+        AddressForward(old=old, new=new) for old, new in ((first, second), (second, third), (used, third))
+    )
     layout = laid_out(plan(forwards=steps, names=(Name(name="web", address=used),)))
-    assert layout.forwards == (Forward(old=first, new=third), Forward(old=second, new=third))
+    assert layout.forwards == (AddressForward(old=first, new=third), AddressForward(old=second, new=third))
 
 
 def test_numbers_differ_even_when_the_range_is_full():

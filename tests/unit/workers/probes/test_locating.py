@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.placement.bids.rules.request import RequestedNode
 from deployments.placement.bids.services.bid_terms import Bidder
-from deployments.placement.bids.services.bidding import location_reasons
+from deployments.placement.bids.services.bidding import list_location_mismatches
 from node.actors import invocation
 from node.capability.services import describe_location_source, find_node_coordinates, place_of
 from node.machine.services.capacity import CapacityChecker
@@ -101,7 +101,7 @@ def test_enough_observers_tell_where_it_is_and_bids_use_that(here, file, monkeyp
     node = located(monkeypatch, "9.9.9.9", 2)
     assert place_of(node) == {}
     assert "fewer than 3" in describe_location_source(node)["detail"]
-    assert location_reasons(node, "n", {"accept": [{"continent": "EU"}]})[0].available.startswith(
+    assert list_location_mismatches(node, "n", {"accept": [{"continent": "EU"}]})[0].available.startswith(
         "unknown: fewer"
     )
     node = located(monkeypatch, "9.9.9.9", 3)
@@ -110,8 +110,8 @@ def test_enough_observers_tell_where_it_is_and_bids_use_that(here, file, monkeyp
         "observed",
         3,
     )
-    assert not location_reasons(node, "n", {"accept": [{"continent": "EU", "city": "Zürich"}]})
-    assert location_reasons(node, "n", {"reject": [{"country": "CH"}]})
+    assert not list_location_mismatches(node, "n", {"accept": [{"continent": "EU", "city": "Zürich"}]})
+    assert list_location_mismatches(node, "n", {"reject": [{"country": "CH"}]})
     (event,) = NodeEvent.objects.filter(text__contains="public address")
     assert "Zürich" in event.text
 
@@ -141,7 +141,7 @@ def test_coordinates_are_told_with_the_observed_place_and_with_no_other(here, fi
         asked = RequestedNode(name="n", parts=())
         bid, _ = Bidder(
             node, "e", 1, timezone.now(), CapacityChecker(node, None).compute_spare_capacity(), ""
-        ).offer(asked)
+        ).build_bid(asked)
         coordinates: list[str] = bid["Terms"]["Coordinates"]
         return coordinates
 

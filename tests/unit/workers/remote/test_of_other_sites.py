@@ -16,14 +16,18 @@ from websockets.sync.server import ServerConnection, serve
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.cursor import SECOND_NS, Cursor, pack
+from deployments.access.logs.cursor import SECOND_NS, Cursor, pack_log_pieces
 from deployments.access.logs.query import PREVIOUS, LogQuery
-from deployments.engine.wishes import allocation_restart_ask, allocation_start_ask, allocation_stop_ask
-from deployments.lifecycle.version.services import version_add
+from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
+from deployments.engine.desired_state import (
+    request_allocation_restart,
+    request_allocation_start,
+    request_allocation_stop,
+)
+from deployments.lifecycle.version.services import add_version_if_changed
 from deployments.models import Allocation, AllocationSample, Deployment, DeploymentEvent, Part
-from deployments.outside import Command, Unopened
 from deployments.remote.messages import JobState
-from deployments.remote.services.received_reports import report_take
+from deployments.remote.services.received_reports import apply_job_report
 from deployments.rules import states
 from node.actors.rules.envelope import Envelope
 from node.models import Node, Peer
@@ -77,12 +81,12 @@ class Provider(Other):
 
     def part(self, payload: dict[str, Any]) -> dict[str, Any]:
         cursor = Cursor.parse(payload["Cursor"])
-        cursor.enter(1)
+        cursor.switch_attempt(1)
         begin = cursor.seen_err  # the played site counts lines there
         pieces = [] if payload.get("Tail") == 0 else LINES[begin : begin + 3]
         cursor.seen_err = begin + len(pieces)
         return {
-            "Data": pack(pieces),
+            "Data": pack_log_pieces(pieces),
             "Cursor": str(cursor),
             "EOF": begin + len(pieces) >= len(LINES) or payload.get("Tail") == 0,
             "Attempts": [1],
@@ -172,7 +176,7 @@ def test_the_log_of_what_has_ended_is_kept_here(row: Allocation, there: Provider
     report = JobState(
         ensemble_id=row.deployment_id, epoch=3, sequence=9, status="Completed", allocations=[told]
     )
-    report_take(part, report, timezone.now())
+    apply_job_report(part, report, timezone.now())
     assert logs.due(timezone.now()) == [row.pk]
     logs.keep_if_due(row.pk)
     assert logs.due(timezone.now()) == []
@@ -189,7 +193,7 @@ def test_a_site_that_never_ends_a_log_is_not_asked_for_ever(
     monkeypatch.setattr(logs, "NUMBERS", replace(NUMBERS, log_max_bytes=2 * logs.LEAST_BYTES))
     Allocation.objects.update(status="completed", ended_at=timezone.now())
     there.answer = lambda envelope: {
-        "Data": pack([]),
+        "Data": pack_log_pieces([]),
         "Cursor": str(len(there.seen)) if goes_on else "",
         "EOF": False,
         "Attempts": [1],
@@ -213,7 +217,7 @@ def test_a_log_that_is_gone_there_is_not_asked_for_for_ever(row: Allocation, the
 def beside_another(row: Allocation) -> None:
     """Give the allocation a neighbour, so that its stop does not end the part."""
     tree = world.ensemble({name: world.allocation("service") for name in ("one", "two")})
-    version_add(row.deployment, world.parse_or_refuse(tree)[0], author="")
+    add_version_if_changed(row.deployment, world.parse_or_refuse(tree)[0], author="")
     instance_row(
         row.deployment, row.node, "here.two", round=3, status="running", attempt=1, execution_id="y-1"
     )
@@ -225,7 +229,7 @@ def controls(there: Provider) -> list[str]:
 
 def test_restart_and_stop_are_asked_of_the_site(row: Allocation, there: Provider) -> None:
     beside_another(row)
-    for ask in (allocation_restart_ask, allocation_stop_ask):
+    for ask in (request_allocation_restart, request_allocation_stop):
         ask(row, actor="did:key:x", name="alice")
         steps(row.deployment)
     assert controls(there) == ["restart", "shutdown"]
@@ -235,23 +239,23 @@ def test_restart_and_stop_are_asked_of_the_site(row: Allocation, there: Provider
         "alice asked to stop here.one",
     ]
     with pytest.raises(Refusal, match="it is being stopped"):
-        allocation_stop_ask(row, actor="did:key:x", name="alice")
+        request_allocation_stop(row, actor="did:key:x", name="alice")
     row.refresh_from_db()
     assert row.stopping
     Allocation.objects.filter(pk=row.pk).update(desired="run", status="completed")
     with pytest.raises(Refusal, match="is completed"):
-        allocation_stop_ask(row, actor="did:key:x", name="alice")
+        request_allocation_stop(row, actor="did:key:x", name="alice")
     row.refresh_from_db()
     assert not row.stopping
     assert DeploymentEvent.objects.filter(allocation=row).count() == 2
     Deployment.objects.update(status=states.COMPLETED)
     with pytest.raises(Refusal, match="only while it is Running"):
-        allocation_stop_ask(row, actor="did:key:x", name="alice")
+        request_allocation_stop(row, actor="did:key:x", name="alice")
 
 
 def test_a_start_after_a_stop_that_has_not_been_sent_is_a_restart(row: Allocation, there: Provider) -> None:
     beside_another(row)
-    for ask in (allocation_stop_ask, allocation_start_ask):
+    for ask in (request_allocation_stop, request_allocation_start):
         ask(row, actor="did:key:x", name="alice")
     steps(row.deployment)
     assert controls(there) == ["restart"]
@@ -278,7 +282,7 @@ def test_a_stop_that_nobody_answers_stays_wanted_and_is_sent_again(
 ) -> None:
     beside_another(row)
     there.failures = [fault] * 9
-    allocation_stop_ask(row, actor="did:key:x", name="alice")
+    request_allocation_stop(row, actor="did:key:x", name="alice")
     steps(row.deployment)
     row.refresh_from_db()
     assert (row.stopping, controls(there)) == (True, [])
@@ -328,12 +332,12 @@ def test_of_what_is_told_of_gpus_what_is_known_is_kept(row: Allocation, there: P
 
 def test_a_terminal_that_the_site_refuses_says_why(row: Allocation, there: Provider) -> None:
     there.refusal = Refusal("too_many_sessions", "this site has 64 terminals open", status=429)
-    with pytest.raises(Unopened, match="64 terminals") as refused:
-        AllocationTerminals().open(row.pk, Command(argv=("true",)))
+    with pytest.raises(OpenFailedError, match="64 terminals") as refused:
+        AllocationTerminals().open(row.pk, ExecCommand(argv=("true",)))
     assert refused.value.code == "too_many_sessions"
     there.refusal = None
-    with pytest.raises(Unopened, match="no path to a terminal"):
-        AllocationTerminals().open(row.pk, Command(argv=("true",)))
+    with pytest.raises(OpenFailedError, match="no path to a terminal"):
+        AllocationTerminals().open(row.pk, ExecCommand(argv=("true",)))
     assert AllocationTerminals().runs(row.pk)
     Allocation.objects.update(status="completed")
     assert not AllocationTerminals().runs(row.pk)
@@ -371,7 +375,7 @@ def test_a_terminal_goes_by_https_with_the_sites_own_certificate_where_messages_
     Peer.objects.update(used_address=multiaddr)
     there.answer = lambda envelope: {"Path": "/ws/site/exec/x/"}
     with host_sees(HostSeen()):
-        terminal = AllocationTerminals().open(row.pk, Command(argv=("true",)))
+        terminal = AllocationTerminals().open(row.pk, ExecCommand(argv=("true",)))
     assert (terminal.read(), terminal.read(), terminal.wait()) == (("stdout", b"hello"), None, 7)
     terminal.close()
 
@@ -384,7 +388,7 @@ def test_a_terminal_that_needs_libp2p_says_that_the_host_does_not_run(
     there.answer = lambda envelope: {"Path": "/ws/site/exec/x/"}
     with (
         host_sees(HostSeen()),
-        pytest.raises(Unopened, match="the libp2p host of this site does not run") as refused,
+        pytest.raises(OpenFailedError, match="the libp2p host of this site does not run") as refused,
     ):
-        AllocationTerminals().open(row.pk, Command(argv=("true",)))
+        AllocationTerminals().open(row.pk, ExecCommand(argv=("true",)))
     assert refused.value.code == "unreachable"

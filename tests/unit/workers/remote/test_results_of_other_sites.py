@@ -19,8 +19,8 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.storage.files.services import results_left
-from deployments.storage.files.views import results_answer
+from deployments.storage.files.services import load_recorded_results
+from deployments.storage.files.views import build_results_response
 from node.actors.rules.envelope import Envelope
 from tests.support.archives import archive_of
 from tests.support.rows import spec_document
@@ -73,7 +73,7 @@ async def body(answer: Any) -> bytes:
 def read(allocation: Allocation) -> bytes | str:
     """Return the content of `out`, or the code of the refusal."""
     try:
-        answer: Any = results_answer(allocation, allocation.owner, "out", 0)
+        answer: Any = build_results_response(allocation, allocation.owner, "out", 0)
     except Refusal as refusal:
         return refusal.code
     with tarfile.open(fileobj=io.BytesIO(body(answer))) as tar:
@@ -142,7 +142,7 @@ def test_harmful_entries_of_another_site_are_not_stored(ended: Allocation, there
 def test_an_archive_of_release_0_2_is_served_without_harmful_entries(ended: Allocation) -> None:
     attempt_folder(ended, 2).mkdir(parents=True)
     (attempt_folder(ended, 2) / RESULTS).write_bytes(archive_of("../up", "null:c", "work/out=learned").read())
-    whole, rest = (body(results_answer(ended, ended.owner, "", offset)) for offset in (0, 600))
+    whole, rest = (body(build_results_response(ended, ended.owner, "", offset)) for offset in (0, 600))
     with tarfile.open(fileobj=io.BytesIO(whole)) as tar:
         assert tar.getnames() == ["work/out"]
     assert rest == whole[600:]
@@ -158,8 +158,8 @@ def test_results_that_cannot_come_are_named_as_missing(
     offer(there, archive_with(bytes(600_000))[:cut])
     fetch_if_due(ended.pk)
     assert read(ended) == "no_results"
-    left = results_left(ended)
-    assert why in left.left_out[0] and left.held == ([] if cut else ["/work/out"])
+    left = load_recorded_results(ended)
+    assert why in left.left_out[0] and left.retained_paths == ([] if cut else ["/work/out"])
 
 
 def test_downloads_of_one_person_leave_one_for_another(
@@ -168,9 +168,9 @@ def test_downloads_of_one_person_leave_one_for_another(
     fetch_if_due(ended.pk)
     gc.collect()
     monkeypatch.setitem(NUMBERS.__dict__, "downloads_at_once", 2)
-    unread = results_answer(ended, ended.owner, "out", 0)
+    unread = build_results_response(ended, ended.owner, "out", 0)
     assert read(ended) == "too_many_downloads"
-    results_answer(ended, ended.node.identity, "out", 0).close()
+    build_results_response(ended, ended.node.identity, "out", 0).close()
     # Nobody closes the response for a client that has left early.
     del unread
     gc.collect()

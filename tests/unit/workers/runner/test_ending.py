@@ -8,9 +8,9 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.engine.wishes import grace_give
-from deployments.lifecycle.allocation.rules.assignments import Wish
-from deployments.lifecycle.allocation.services.assignments import assignments_on
+from deployments.engine.desired_state import set_grace_period
+from deployments.lifecycle.allocation.rules.assignments import DesiredAction
+from deployments.lifecycle.allocation.services.assignments import list_node_assignments
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from tests.support import runner as run
@@ -119,7 +119,7 @@ def test_a_kill_hurries_a_stop_that_is_under_way(monkeypatch):
     runner.make_pass()
     reconciliation.take_up(row.node, runner)
     assert not killed
-    grace_give(Allocation.objects.all(), 0)
+    set_grace_period(Allocation.objects.all(), 0)
     reconciliation.take_up(row.node, runner)
     assert killed == [row.execution_id]
 
@@ -127,9 +127,13 @@ def test_a_kill_hurries_a_stop_that_is_under_way(monkeypatch):
 @pytest.mark.django_db
 @pytest.mark.parametrize(
     ("desired", "execution", "wish"),
-    [("retire", DRAINS, Wish.DRAIN), ("stop", DRAINS, Wish.STOP), ("retire", {}, Wish.STOP)],
+    [
+        ("retire", DRAINS, DesiredAction.DRAIN),
+        ("stop", DRAINS, DesiredAction.STOP),
+        ("retire", {}, DesiredAction.STOP),
+    ],
 )
 def test_only_a_retired_service_gets_the_lane_of_those_that_drain(desired, execution, wish):
     row = running("service", **execution)
     Allocation.objects.update(desired=desired)
-    assert [one.wish for one in assignments_on(row.node_id, (), timezone.now())] == [wish]
+    assert [one.wish for one in list_node_assignments(row.node_id, (), timezone.now())] == [wish]

@@ -194,7 +194,7 @@ def test_nothing_is_asked_while_the_rows_cannot_be_read(monkeypatch: pytest.Monk
         raise DatabaseError("away")
 
     with monkeypatch.context() as patched:
-        patched.setattr(module, "checked_on", fail)
+        patched.setattr(module, "list_monitored_attempts", fail)
         for _ in range(3):
             with pytest.raises(DatabaseError):
                 bench.turn(10)
@@ -211,7 +211,7 @@ def test_a_note_that_the_database_does_not_take_is_written_after_the_next_answer
         raise DatabaseError("away")
 
     with monkeypatch.context() as patched:
-        patched.setattr(module, "health_note", fail)
+        patched.setattr(module, "record_health_result", fail)
         assert bench.turn() == 1
     assert bench.row.health == "starting"
     assert bench.turn(10) == 1

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from deployments.spec.ensemble.model import HealthcheckSpec, Response
+from deployments.spec.ensemble.model import ExpectedResponse, HealthcheckSpec
 from tests.support.examples import examples
 from tests.support.require import ROOT, require
 from workers.runner.health import checks as module
@@ -68,7 +68,7 @@ def test_every_answer_gets_a_verdict(
     monkeypatch: pytest.MonkeyPatch, answer: bytes, kind: str, value: str
 ) -> None:
     monkeypatch.setattr(module, "connected", lambda *_: said(answer))
-    spec = HealthcheckSpec(kind, endpoint="/", port=80, response=Response(value=value))
+    spec = HealthcheckSpec(kind, endpoint="/", port=80, response=ExpectedResponse(value=value))
     executor: Any = None
     began = time.monotonic()
     found = ask(Asked("e", "a", "a", spec), executor, "10.0.0.2", timeout_s=20)

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deployments.lifecycle.allocation.rules.assignments import Assignment, Wish
+from deployments.lifecycle.allocation.rules.assignments import Assignment, DesiredAction
 from tests.support.require import ROOT
 from workers.runner.reconcile import LANES, Action, NodeState, Verb, reconcile_node
 
@@ -20,8 +20,8 @@ SECOND = timedelta(seconds=1)
 LIMITS = {Verb.START: 4, Verb.STOP: 2, Verb.DRAIN: 2, Verb.SETTLE: 1}
 
 
-def assigned(key: str, wish: Wish, **more) -> Assignment:
-    usual = {"deployment_id": "shop", "due_at": NOW, "running": wish is Wish.RUN, "holder": ("ann",)}
+def assigned(key: str, wish: DesiredAction, **more) -> Assignment:
+    usual = {"deployment_id": "shop", "due_at": NOW, "running": wish is DesiredAction.RUN, "holder": ("ann",)}
     return Assignment(key=key, execution_id=f"{key}-1", wish=wish, **usual | more)
 
 
@@ -29,13 +29,13 @@ def assigned(key: str, wish: Wish, **more) -> Assignment:
 def situations(draw) -> tuple[list[Assignment], frozenset[str]]:
     listed = []
     for number in range(draw(st.integers(0, 12))):
-        wish = draw(st.sampled_from(Wish))
+        wish = draw(st.sampled_from(DesiredAction))
         more = {
             "deployment_id": draw(st.sampled_from(["shop", "blog"])),
             "due_at": draw(st.sampled_from([NOW, NOW, NOW + SECOND, None])),
             "holder": draw(st.sampled_from([("ann",), ("site", "bob"), ("site", "kim")])),
             "level": draw(st.integers(0, 2)),
-            "running": wish is Wish.RUN or (wish is Wish.STOP and draw(st.booleans())),
+            "running": wish is DesiredAction.RUN or (wish is DesiredAction.STOP and draw(st.booleans())),
             "restarting": draw(st.booleans()),
         }
         listed.append(assigned(f"a{number}", wish, **more))
@@ -74,7 +74,7 @@ def test_all_that_is_due_is_done_once_and_within_the_limits(situation, chance):
 @given(situations())
 def test_starts_that_hang_delay_no_stop_and_no_end(situation):
     assignments, ended = situation
-    hanging = [assigned(f"pull{number}", Wish.START, deployment_id="big") for number in range(9)]
+    hanging = [assigned(f"pull{number}", DesiredAction.START, deployment_id="big") for number in range(9)]
     busy = NodeState(limits=LIMITS, ended=ended, under_way=[Action(Verb.START, one) for one in hanging])
     steps = (
         reconcile_node([*hanging, *assignments], busy, NOW),
@@ -87,28 +87,35 @@ def test_starts_that_hang_delay_no_stop_and_no_end(situation):
 
 
 def test_copies_that_drain_delay_no_stop_and_no_end():
-    draining = [Action(Verb.DRAIN, assigned(f"old{number}", Wish.DRAIN, running=True)) for number in range(2)]
-    crashed, stopped = assigned("a", Wish.RUN), assigned("b", Wish.STOP, holder=("bob",))
+    draining = [
+        Action(Verb.DRAIN, assigned(f"old{number}", DesiredAction.DRAIN, running=True)) for number in range(2)
+    ]
+    crashed, stopped = assigned("a", DesiredAction.RUN), assigned("b", DesiredAction.STOP, holder=("bob",))
     node = NodeState(limits=LIMITS, ended={crashed.execution_id}, under_way=draining)
     step = reconcile_node([crashed, stopped], node, NOW)
     assert step.begin == [Action(Verb.COLLECT, crashed), Action(Verb.STOP, stopped)]
 
 
 def test_one_person_leaves_room_for_the_next():
-    many = [assigned(f"a{number}", Wish.START) for number in range(9)]
-    step = reconcile_node([*many, assigned("b", Wish.START, holder=("bob",))], NodeState(limits=LIMITS), NOW)
+    many = [assigned(f"a{number}", DesiredAction.START) for number in range(9)]
+    step = reconcile_node(
+        [*many, assigned("b", DesiredAction.START, holder=("bob",))], NodeState(limits=LIMITS), NOW
+    )
     assert [action.subject for action in step.begin] == ["a0", "a1", "b"]
 
 
 def test_a_start_is_cancelled_when_the_site_wants_a_stop_or_has_forgotten_it():
-    stopped, forgotten, wanted = (Action(Verb.START, assigned(key, Wish.START)) for key in "abc")
+    stopped, forgotten, wanted = (Action(Verb.START, assigned(key, DesiredAction.START)) for key in "abc")
     node = NodeState(limits=LIMITS, under_way=[stopped, forgotten, wanted])
-    step = reconcile_node([assigned("a", Wish.STOP), wanted.assignment], node, NOW)
+    step = reconcile_node([assigned("a", DesiredAction.STOP), wanted.assignment], node, NOW)
     assert (step.begin, step.cancel) == ([], [stopped, forgotten])
 
 
 def test_a_restart_waits_for_the_end_of_what_it_depends_on():
-    app, base = assigned("app", Wish.START, level=1, restarting=True), assigned("base", Wish.RUN, due_at=None)
+    app, base = (
+        assigned("app", DesiredAction.START, level=1, restarting=True),
+        assigned("base", DesiredAction.RUN, due_at=None),
+    )
     step = reconcile_node([app, base], NodeState(limits=LIMITS, ended={base.execution_id}), NOW)
     assert step.begin == [Action(Verb.COLLECT, base)]
     assert not reconcile_node([app, base], NodeState(limits=LIMITS, under_way=step.begin), NOW).begin
@@ -116,9 +123,9 @@ def test_a_restart_waits_for_the_end_of_what_it_depends_on():
 
 def test_the_pause_of_a_start_does_not_hold_for_its_stop():
     node = NodeState(limits=LIMITS, paused={(Verb.START, "a"): NOW + SECOND})
-    waits = reconcile_node([assigned("a", Wish.START)], node, NOW)
+    waits = reconcile_node([assigned("a", DesiredAction.START)], node, NOW)
     assert (waits.begin, waits.next_at) == ([], NOW + SECOND)
-    assert reconcile_node([assigned("a", Wish.STOP)], node, NOW).begin
+    assert reconcile_node([assigned("a", DesiredAction.STOP)], node, NOW).begin
 
 
 def test_the_step_loads_no_django():

@@ -11,7 +11,7 @@ from django.db import OperationalError
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.nodes.services.loss import node_beat, note_lost_nodes
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, record_lost_nodes
 from deployments.models import Allocation
 from node.models import Node
 from node.workers.selectors import NODE_LOST_TIMEOUT
@@ -135,7 +135,7 @@ def test_what_nobody_wants_any_more_is_removed_before_the_machine_says_that_it_i
         when.append(list(engine.removed))
         return False
 
-    monkeypatch.setattr(heartbeat, "node_beat", beat)
+    monkeypatch.setattr(heartbeat, "handle_node_heartbeat", beat)
     engine.running["stale-1"] = "stale"
     assert heartbeat.beat_once(node, starting=True)
     assert when == [["stale-1"]]
@@ -154,14 +154,14 @@ def test_it_removes_once_more_what_was_taken_from_it_while_it_came_back(
     node, engine = further
     assert heartbeat.beat_once(node, starting=True)
     Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() - NODE_LOST_TIMEOUT * 2)
-    assert note_lost_nodes(timezone.now())
-    real = node_beat
+    assert record_lost_nodes(timezone.now())
+    real = handle_node_heartbeat
 
     def beat(*args: Any, **more: Any) -> bool:
         engine.running["taken-1"] = "taken"
         return real(*args, **more)
 
-    monkeypatch.setattr(heartbeat, "node_beat", beat)
+    monkeypatch.setattr(heartbeat, "handle_node_heartbeat", beat)
     assert heartbeat.beat_once(node)
     assert engine.removed == ["taken-1"]
 

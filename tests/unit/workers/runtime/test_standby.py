@@ -16,7 +16,7 @@ def test_a_worker_whose_take_over_fails_stops(monkeypatch: pytest.MonkeyPatch, t
     signals = []
     monkeypatch.setattr(bootsteps.os, "kill", lambda _, number: signals.append(number))
     monkeypatch.setattr(
-        lifecycle, "part_claims_drop", MagicMock(side_effect=OSError("no space left on device"))
+        lifecycle, "release_abandoned_part_claims", MagicMock(side_effect=OSError("no space left on device"))
     )
     worker = MagicMock()
     bootsteps.NodeWorker(worker)._follow(worker, SimpleNamespace(pk=1, name="attic"), tmp_path / "node.lock")

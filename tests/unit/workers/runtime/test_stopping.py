@@ -20,8 +20,8 @@ from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from deployments.models import BidRequest, Part
-from deployments.placement.bids.services.rounds import rounds_uncollected
-from deployments.remote.services.parts import parts_due
+from deployments.placement.bids.services.rounds import list_uncollected_rounds
+from deployments.remote.services.parts import list_due_parts
 from node.actors import actor
 from node.actors.rules.mailbox import Mailbox
 from node.capability import benchmark
@@ -91,7 +91,7 @@ def test_a_part_of_a_silent_site_is_due_again_without_a_try(monkeypatch: pytest.
         )
         sites.step(part.pk)
     part.refresh_from_db()
-    assert (part.tries, part.trouble, list(parts_due(timezone.now()))) == (0, "", [part.pk])
+    assert (part.tries, part.trouble, list(list_due_parts(timezone.now()))) == (0, "", [part.pk])
     assert Peer.objects.get().state == peer.state
 
 
@@ -124,7 +124,7 @@ def test_a_bidding_round_stays_open_and_blames_no_site() -> None:
         sites.collect(request.pk)
     request.refresh_from_db()
     soon = request.created_at + timedelta(seconds=NUMBERS.sites_sweep_s)
-    assert (list(rounds_uncollected(soon)), request.unanswered) == ([request.pk], {})
+    assert (list(list_uncollected_rounds(soon)), request.unanswered) == ([request.pk], {})
 
 
 @pytest.mark.parametrize("length", [b"Content-Length: 8\r\n", b""])

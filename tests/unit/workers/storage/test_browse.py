@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from deployments.outside import Command
-from deployments.rules.browsing import picture, table, text
+from deployments.access.worker_interfaces import ExecCommand
+from deployments.rules.browsing import decode_text_preview, detect_image_type, parse_table_preview
 from workers.storage.browse.here import KEPT, Files, program_text, request
 from workers.storage.browse.packer import packed
 from workers.storage.browse.program import look
@@ -177,14 +177,14 @@ def test_a_file_that_shrinks_while_it_is_copied_replaces_nothing(tmp_path: Path)
 
 
 def test_the_text_of_the_program_runs_without_its_files(folder: Path) -> None:
-    argument = request(Command(files="look", argv=("/run.sh", "0", "0")), root=str(folder))
+    argument = request(ExecCommand(files="look", argv=("/run.sh", "0", "0")), root=str(folder))
     line = [sys.executable, "-I", "-S", "-c", program_text(), argument]
     assert json.loads(subprocess.run(line, capture_output=True, check=True, cwd="/").stdout)["size"] == 10
 
 
 def ask(root: Path, act: str, *words: str, data: bytes = b"") -> tuple[bytes, bytes, int]:
     """Run the program as the site does."""
-    files = Files(request(Command(files=act, argv=words), root=str(root)))
+    files = Files(request(ExecCommand(files=act, argv=words), root=str(root)))
     out = {"stdout": b"", "stderr": b""}
     feeding = threading.Thread(target=lambda: (files.write(data), files.close_input()))
     feeding.start()
@@ -218,7 +218,7 @@ def test_results_in_an_archive_are_read_like_files(folder: Path, tmp_path: Path)
     (tmp_path / "results.tar").write_bytes(b"".join(chunks))
 
     def kept(act: str, *words: str) -> tuple[dict[str, Any], bytes]:
-        command = Command(files=act, argv=words)
+        command = ExecCommand(files=act, argv=words)
         files = Files(request(command, archive=str(tmp_path / "results.tar")), KEPT)
         out = b"".join(chunk for _, chunk in iter(files.read, None))
         files.close()
@@ -248,7 +248,7 @@ def test_results_in_an_archive_are_read_like_files(folder: Path, tmp_path: Path)
 def test_a_copy_of_results_that_lack_files_fails(folder: Path, tmp_path: Path) -> None:
     (tmp_path / "results.tar").write_bytes(b"".join(packed(tree(tmp_path), "/there", pytest.fail)[1]))
     for path, code in (("/there", 1), ("/there/run.sh", 0)):
-        command = Command(files="pack", argv=(path,))
+        command = ExecCommand(files="pack", argv=(path,))
         files = Files(request(command, archive=str(tmp_path / "results.tar"), missing=["1 is missing"]), KEPT)
         said = b"".join(chunk for name, chunk in iter(files.read, None) if name == "stderr")
         assert (files.wait(), said) == (code, b"1 is missing\n" * code)
@@ -258,7 +258,7 @@ def test_a_copy_of_results_that_lack_files_fails(folder: Path, tmp_path: Path) -
 def test_work_that_nobody_wants_ends(tmp_path: Path) -> None:
     with (tmp_path / "large").open("wb") as file:
         file.truncate(1 << 40)
-    files = Files(request(Command(files="read", argv=("/large", "0", "0")), root=str(tmp_path)))
+    files = Files(request(ExecCommand(files="read", argv=("/large", "0", "0")), root=str(tmp_path)))
     assert files.read() is not None
     waiting = threading.Thread(target=lambda: [None for _ in iter(files.read, None)])
     waiting.start()
@@ -268,14 +268,14 @@ def test_work_that_nobody_wants_ends(tmp_path: Path) -> None:
 
 
 def test_what_a_page_shows_of_a_file() -> None:
-    assert text("größer".encode()[:3], whole=False) == "gr"
-    assert text("größer".encode()[:3], whole=True) is None
-    assert text(b"\x00\x01", whole=True) is None
-    assert table("a;b\n1;2\n", "x.csv") == [["a", "b"], ["1", "2"]]
-    assert table("a\tb\n", "x.TSV") == [["a", "b"]]
-    assert table("a,b", "x.txt") is None
-    assert picture(b"\x89PNG\r\n\x1a\n....") == "image/png"
-    assert picture(b"<svg onload='alert(1)'>") == picture(b"<html>") == ""
+    assert decode_text_preview("größer".encode()[:3], whole=False) == "gr"
+    assert decode_text_preview("größer".encode()[:3], whole=True) is None
+    assert decode_text_preview(b"\x00\x01", whole=True) is None
+    assert parse_table_preview("a;b\n1;2\n", "x.csv") == [["a", "b"], ["1", "2"]]
+    assert parse_table_preview("a\tb\n", "x.TSV") == [["a", "b"]]
+    assert parse_table_preview("a,b", "x.txt") is None
+    assert detect_image_type(b"\x89PNG\r\n\x1a\n....") == "image/png"
+    assert detect_image_type(b"<svg onload='alert(1)'>") == detect_image_type(b"<html>") == ""
 
 
 def test_what_has_taken_the_place_of_a_file_is_not_opened(tmp_path: Path) -> None:

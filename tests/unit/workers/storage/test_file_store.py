@@ -17,7 +17,7 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.spec.formats.bundle import sized_chunks
+from deployments.spec.formats.bundle import iter_chunk_sizes
 from dmsweb.cli.files.scan import scan
 from node.volume.person_keys import build_keeper_id
 from workers.executors.order import Inside
@@ -51,7 +51,7 @@ def filled(store: Store, path: Path) -> str:
 def test_a_folder_comes_out_as_it_went_in(tmp_path: Path, folder: Path) -> None:
     store = Store(tmp_path / "store")
     digest = filled(store, folder)
-    assert store.complete(digest).entries == 9
+    assert store.commit_bundle(digest).entries == 9
     tree = tree_of(store, digest)
     assert (tree / "sub" / "large").read_bytes() == LARGE == (tree / "link").read_bytes()
     assert {path.name for path in tree.iterdir()} == {path.name for path in folder.iterdir()}
@@ -80,7 +80,7 @@ def test_a_folder_comes_out_as_it_went_in(tmp_path: Path, folder: Path) -> None:
 def test_a_single_file_is_mounted_as_a_file(tmp_path: Path, folder: Path) -> None:
     store = Store(tmp_path / "store")
     digest = filled(store, folder / "sub" / "large")
-    store.complete(digest)
+    store.commit_bundle(digest)
     assert tree_of(store, digest).read_bytes() == LARGE
     with tarfile.open(
         fileobj=io.BytesIO(b"".join(archive(store, digest, "/model.bin", Inside((0, 0), {}.get))))
@@ -153,7 +153,7 @@ def test_a_chunk_that_another_version_takes_during_a_fetch_comes_again(tmp_path:
             if len(rounds) == 1:
                 here._chunk(shared).unlink()
 
-    shared = here.add(there.read(next(sized_chunks(there.entries(digest)))[0]))
+    shared = here.add(there.read(next(iter_chunk_sizes(there.read_entries(digest)))[0]))
     obtain(here, digest, Taking(there), partial(here.verify, digest), say=rounds.append)
     assert len(rounds) == 2
 
@@ -162,13 +162,13 @@ def test_a_node_keeps_only_the_tree_of_what_it_fetched(tmp_path: Path, folder: P
     store = Store(tmp_path / "store")
     whole, part = filled(store, folder), filled(store, folder / "sub")
     for digest in (whole, part):
-        store.complete(digest)
+        store.commit_bundle(digest)
     tree_of(store, whole)
     store.drop_chunks(whole)
     store.verify(part)
     with pytest.raises(Absent):
         store.verify(whole)
-    assert tree_of(store, whole).is_dir() and store.has(whole)
+    assert tree_of(store, whole).is_dir() and store.has_bundle(whole)
 
 
 def test_files_keep_their_times_in_a_tree_and_in_an_archive(tmp_path: Path, folder: Path) -> None:
@@ -176,7 +176,7 @@ def test_files_keep_their_times_in_a_tree_and_in_an_archive(tmp_path: Path, fold
         os.utime(path, ns=(0, 10**18 + number * 700_000_001), follow_symlinks=False)
     store = Store(tmp_path / "store")
     digest = filled(store, folder)
-    store.complete(digest)
+    store.commit_bundle(digest)
     data = b"".join(archive(store, digest, "/copy", Inside((0, 0), lambda path: None)))
     subprocess.run(["tar", "x", "-C", tmp_path], input=data, check=True)
 
@@ -202,13 +202,13 @@ def test_a_changed_time_fetches_no_content_that_a_tree_has(tmp_path: Path, folde
 def test_what_nobody_uses_goes_after_a_while(tmp_path: Path, folder: Path) -> None:
     store = Store(tmp_path / "store")
     used, unused = filled(store, folder / "sub"), filled(store, folder)
-    store.complete(used)
-    store.complete(unused)
+    store.commit_bundle(used)
+    store.commit_bundle(unused)
     store.add(b"of an interrupted upload")
     store.clean({used}, 60)
-    assert store.has(unused)
+    assert store.has_bundle(unused)
     store.clean({used}, -1)
-    assert store.has(used) and not store.has(unused)
+    assert store.has_bundle(used) and not store.has_bundle(unused)
     assert (
         len(list((tmp_path / "store").glob("parts/*/*"))) == 5
     )  # two of the large file, one of the small ones, the list, the bundle
@@ -242,7 +242,7 @@ def test_the_people_of_a_site_have_a_store_each_and_one_limit(
     monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", 10)
     alice, bob = (Store.of(tmp_path, build_keeper_id("did:key:site", key * 16)) for key in "ab")
     part = alice.add(b"123456")
-    assert bob.missing([part]) == [part]
+    assert bob.list_missing_chunks([part]) == [part]
     with pytest.raises(Refusal, match="have 6 bytes"):
         bob.add(b"abcdef")
     assert Store.of(tmp_path, "did:key:another").add(b"abcdef")

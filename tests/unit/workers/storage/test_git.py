@@ -10,7 +10,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.spec.formats.repository import Repository, is_address
+from deployments.spec.formats.repository import Repository, is_repository_address
 from tests.support.git_server import git, serving
 from workers.storage.files.git import fetched
 from workers.storage.files.store import Store
@@ -55,14 +55,14 @@ def allowed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def names(store: Store, digest: str) -> dict[str, int]:
-    return {entry.path.decode(): entry.mode for entry in store.entries(digest)}
+    return {entry.path.decode(): entry.mode for entry in store.read_entries(digest)}
 
 
 def test_a_commit_becomes_a_bundle(address: str, tmp_path: Path) -> None:
     store = Store(tmp_path)
     found = fetched(store, Repository.parse(address))
     digest = found.bundle.digest
-    assert store.has(digest)
+    assert store.has_bundle(digest)
     assert names(store, digest) == {
         ".": 0o755,
         "inside": 0,
@@ -102,7 +102,7 @@ def test_a_repository_for_a_build_lacks_what_it_ignores(address: str, tmp_path: 
 def test_a_repository_for_a_build_keeps_a_link_that_leads_out(address: str, tmp_path: Path) -> None:
     store = Store(tmp_path)
     found = fetched(store, replace(Repository.parse(address), dockerfile="Dockerfile"))
-    assert next(store.entries(found.bundle.digest)).links == ((b"outside", b"/etc/passwd"),)
+    assert next(store.read_entries(found.bundle.digest)).links == ((b"outside", b"/etc/passwd"),)
     assert found.left_out == ("module is a repository of its own",)
 
 
@@ -142,5 +142,5 @@ def test_an_address_is_no_folder() -> None:
     assert Repository.parse("github.com/lab/train#v1:src") == Repository(
         "https://github.com/lab/train", "v1", "src"
     )
-    assert is_address("https://example.org/x.git")
-    assert not is_address("./github")
+    assert is_repository_address("https://example.org/x.git")
+    assert not is_repository_address("./github")

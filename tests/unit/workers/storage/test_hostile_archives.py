@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from deployments.spec.formats.archives import END, Broken, sifted
+from deployments.spec.formats.archives import END, InvalidArchiveError, sanitize_archive
 from dmsweb.cli.files.results import FROM_WORKLOAD
 from tests.support.archives import archive_of
 from workers.storage.browse.tree import FOLDER, Fault, Tree
@@ -67,8 +67,8 @@ def test_tar_finds_nothing_harmful_in_an_archive_that_was_passed_on() -> None:
     chance, seen = random.Random(12), 0
     for _ in range(150):
         try:
-            data = b"".join(sifted([hostile(chance)]))
-        except Broken:
+            data = b"".join(sanitize_archive([hostile(chance)]))
+        except InvalidArchiveError:
             continue
         listed = subprocess.run(["tar", "tvP"], input=data, capture_output=True, check=False).stdout
         assert all(line[:1] in b"-dlh" and b"s" not in line[:10] for line in listed.splitlines())
@@ -106,5 +106,5 @@ def test_the_size_and_the_number_of_files_are_bounded(tmp_path: Path) -> None:
     huge.type = tarfile.GNUTYPE_LONGNAME
     with pytest.raises(Fault, match="a header has the size"):
         unpack(tmp_path, io.BytesIO(huge.tobuf(tarfile.GNU_FORMAT)))
-    with pytest.raises(Broken, match="too large"):
-        list(sifted([huge.tobuf(tarfile.GNU_FORMAT), END]))
+    with pytest.raises(InvalidArchiveError, match="too large"):
+        list(sanitize_archive([huge.tobuf(tarfile.GNU_FORMAT), END]))

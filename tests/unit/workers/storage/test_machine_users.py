@@ -31,7 +31,7 @@ def run_as(tmp_path: Path, name: str, params: dict[str, Any] | None = None, **ch
         deployment=SimpleNamespace(site=changes.pop("site", "")),
     )
     given = {"image": "x"} | (params or {})
-    return as_person(Workload.of(given), allocation, [Mount(source, "/d")], home).user or None  # type: ignore[arg-type]
+    return as_person(Workload.from_params(given), allocation, [Mount(source, "/d")], home).user or None  # type: ignore[arg-type]
 
 
 def test_the_person_writes_to_a_folder_of_the_machine(tmp_path: Path) -> None:

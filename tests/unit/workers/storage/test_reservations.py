@@ -15,10 +15,10 @@ from django.conf import settings
 from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
+from deployments.access.worker_interfaces import ExecCommand
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
-from deployments.outside import Command
-from deployments.placement.quota.services import quota_set
+from deployments.placement.quota.services import set_quota
 from node.volume.services import record_volume_mount, start_volume_charge, sum_charges_by_allocation
 from tests.support.require import require
 from tests.unit.deployments import world
@@ -110,7 +110,7 @@ def test_one_of_three_uploads_gets_space_for_its_whole_file(machine):
 
 
 def test_volumes_share_the_quota_and_written_bytes_count_once(machine):
-    quota_set(machine.owner, {"disk_bytes": 16 * MIB})
+    set_quota(machine.owner, {"disk_bytes": 16 * MIB})
     first, second = Grants(machine.add_volume("a")), Grants(machine.add_volume("b"))
     assert reserve(first, 10)
     machine.write("a/file", 10)
@@ -171,7 +171,7 @@ def test_program_sees_what_was_written_after_its_start(machine, monkeypatch, hel
     # Only this thread sees the test's transaction, so it answers the program itself.
     servers = []
     monkeypatch.setattr(server, "in_thread", lambda name, serve: servers.append(serve))
-    with closing(server.start_upload(volume, Command(files="unpack", argv=("/",)), start)) as terminal:
+    with closing(server.start_upload(volume, ExecCommand(files="unpack", argv=("/",)), start)) as terminal:
         machine.write("data/own", 10)
         terminal.write(archive.getvalue()[: tarfile.RECORDSIZE])
         terminal.close_input()

@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
-from deployments.spec.formats.archives import END, Sieve, opened
-from deployments.spec.formats.results import Left
+from deployments.spec.formats.archives import END, ArchiveFilter, open_chunk_stream
+from deployments.spec.formats.results import AttemptResults
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process import archive as sandbox
 from workers.remote import results as remote
@@ -53,7 +53,9 @@ def test_only_the_names_change(found: list[tuple[str, bytes]], form: int, folder
         entry.linkname = "first" if kind == tarfile.LNKTYPE else ""
         entries.append(entry)
     above = f"{folder}/".encode()
-    data = b"".join(Sieve(lambda name: above + name).entries(opened([packed(entries, form)])))
+    data = b"".join(
+        ArchiveFilter(lambda name: above + name).filter_entries(open_chunk_stream([packed(entries, form)]))
+    )
     with tarfile.open(fileobj=io.BytesIO(data + END), encoding="utf-8") as tar:
         seen = list(tar)
     assert [one.name for one in seen] == [f"{folder}/{one.name}" for one in entries]
@@ -149,9 +151,9 @@ def test_the_number_of_results_is_bounded(work: Path, monkeypatch: pytest.Monkey
 
 def test_a_copy_hears_only_of_the_losses_in_its_folder() -> None:
     said = "1 file of /work/out is missing: the disk of the node is full"
-    left = Left(1, ("/work/out", "/work/logs", ""), (said, "there is no /work/none"))
-    assert [left.lost_below(path) for path in ("/", "work/out/", "/work/out/sub")] == [[said]] * 3
-    assert left.lost_below("/work/logs") == []
+    left = AttemptResults(1, ("/work/out", "/work/logs", ""), (said, "there is no /work/none"))
+    assert [left.list_losses_below(path) for path in ("/", "work/out/", "/work/out/sub")] == [[said]] * 3
+    assert left.list_losses_below("/work/logs") == []
 
 
 class There:

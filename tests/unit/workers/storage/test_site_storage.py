@@ -20,7 +20,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.logs.query import LogQuery
 from deployments.models import Allocation
 from deployments.spec.formats.bundle import FILES_VOLUME
-from deployments.spec.template.folder import changed_folder, own_folder
+from deployments.spec.template.folder import edit_template_folder, fetch_template_folder
 from dmsweb.backup.rows import left_in_storage, mark_missing
 from dmsweb.cli.files.scan import scan
 from dmsweb.home import Home
@@ -94,11 +94,11 @@ def upload(store: Store, content: bytes = LARGE) -> str:
     folder = settings.DMS_HOME.root.with_name("source")
     folder.mkdir(exist_ok=True)
     (folder / "file").write_bytes(content)
-    return store.complete(scan(folder, lambda _, data: store.add_all([data]), dated=False).digest).digest
+    return store.commit_bundle(scan(folder, lambda _, data: store.add_all([data]), dated=False).digest).digest
 
 
 def mounted(digest: str) -> bytes:
-    assert uploads().has(digest)
+    assert uploads().has_bundle(digest)
     return (tree_of(uploads(), digest) / "file").read_bytes()
 
 
@@ -132,13 +132,13 @@ def test_a_site_without_a_storage_asks_the_database_nothing(django_assert_num_qu
     with django_assert_num_queries(0):
         assert mounted(upload(uploads())) == LARGE
         uploads().clean((), 0)
-        own_folder()
+        fetch_template_folder()
     assert load_storage_location() == StorageLocation(StorageKind.HOME)
 
 
 def test_an_empty_home_has_everything_after_a_move(home: Path, address: str) -> None:
     before, task = upload(uploads()), ended_task(LARGE * 7)
-    with changed_folder() as own:
+    with edit_template_folder() as own:
         (own / "apps").mkdir(parents=True)
         (own / "apps" / "ä b.yaml").write_text("services: {}")
     configure_site_storage(address, **KEYS)
@@ -150,11 +150,11 @@ def test_an_empty_home_has_everything_after_a_move(home: Path, address: str) -> 
     assert objects.compare(SiteStorage.objects.get()) == 0
     empty(home)
     assert (mounted(before), mounted(during), log_of(task)) == (LARGE, b"during", b"hello\n")
-    assert DatasetStore.originals(OWNER).has(dataset)
+    assert DatasetStore.originals(OWNER).has_bundle(dataset)
     assert (DatasetStore.originals(OWNER).tree(dataset) / "file").read_bytes() == LARGE
     path = results_of(task)
     assert path and (path.read_bytes(), path.stat().st_mtime_ns) == (LARGE * 7, written_ns)
-    assert (own_folder() / "apps" / "ä b.yaml").read_text() == "services: {}"
+    assert (fetch_template_folder() / "apps" / "ä b.yaml").read_text() == "services: {}"
 
 
 def test_an_empty_home_moves_on_to_another_storage_and_back(home: Path, share: Path, bucket: str) -> None:
@@ -205,8 +205,8 @@ def test_a_folder_that_is_not_mounted_confirms_nothing(share: Path) -> None:
     # The home has the chunks by now, so the client sends none.
     digest = scan(share.with_name("source"), lambda _, data: uploads().add(data), dated=False).digest
     with pytest.raises(Refusal, match="may not be mounted"):
-        uploads().complete(digest)
-    assert not uploads().has(digest)
+        uploads().commit_bundle(digest)
+    assert not uploads().has_bundle(digest)
 
 
 def test_a_folder_that_hangs_is_refused_in_time(share: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -248,15 +248,15 @@ def test_what_is_deleted_leaves_the_storage(home: Path, share: Path) -> None:
     used, unused = upload(uploads()), upload(uploads(), b"unused")
     empty(home)
     uploads().clean({used}, 3600)
-    assert uploads().has(unused)
+    assert uploads().has_bundle(unused)
     uploads().clean({used}, 0)
     tend()
     empty(home)
-    assert mounted(used) == LARGE and not uploads().has(unused)
+    assert mounted(used) == LARGE and not uploads().has_bundle(unused)
     assert len(objects_in(share)) == len(uploads().files_of(used))
     set_aside(home, uploads().root.parent.name, FILES_VOLUME, ".deleted-1")
     tend()
-    assert objects_in(share) == [] and not uploads().has(used)
+    assert objects_in(share) == [] and not uploads().has_bundle(used)
 
 
 @pytest.mark.parametrize("why", ["old", "deleted"])
@@ -276,16 +276,16 @@ def test_logs_and_results_leave_the_storage(home: Path, share: Path, why: str) -
 
 def test_a_home_that_was_away_does_not_bring_back_removed_templates(home: Path, share: Path) -> None:
     move(share)
-    with changed_folder() as own:
+    with edit_template_folder() as own:
         own.mkdir()
         for name in ("kept.yaml", "removed.yaml"):
             (own / name).write_text(name)
     shutil.copytree(own, away := home.with_name("away"))
-    with changed_folder():
+    with edit_template_folder():
         (own / "removed.yaml").unlink()
     shutil.rmtree(own)
     away.rename(own)
-    with changed_folder():
+    with edit_template_folder():
         assert [path.name for path in own.glob("*.yaml")] == ["kept.yaml"]
     assert list_stored_files().exclude(digest="").count() == 1
 
@@ -303,12 +303,12 @@ def test_an_image_is_named_for_the_whole_site_from_an_empty_home(home: Path, sha
     move(share)
     digest, of_site = upload(uploads()), Store.of(home, "did:key:site")
     empty(home)
-    uploads().complete(digest)
-    of_site.take(uploads().root, digest)
+    uploads().commit_bundle(digest)
+    of_site.import_bundle(uploads().root, digest)
     set_aside(home, uploads().root.parent.name, FILES_VOLUME, ".deleted-1")
     tend()
     empty(home)
-    assert of_site.has(digest) and (tree_of(of_site, digest) / "file").read_bytes() == LARGE
+    assert of_site.has_bundle(digest) and (tree_of(of_site, digest) / "file").read_bytes() == LARGE
 
 
 def test_large_results_are_awaited_while_a_worker_fetches_them(home: Path, share: Path, monkeypatch) -> None:
@@ -326,11 +326,11 @@ def test_a_damaged_chunk_is_asked_for_again(home: Path, share: Path) -> None:
     move(share)
     (chunk,) = uploads().add_all([b"sound"])
     empty(home)
-    assert uploads().missing([chunk]) == []
+    assert uploads().list_missing_chunks([chunk]) == []
     next(share.rglob(f"{chunk}.*")).write_bytes(b"wrong")
     with pytest.raises(Absent):
         uploads().read(chunk)
-    assert uploads().missing([chunk]) == [chunk]
+    assert uploads().list_missing_chunks([chunk]) == [chunk]
 
 
 def test_a_storage_that_is_gone_holds_a_move_until_it_is_abandoned(home: Path, share: Path) -> None:
@@ -345,7 +345,7 @@ def test_a_storage_that_is_gone_holds_a_move_until_it_is_abandoned(home: Path, s
     assert load_storage_location().moving and str(share) in SiteStorage.objects.get(current=True).fault
     move(other, abandon=True)
     empty(home)
-    assert mounted(cached) == LARGE and not uploads().has(lost)
+    assert mounted(cached) == LARGE and not uploads().has_bundle(lost)
 
 
 def test_backup_and_restore_say_what_the_storage_has(home: Path, share: Path) -> None:

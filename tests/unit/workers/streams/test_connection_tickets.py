@@ -8,8 +8,8 @@ import uuid
 
 import pytest
 
+from deployments.access.worker_interfaces import OpenFailedError
 from deployments.models import Allocation
-from deployments.outside import Unopened
 from workers.streams.connection import site
 from workers.streams.connection.threads import in_thread
 
@@ -21,7 +21,7 @@ async def test_a_silent_site_holds_only_one_thread(monkeypatch: pytest.MonkeyPat
 
     def silent(allocation: Allocation, port: int, host) -> site.Way:
         go_on.wait(30)
-        raise Unopened("unreachable", "it is silent")
+        raise OpenFailedError("unreachable", "it is silent")
 
     monkeypatch.setattr(site, "_ask", silent)
     there = Allocation(pk="there", node_id=uuid.uuid4())
@@ -32,4 +32,4 @@ async def test_a_silent_site_holds_only_one_thread(monkeypatch: pytest.MonkeyPat
             assert await asyncio.wait_for(in_thread(lambda: "another connection"), 5)
     finally:
         go_on.set()
-    assert all(isinstance(one, Unopened) for one in await tried)
+    assert all(isinstance(one, OpenFailedError) for one in await tried)

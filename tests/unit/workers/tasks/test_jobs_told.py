@@ -12,9 +12,9 @@ from django.utils import timezone
 from capabilities.models import Token
 from capabilities.services import authorize, ensure_peer_identity
 from deployments.models import Job
-from deployments.placement.bids.rules.request import Requested
-from deployments.remote.services.received_requests import request_answer
-from deployments.rules.paths import ensemble_path
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.rules.paths import build_ensemble_path
 from node.models import Node, Onboarding, Peer
 from node.outside import OUTSIDE
 from node.peers.services.peers import upsert_peer
@@ -48,13 +48,15 @@ def orchestrator(here: House) -> Iterator[Other]:
         owner = ensure_peer_identity(other.did)
         tree = world.ensemble({"one": world.allocation("service")})
         ensemble, _ = parse_or_refuse(tree)
-        request_answer(owner, Requested.of(ensemble).document(ID, 1), timezone.now())
+        respond_to_bid_request(
+            owner, RequestedEnsemble.from_ensemble(ensemble).document(ID, 1), timezone.now()
+        )
         commit(owner, here.node, tree)
         yield other
 
 
 def test_whose_job_is_told_may_ask_for_its_log_however_long_it_runs(orchestrator: Other) -> None:
-    path = f"{ensemble_path(ID)}/allocation/logs"
+    path = f"{build_ensemble_path(ID)}/allocation/logs"
     for _ in range(2):
         Token.objects.update(expires_at=timezone.now())
         assert not authorize(ensure_peer_identity(orchestrator.did), path).allowed

@@ -14,7 +14,7 @@ from typing import Any, Final
 from docker import APIClient
 from docker.errors import APIError
 
-from deployments.spec.formats.archives import BUFFER_BYTES, gathered, opened
+from deployments.spec.formats.archives import BUFFER_BYTES, coalesce_chunks, open_chunk_stream
 from workers.executors.docker.rules.documents import PathFacts
 
 # Podman answers these with the status 500.
@@ -70,7 +70,7 @@ class PodmanClient(APIClient):
         if not below:
             return super().put_archive(container, path, data)
         for folder, chunks in parted([data] if isinstance(data, bytes) else data, PurePosixPath(path), below):
-            super().put_archive(container, str(folder), gathered(chunks))
+            super().put_archive(container, str(folder), coalesce_chunks(chunks))
         return True
 
 
@@ -111,6 +111,6 @@ def parted(
                 yield bytes(-entry.size % tarfile.BLOCKSIZE)
         yield bytes(2 * tarfile.BLOCKSIZE)
 
-    with tarfile.open(fileobj=opened(archive), mode="r|") as tar:
+    with tarfile.open(fileobj=open_chunk_stream(archive), mode="r|") as tar:
         for folder, entries in groupby(tar, folder_of):
             yield folder, packed(tar, folder, entries)

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import NUMBERS_OF, Piece
+from deployments.access.logs.text import STREAM_NUMBERS, LogPiece
 from workers.executors.docker.streams import HEADER_BYTES, frames
 from workers.streams.log.files import without_first
 
@@ -22,7 +22,7 @@ CUT: Final = b"\ndms: further output of the hooks is not kept\n"
 _HEAD: Final = struct.Struct(">BxxxIQ")
 _TIME_BYTES: Final = _HEAD.size - HEADER_BYTES
 
-Reader = Callable[[LogQuery], Iterator[list[Piece]]]
+Reader = Callable[[LogQuery], Iterator[list[LogPiece]]]
 
 
 class Journal:
@@ -57,9 +57,9 @@ class Journal:
         """Delete the notes and the output."""
         shutil.rmtree(self.folder, ignore_errors=True)
 
-    def write(self, batches: Iterable[list[Piece]]) -> None:
+    def write(self, batches: Iterable[list[LogPiece]]) -> None:
         """Append the output of one hook while it arrives, and end its last lines."""
-        last: dict[int, Piece] = {}
+        last: dict[int, LogPiece] = {}
         with (self.folder / OUTPUT).open("ab", buffering=0) as file:
 
             def append(at_ns: int, stream: int, text: bytes) -> None:
@@ -76,7 +76,7 @@ class Journal:
                     if not text.endswith(b"\n"):
                         append(at_ns, stream, b"\n")
 
-    def pieces(self, start: int = 0) -> tuple[list[Piece], int]:
+    def pieces(self, start: int = 0) -> tuple[list[LogPiece], int]:
         """Return the output after `start` bytes of the file, and the position behind it."""
         try:
             with (self.folder / OUTPUT).open("rb") as file:
@@ -90,7 +90,7 @@ class Journal:
         ]
         return found, start + len(data)
 
-    def merged(self, query: LogQuery, rest: Reader, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
+    def merged(self, query: LogQuery, rest: Reader, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
         """Yield the log that `rest` returns, with the output of the hooks at its times."""
         if query.follow:
             # The first part ends by itself, so the output of a hook does not wait for the container's next line.
@@ -109,11 +109,11 @@ class Journal:
             if last := list(without_first(found, lines - query.tail)):
                 yield last
 
-    def _merged(self, query: LogQuery, rest: Reader, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
-        waiting: list[Piece] = []
+    def _merged(self, query: LogQuery, rest: Reader, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
+        waiting: list[LogPiece] = []
         position = 0
 
-        def due(until_ns: float) -> list[Piece]:
+        def due(until_ns: float) -> list[LogPiece]:
             nonlocal waiting, position
             new, position = self.pieces(position)
             waiting += (piece for piece in new if _is_asked(piece, query))
@@ -128,7 +128,7 @@ class Journal:
             yield own
 
 
-def _is_asked(piece: Piece, query: LogQuery) -> bool:
+def _is_asked(piece: LogPiece, query: LogQuery) -> bool:
     at_ns, stream, _ = piece
     in_time = (query.since_ns or 0) <= at_ns <= (query.until_ns or at_ns)
-    return in_time and stream in NUMBERS_OF[query.stream]
+    return in_time and stream in STREAM_NUMBERS[query.stream]

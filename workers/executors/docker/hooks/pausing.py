@@ -32,7 +32,7 @@ OVER_KEPT_S: Final = 86_400
 
 
 class Pause:
-    """A pause, which lasts until the input ends; implements `deployments.outside.Terminal`.
+    """A pause, which lasts until the input ends; implements `deployments.access.worker_interfaces.Terminal`.
 
     It prints one line when it has begun. The exit code is 1 if its time ran out.
     """

@@ -8,7 +8,7 @@ from docker.auth import resolve_repository_name
 
 from deployments.spec.ensemble.workload.hooks import PreStartHook
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.storage.image.rules import Ran
+from deployments.storage.image.rules import PinnedImage
 from workers.executors.docker.rules.container import PASSING
 from workers.executors.order import ExecutionRequest
 
@@ -32,7 +32,7 @@ def request_for(request: ExecutionRequest, hook: PreStartHook) -> ExecutionReque
         registry_login=None if elsewhere else service.registry_login,
         files=service.files,
         network_mode=service.network_mode,
-        in_networks=tuple(entry.for_another for entry in service.in_networks),
+        in_networks=tuple(entry.without_aliases_and_address for entry in service.in_networks),
         links=service.links,
         pids_limit=service.pids_limit,
         cmd=hook.cmd,
@@ -43,7 +43,7 @@ def request_for(request: ExecutionRequest, hook: PreStartHook) -> ExecutionReque
         init=False,
     )
     if hook.image:
-        request = replace(request, image=Ran(), image_id="")
+        request = replace(request, image=PinnedImage(), image_id="")
     mounted = {mount.destination for mount in request.mounts}
     return replace(
         request,

@@ -14,9 +14,9 @@ from docker.errors import APIError, NotFound
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.logs.query import LogQuery
-from deployments.access.logs.text import Piece
-from deployments.spec.ensemble.workload.hooks import HOOK_MAX_S, PRE_START, Hook, PreStartHook
-from deployments.storage.secret.rules.masking import Covers
+from deployments.access.logs.text import LogPiece
+from deployments.spec.ensemble.workload.hooks import HOOK_MAX_S, PRE_START, LifecycleHook, PreStartHook
+from deployments.storage.secret.rules.masking import SecretMasks
 from node.machine.rules.quantities import format_byte_size
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import logs
@@ -53,7 +53,7 @@ class Watch:
         self._ends_at = time.monotonic() + within_s
         self._cancelled = cancelled
 
-    def check(self, hook: Hook) -> bool:
+    def check(self, hook: LifecycleHook) -> bool:
         """Raise HookFailed if the wait is over. Else return False, as `stopped` of a stream does."""
         if self._cancelled():
             raise HookFailed(Cause.STOPPED, f"its {hook} was cancelled")
@@ -119,7 +119,9 @@ class Hooks:
                     return  # the container runs, so it gets an ordinary stop
                 raise
 
-    def inside(self, execution_id: str, hooks: Sequence[Hook], watch: Watch, covers: Covers) -> None:
+    def inside(
+        self, execution_id: str, hooks: Sequence[LifecycleHook], watch: Watch, covers: SecretMasks
+    ) -> None:
         """Run hooks inside the container for as long as that runs. One that is given up ends with the container."""
         journal, container = self.journal(execution_id), self._container(execution_id)
         for hook in hooks:
@@ -145,7 +147,9 @@ class Hooks:
                     if error.status_code != 404 and "already in progress" not in words(error):
                         raise
 
-    def _await_container(self, own: ExecutionRequest, hook: Hook, journal: Journal, watch: Watch) -> None:
+    def _await_container(
+        self, own: ExecutionRequest, hook: LifecycleHook, journal: Journal, watch: Watch
+    ) -> None:
         name, measure_at = self._container(own.execution_id), time.monotonic() + DISK_EVERY_S
 
         def check() -> bool:
@@ -159,7 +163,7 @@ class Hooks:
             # A worker before this one may have stored the beginning.
             known_ns = max((at_ns for at_ns, _, _ in journal.pieces()[0]), default=0)
             log = logs.read(self._engine, name, LogQuery(follow=True, timestamps=True), check)
-            journal.write(own.covers.hide(_after(known_ns, log)))
+            journal.write(own.covers.mask_log(_after(known_ns, log)))
             with self._engine.errors("inspecting its container"):
                 state = self._engine.client().inspect_container(name)["State"]
             if not state.get("Running"):
@@ -172,7 +176,7 @@ class Hooks:
                 )
             raise HookFailed(Cause.EXIT_CODE, f"exit code {code} from its {hook}")
 
-    def _demand_room(self, own: ExecutionRequest, hook: Hook) -> None:
+    def _demand_room(self, own: ExecutionRequest, hook: LifecycleHook) -> None:
         """Apply the allocation's limit of disk: the node itself measures only allocations that run."""
         most = max(own.disk_bytes, own.disk_limit_bytes)
         path = f"/containers/{self._container(own.execution_id)}/json"
@@ -187,7 +191,7 @@ class Hooks:
                 f"its {hook} wrote {format_byte_size(used)}, and may write {format_byte_size(most)}",
             )
 
-    def _exec(self, execution_id: str, hook: Hook, watch: Watch, covers: Covers) -> int:
+    def _exec(self, execution_id: str, hook: LifecycleHook, watch: Watch, covers: SecretMasks) -> int:
         """Return the exit code of a hook. One that an earlier worker has started is awaited without its output."""
         journal, container = self.journal(execution_id), self._container(execution_id)
         key = journal.noted(hook.name)
@@ -205,7 +209,7 @@ class Hooks:
                 connection, begun = hijacked(
                     self._engine, f"/exec/{key}/start", {"Detach": False, "Tty": False}
                 )
-            journal.write(covers.hide(_output(connection, begun, partial(watch.check, hook))))
+            journal.write(covers.mask_log(_output(connection, begun, partial(watch.check, hook))))
         while (code := self._outcome(key)[1]) is None:
             watch.check(hook)
             if not self._runs(container):
@@ -229,7 +233,7 @@ class Hooks:
         return container_name(self._node_did, execution_id)
 
 
-def _output(connection: socket.socket, begun: bytes, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
+def _output(connection: socket.socket, begun: bytes, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
     def end() -> None:
         with suppress(OSError):
             connection.shutdown(socket.SHUT_RDWR)
@@ -239,9 +243,9 @@ def _output(connection: socket.socket, begun: bytes, stopped: Callable[[], bool]
         yield from pumping(pieces, stopped, end)
 
 
-def _not_run(hook: Hook, error: ExecutorError) -> HookFailed:
+def _not_run(hook: LifecycleHook, error: ExecutorError) -> HookFailed:
     return HookFailed(error.cause, f"its {hook} could not run: {error.detail}", transient=error.transient)
 
 
-def _after(known_ns: int, batches: Iterator[list[Piece]]) -> Iterator[list[Piece]]:
+def _after(known_ns: int, batches: Iterator[list[LogPiece]]) -> Iterator[list[LogPiece]]:
     return ([piece for piece in batch if piece[0] > known_ns] for batch in batches)

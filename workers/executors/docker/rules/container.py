@@ -17,13 +17,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from capabilities.config.numbers import NUMBERS
-from deployments.rules.confinement import violations
-from deployments.spec.ensemble.members.records import json_of
+from deployments.rules.confinement import list_execution_violations
+from deployments.spec.ensemble.fields.records import to_json_value
 from deployments.spec.ensemble.names import VARIABLE
-from deployments.spec.ensemble.workload.files import File
+from deployments.spec.ensemble.workload.files import FileSpec
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import NO_NETWORK
-from deployments.spec.formats.archives import dated, opened
+from deployments.spec.formats.archives import open_chunk_stream, set_entry_mtime
 from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutorError
 from workers.executors.docker.rules.documents import Config, HostConfig, NewContainer, merged, omitting
 from workers.executors.docker.rules.endpoint import Endpoint, bindings, hostname, names_in
@@ -81,7 +81,7 @@ def archive(scripts: Sequence[tuple[str, bytes]], environment: Sequence[str] = (
     return buffer.getvalue()
 
 
-def files_archive(files: Iterable[File]) -> bytes:
+def files_archive(files: Iterable[FileSpec]) -> bytes:
     """Return a tar archive to unpack at `/`, with the files that the ensemble puts into the container."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
@@ -90,14 +90,14 @@ def files_archive(files: Iterable[File]) -> bytes:
             entry = tarfile.TarInfo(file.path.lstrip("/"))
             entry.mode, entry.size = int(file.mode or "644", 8), len(body)
             entry.uid, entry.gid = file.uid, file.gid
-            dated(entry, file.modified or "0")
+            set_entry_mtime(entry, file.modified or "0")
             tar.addfile(entry, io.BytesIO(body))
     return buffer.getvalue()
 
 
 def content_of(packed: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the content of the single file in a tar archive, which comes in chunks."""
-    with tarfile.open(fileobj=opened(packed), mode="r|") as tar:
+    with tarfile.open(fileobj=open_chunk_stream(packed), mode="r|") as tar:
         for entry in tar:
             if file := tar.extractfile(entry):
                 while data := file.read(COPIED_BYTES):
@@ -188,7 +188,9 @@ def labels(request: ExecutionRequest) -> dict[str, str]:
 
 def refuse_unconfined(request: ExecutionRequest) -> None:
     """Raise ExecutorError `confinement`, which names every requested option that the node's owner has not enabled."""
-    reasons = violations(request.workload.document(), (), request.allowances, path=request.allocation_id)
+    reasons = list_execution_violations(
+        request.workload.document(), (), request.allowances, path=request.allocation_id
+    )
     if reasons:
         detail = "; ".join(f"{reason.path}: {reason.message} ({reason.hint})" for reason in reasons)
         raise ExecutorError(Cause.CONFINEMENT, detail)
@@ -299,9 +301,11 @@ def oom_score(reserved: int, most: int, total: int) -> int:
 
 def _as_they_are(workload: Workload, inside: str) -> dict[str, object]:
     """Return the options that the engine takes unchanged, in the part of its document that is called `inside`."""
-    places = {name: declared.engine.rpartition(".") for name, declared in Workload.members().items()}
+    places = {
+        name: declared.engine.rpartition(".") for name, declared in Workload.get_declared_fields().items()
+    }
     return {
-        option: json_of(value)
+        option: to_json_value(value)
         for name, (part, _, option) in places.items()
         if option and part == inside and (value := getattr(workload, name))
     }

@@ -19,7 +19,7 @@ from typing import Final
 
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.names import VARIABLE
-from deployments.spec.formats.paths import rooted
+from deployments.spec.formats.paths import normalize_from_root
 from workers.executors.docker.rules.instructions.words import BadWord, Expansion, literal, words_of
 
 SCRATCH: Final = "scratch"
@@ -156,10 +156,10 @@ def stages_of(text: str, known: dict[str, str]) -> list[Stage]:
     for step in steps_of(text):
         arguments += len(arguments_of(step)) if step.word == "ARG" else 0
         if arguments > limits.DOCKERFILE_ARGUMENTS.most:
-            raise step.fault(limits.DOCKERFILE_ARGUMENTS.exceeded)
+            raise step.fault(limits.DOCKERFILE_ARGUMENTS.exceeded_message)
         if step.word == "FROM":
             if len(stages) == limits.DOCKERFILE_STAGES.most:
-                raise step.fault(limits.DOCKERFILE_STAGES.exceeded)
+                raise step.fault(limits.DOCKERFILE_STAGES.exceeded_message)
             with expanding(step, known) as expansion:
                 stages.append(_opened(step, stages, expansion))
         elif stages:
@@ -347,7 +347,7 @@ def place_of(path: str, folder: str = "/") -> str:
     """Return the absolute path of a `path` that may be relative to a folder."""
     if len(path) + len(folder) > PATH_MAX or "\0" in path:
         raise BadWord(f"a path has at most {PATH_MAX} characters, and no null byte")
-    return rooted(posixpath.join(folder, path))
+    return normalize_from_root(posixpath.join(folder, path))
 
 
 def flags_of(step: Step) -> tuple[list[str], str]:
@@ -359,7 +359,7 @@ def flags_of(step: Step) -> tuple[list[str], str]:
             raise step.fault("an option without a name, or with a backslash", "write --name=value")
         flags.append(flag)
         if len(flags) > limits.DOCKERFILE_OPTIONS.most:
-            raise step.fault(limits.DOCKERFILE_OPTIONS.exceeded)
+            raise step.fault(limits.DOCKERFILE_OPTIONS.exceeded_message)
         rest = rest[found.end() :]
     return flags, rest
 

@@ -10,7 +10,7 @@ from workers.executors.base import LABEL
 from workers.executors.docker.rules.documents import EndpointSettings
 from workers.executors.order import ExecutionRequest
 
-# The label with the `Naming.key` of a container whose address the node has chosen.
+# The label with the `InstanceNames.key` of a container whose address the node has chosen.
 KEY = f"{LABEL}.names"
 # The label with the address of the router that a container has as its first name server.
 RESOLVER = f"{LABEL}.resolver"

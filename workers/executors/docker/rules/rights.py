@@ -9,7 +9,7 @@ from collections.abc import Collection
 from typing import Final
 
 from capabilities.config.numbers import NUMBERS
-from deployments.lifecycle.rights.rules import DROPPED
+from deployments.lifecycle.rights.rules import DROPPED_CAPABILITIES
 from deployments.rules.confinement import SAFE_SECURITY, USUAL_CAPABILITIES
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import HOST
@@ -62,7 +62,7 @@ def _capabilities(workload: Workload, allowances: Collection[str], default: bool
         added = [name for name in added if name in USUAL_CAPABILITIES]
     dropped = [name.upper().removeprefix("CAP_") for name in workload.cap_drop]
     # A container that may have all of them gets those in DROPPED, too.
-    dropped = list(dict.fromkeys([*(() if default or ALL in added else DROPPED), *dropped]))
+    dropped = list(dict.fromkeys([*(() if default or ALL in added else DROPPED_CAPABILITIES), *dropped]))
     return {"CapDrop": dropped, "CapAdd": added} if added else {"CapDrop": dropped}
 
 

@@ -17,7 +17,15 @@ from docker.errors import APIError
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
-from deployments.spec.formats.archives import BUFFER_BYTES, END, Broken, Item, gathered, opened, selected
+from deployments.spec.formats.archives import (
+    BUFFER_BYTES,
+    END,
+    InvalidArchiveError,
+    TarEntry,
+    coalesce_chunks,
+    open_chunk_stream,
+    select_archive_entries,
+)
 from node.machine.rules.quantities import format_byte_size
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
@@ -107,7 +115,7 @@ class Carrier:
         """Yield an archive of these paths. Only an export leaves the volumes out and keeps all hard links."""
         paths = {UNDECODED.sub("\ufffd", path) for path in paths}
 
-        def is_wanted(item: Item) -> bool:
+        def is_wanted(item: TarEntry) -> bool:
             name = UNDECODED.sub("\ufffd", item.name.decode(errors="replace"))
             if wanted := posixpath.normpath(f"/{name}") in paths:
                 self._count(item.size)
@@ -116,10 +124,12 @@ class Carrier:
         path, timeout_s = f"/containers/{self._source['Id']}/export", NUMBERS.docker_pull_timeout_s
         with self._engine.open("GET", path, params={}, read_timeout_s=timeout_s) as export:
             try:
-                yield from gathered(
-                    selected(opened(self._watched(export.iter_content(BUFFER_BYTES))), is_wanted)
+                yield from coalesce_chunks(
+                    select_archive_entries(
+                        open_chunk_stream(self._watched(export.iter_content(BUFFER_BYTES))), is_wanted
+                    )
                 )
-            except Broken as fault:
+            except InvalidArchiveError as fault:
                 raise ExecutorError(Cause.START_FAILED, f"{DOING}: {fault}", transient=True) from None
 
     def _count(self, size: int) -> None:

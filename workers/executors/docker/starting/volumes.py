@@ -12,7 +12,7 @@ from functools import cache
 
 from docker.errors import NotFound
 
-from deployments.spec.formats.paths import rooted
+from deployments.spec.formats.paths import normalize_from_root
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import EXECUTOR, LABEL, ExecutorError, NotRescued
 from workers.executors.docker.engine import Engine
@@ -29,8 +29,10 @@ def declared(engine: Engine, request: ExecutionRequest, image: Image) -> list[st
     """Return the paths that the image or the ensemble declares as volumes, and at which nothing else is mounted."""
     asked = [*((image.get("Config") or {}).get("Volumes") or ()), *(request.workload.unnamed_volumes)]
     in_memory = [str(folder).partition(":")[0] for folder in request.workload.tmpfs]
-    taken = {rooted(path) for path in (*in_memory, *(mount.destination for mount in request.mounts))}
-    return _possible(engine, {rooted(str(path)) for path in asked} - taken)
+    taken = {
+        normalize_from_root(path) for path in (*in_memory, *(mount.destination for mount in request.mounts))
+    }
+    return _possible(engine, {normalize_from_root(str(path)) for path in asked} - taken)
 
 
 def _possible(engine: Engine, paths: Iterable[str]) -> list[str]:

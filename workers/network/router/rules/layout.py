@@ -13,7 +13,13 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from typing import Final
 
-from deployments.access.subnet.rules.wire import Endpoint, Forward, Member, Plan, Share
+from deployments.access.subnet.rules.wire import (
+    AddressForward,
+    AddressShare,
+    Endpoint,
+    NetworkMember,
+    NetworkPlan,
+)
 
 # Within the tunnels, a relaying router has one of these ports for each member.
 RELAY_PORTS: Final = range(1024, 5120)
@@ -93,7 +99,7 @@ class Layout:
     interfaces: tuple[Interface, ...] = ()
     peers: tuple[Peer, ...] = ()
     passages: tuple[Passage, ...] = ()
-    forwards: tuple[Forward, ...] = ()
+    forwards: tuple[AddressForward, ...] = ()
 
 
 def numbered(names: Iterable[str], numbers: range) -> dict[str, int]:
@@ -112,9 +118,9 @@ def within(address: IPv4Address, networks: Iterable[IPv4Network]) -> bool:
     return any(address in network for network in networks)
 
 
-def shares_of(plan: Plan, member_id: str) -> dict[str, Share]:
+def shares_of(plan: NetworkPlan, member_id: str) -> dict[str, AddressShare]:
     """Return the usable shares of a member by segment, the usual one first. They lie within their subnets."""
-    member, subnets = plan.member(member_id), _subnets(plan)
+    member, subnets = plan.find_member(member_id), _subnets(plan)
     found = {}
     for share in sorted(member.shares if member else (), key=lambda one: one.segment):
         subnet = subnets.get(share.segment)
@@ -124,7 +130,7 @@ def shares_of(plan: Plan, member_id: str) -> dict[str, Share]:
     return found
 
 
-def _subnets(plan: Plan) -> dict[str, IPv4Network]:
+def _subnets(plan: NetworkPlan) -> dict[str, IPv4Network]:
     found: dict[str, IPv4Network] = {}
     for segment in plan.segments:
         if not any(map(segment.subnet.overlaps, (*NOWHERE, *found.values()))):
@@ -132,10 +138,10 @@ def _subnets(plan: Plan) -> dict[str, IPv4Network]:
     return found
 
 
-def layout_of(plan: Plan, member_id: str, public_key: str, place: RouterHost) -> Layout:
+def layout_of(plan: NetworkPlan, member_id: str, public_key: str, place: RouterHost) -> Layout:
     """Return the work of a member's router. A router without a share has none."""
     shares = {member.id: shares_of(plan, member.id) for member in plan.members}
-    me, subnets = plan.member(member_id), _subnets(plan)
+    me, subnets = plan.find_member(member_id), _subnets(plan)
     if me is None or not shares[member_id]:
         return Layout(place)
     interfaces = tuple(
@@ -157,10 +163,10 @@ def layout_of(plan: Plan, member_id: str, public_key: str, place: RouterHost) ->
 
 @dataclass(frozen=True)
 class _Reading:
-    plan: Plan
-    me: Member
+    plan: NetworkPlan
+    me: NetworkMember
     interfaces: tuple[Interface, ...]
-    shares: Mapping[str, Mapping[str, Share]]
+    shares: Mapping[str, Mapping[str, AddressShare]]
     addresses: Mapping[str, IPv4Address]
     ports: Mapping[str, int]
     place: RouterHost
@@ -187,7 +193,7 @@ class _Reading:
             else:
                 yield Peer(member.id, key, address, ranges, self._direct(member), self._relay(member))
 
-    def _ranges(self, member: Member) -> tuple[IPv4Network, ...]:
+    def _ranges(self, member: NetworkMember) -> tuple[IPv4Network, ...]:
         """Return the addresses from which a peer may send: its own and those of its clients."""
         holders = [member.id, *(one.id for one in self.plan.members if one.via == member.id)]
         found = [
@@ -205,11 +211,11 @@ class _Reading:
         own.append(self.place.outside.subnet)
         return tuple(collapse_addresses(one for one in found if not any(map(one.overlaps, own))))
 
-    def _direct(self, member: Member) -> tuple[Endpoint, ...]:
+    def _direct(self, member: NetworkMember) -> tuple[Endpoint, ...]:
         inside = (*NOWHERE, self.place.outside.subnet, *(interface.subnet for interface in self.interfaces))
         return tuple(dict.fromkeys(one for one in member.endpoints if not within(one.host, inside)))
 
-    def _relay(self, member: Member) -> Endpoint | None:
+    def _relay(self, member: NetworkMember) -> Endpoint | None:
         pair = {self.me.id, member.id}
         found = (
             Endpoint(host=self.addresses[relay.by], port=self.ports[member.id])
@@ -237,7 +243,7 @@ def _gateway(interface: Interface) -> list[IPv4Network]:
     return [IPv4Network(interface.bridge.gateway)] if interface.bridge else []
 
 
-def _forwards(plan: Plan, interfaces: Iterable[Interface]) -> Iterator[Forward]:
+def _forwards(plan: NetworkPlan, interfaces: Iterable[Interface]) -> Iterator[AddressForward]:
     """Yield each old address with the last one of its holder, who may have moved several times."""
     named = {name.address for name in plan.names}
     steps = {forward.old: forward.new for forward in plan.forwards if forward.old not in named}
@@ -252,4 +258,4 @@ def _forwards(plan: Plan, interfaces: Iterable[Interface]) -> Iterator[Forward]:
                 for one in (old, last)
             )
             if last not in passed and all(usable):
-                yield Forward(old=old, new=last)
+                yield AddressForward(old=old, new=last)

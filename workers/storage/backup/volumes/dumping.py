@@ -11,14 +11,14 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.sleep.services import deployment_wake, resume_sleep
+from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
 from deployments.models import Deployment
-from deployments.outside import Command, Unopened
+from deployments.operations.sleep.services import resume_sleep, wake_sleeping_deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.services.timeline import record
+from deployments.services.timeline import record_timeline_event
 from deployments.storage.backup.dumps import find_missing_dumps
-from deployments.storage.backup.selectors import Writer, writers_to
+from deployments.storage.backup.selectors import VolumeWriter, list_volume_writers
 from node.models import Volume
 from node.workers.stopping import sleep_unless_stopping
 from workers.executors.base import ExecutorError
@@ -30,13 +30,13 @@ POLL_S: Final = 0.5
 RETRY_S: Final = 3.0
 
 
-def find_running_writers(volumes: Sequence[Volume]) -> list[Writer]:
+def find_running_writers(volumes: Sequence[Volume]) -> list[VolumeWriter]:
     """Return the running allocations that may write to any of the volumes."""
-    writers = (writer for volume in volumes for writer in writers_to(volume))
-    return list({writer.allocation.pk: writer for writer in writers if writer.runs}.values())
+    writers = (writer for volume in volumes for writer in list_volume_writers(volume))
+    return list({writer.allocation.pk: writer for writer in writers if writer.is_running}.values())
 
 
-def make_dumps(volumes: Sequence[Volume]) -> list[Writer]:
+def make_dumps(volumes: Sequence[Volume]) -> list[VolumeWriter]:
     """Run the backup commands for these volumes, and return the services whose dump is missing.
 
     Raise Fault if the command of a running service fails.
@@ -54,7 +54,7 @@ def make_dumps(volumes: Sequence[Volume]) -> list[Writer]:
     return find_missing_dumps(volumes, dumped=dumped)
 
 
-def _dump_sleeper(deployment: Deployment, volumes: Sequence[Volume]) -> list[Writer]:
+def _dump_sleeper(deployment: Deployment, volumes: Sequence[Volume]) -> list[VolumeWriter]:
     """Wake a deployment for its backup commands, and return the services whose command has succeeded."""
     dumped, woken_at = [], timezone.now()
     try:
@@ -63,8 +63,8 @@ def _dump_sleeper(deployment: Deployment, volumes: Sequence[Volume]) -> list[Wri
             if writer.wishes.command and writer.allocation.deployment_id == deployment.pk:
                 _run_command_when_ready(writer)
                 dumped.append(writer)
-    except (Fault, Refusal, Unopened, ExecutorError) as error:
-        record(deployment, EventKind.NOTICE, f"a backup has got no dump: {error}")
+    except (Fault, Refusal, OpenFailedError, ExecutorError) as error:
+        record_timeline_event(deployment, EventKind.NOTICE, f"a backup has got no dump: {error}")
     if resume_sleep(deployment.pk, unused_since=woken_at):
         _wait_until_stopped(deployment)  # files that are read during a shutdown may not fit together
     return dumped
@@ -75,7 +75,7 @@ def _wake(deployment: Deployment) -> None:
         return deployment.status in (states.RUNNING, *states.TERMINAL) or deployment.queued_at is not None
 
     _wait_until_stopped(deployment)  # it may still be falling asleep
-    deployment_wake(deployment.pk, "a backup")
+    wake_sleeping_deployment(deployment.pk, "a backup")
     _wait_until(deployment, has_settled)
     if deployment.status != states.RUNNING:
         raise Fault("not_woken", f"it did not wake: {deployment.reason or deployment.status}")
@@ -94,7 +94,7 @@ def _wait_until(deployment: Deployment, condition: Callable[[], bool]) -> None:
         deployment.refresh_from_db()
 
 
-def _run_command_when_ready(writer: Writer) -> None:
+def _run_command_when_ready(writer: VolumeWriter) -> None:
     """Repeat a failing command for a while: without a health check, a database runs before it takes connections."""
     deadline = time.monotonic() + NUMBERS.backup_ready_s
     while True:
@@ -106,10 +106,10 @@ def _run_command_when_ready(writer: Writer) -> None:
         sleep_unless_stopping(RETRY_S)
 
 
-def _run_command(writer: Writer) -> None:
+def _run_command(writer: VolumeWriter) -> None:
     """Run the command of a service. Its output may hold secrets, so no message has it."""
     within_s = writer.wishes.timeout_ns / 1e9 or NUMBERS.backup_command_s
-    terminal = AllocationTerminals().open(writer.allocation.pk, Command(argv=writer.wishes.command))
+    terminal = AllocationTerminals().open(writer.allocation.pk, ExecCommand(argv=writer.wishes.command))
     with Running(terminal, within_s) as running:
         code = running.finish()
     if running.late:

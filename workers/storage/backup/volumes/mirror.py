@@ -14,7 +14,7 @@ from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.full_disk import measure_free_bytes
-from deployments.outside import Command
+from deployments.access.worker_interfaces import ExecCommand
 from node.machine.rules.quantities import format_byte_size
 from node.models import Volume
 from node.workers.locks import hold_file_lock_if_free, try_lock_file
@@ -45,7 +45,7 @@ class Mirror:
         files = self.folder / owners.FILES if self._noted else self.folder
         place.mkdir(mode=0o700, parents=True, exist_ok=True)
         files.mkdir(parents=True, exist_ok=True)
-        send, receive = (Command(files=act, argv=("/",)) for act in ("send", "receive"))
+        send, receive = (ExecCommand(files=act, argv=("/",)) for act in ("send", "receive"))
         told = {"room": room_here(), "counted": used_bytes(files)}
         self._source, self._target = stack.enter_context(
             ends.opened(

@@ -16,10 +16,10 @@ from typing import Final
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.models import Transfer
-from deployments.outside import Command, Terminal
 from deployments.rules.states import TRANSFER_OPEN
-from deployments.storage.backup.services import file_target
+from deployments.storage.backup.services import require_restore_target
 from node.backup.models import Snapshot
 from node.backup.rules.snapshots import SnapshotFile
 from node.machine.rules.quantities import format_byte_size
@@ -41,7 +41,7 @@ from workers.storage.transfer.known import Known
 from workers.storage.transfer.passes import Pass
 from workers.streams.terminals import AllocationTerminals
 
-SEND: Final = Command(files="send", argv=("/",))
+SEND: Final = ExecCommand(files="send", argv=("/",))
 HOLES_FROM_BYTES: Final = 1 << 20
 
 
@@ -93,7 +93,7 @@ def snapshot_restore(restic: Restic, snapshot: Snapshot, folder: Path) -> None:
             return
         whole.mkdir()
         told = {"room": (1 << 62, ""), "counted": 0}
-        receiver = partial(program_on, {"root": whole}, Command(files="receive", argv=("/",)), told)
+        receiver = partial(program_on, {"root": whole}, ExecCommand(files="receive", argv=("/",)), told)
         with Ends(raise_if_stopping).opened(
             ("the backup", fetched.sender), ("this machine", receiver)
         ) as ends:
@@ -189,7 +189,9 @@ def file_restore(transfer: Transfer, advanced: Callable[[int], None]) -> int:
     with _lasting():
         restic = site_restic()
         entry = _file_in(restic, snapshot, transfer.path)
-        volume = file_target(transfer.target, transfer.owner, transfer.name, replace=transfer.replace)
+        volume = require_restore_target(
+            transfer.target, transfer.owner, transfer.name, replace=transfer.replace
+        )
     if not transfer.replace and _exists(volume, transfer.new_path):
         text = (
             f"the volume has {transfer.new_path} already: replace it, or restore the file under another name"
@@ -233,7 +235,7 @@ def _file_in(restic: Restic, snapshot: Snapshot, path: str) -> SnapshotFile:
 
 
 def _working(volume: Volume, act: str, *words: str) -> Running:
-    terminal = AllocationTerminals().open_volume(volume.pk, Command(files=act, argv=words))
+    terminal = AllocationTerminals().open_volume(volume.pk, ExecCommand(files=act, argv=words))
     return Running(terminal, NUMBERS.transfer_silent_s)
 
 

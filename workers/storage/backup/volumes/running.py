@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Final, Self
 
-from deployments.outside import Terminal
+from deployments.access.worker_interfaces import Terminal
 from node.workers.stopping import raise_if_stopping
 from workers.storage.transfer.ends import terminal_close
 

@@ -16,18 +16,18 @@ from redis import RedisError
 
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
 from deployments.models import VolumeBackup
-from deployments.outside import Command, Unopened
 from deployments.rules.browsing import PAUSE
 from deployments.rules.events import EventKind
-from deployments.services.timeline import record
+from deployments.services.timeline import record_timeline_event
 from deployments.storage.backup.dumps import (
     describe_missing_dump,
     find_fallback_volumes,
     find_service_writers,
 )
-from deployments.storage.backup.selectors import Writer, why_not_saved, writers_to
-from deployments.storage.backup.services import backup_ended, report_completeness
+from deployments.storage.backup.selectors import VolumeWriter, explain_backup_blocker, list_volume_writers
+from deployments.storage.backup.services import record_backup_outcome, report_completeness
 from node.backup.models import Snapshot
 from node.backup.services import build_volume_snapshot_tags, record_snapshot
 from node.models import Volume
@@ -47,7 +47,7 @@ from workers.storage.volume.folders import folder_of, set_aside
 from workers.streams.terminals import AllocationTerminals
 
 logger = logging.getLogger(__name__)
-FAULTS: Final = (Fault, Refusal, Unopened, OSError, RedisError, ExecutorError)
+FAULTS: Final = (Fault, Refusal, OpenFailedError, OSError, RedisError, ExecutorError)
 TRIES: Final = 3
 
 
@@ -58,14 +58,14 @@ class Outcome:
     volume: Volume
     snapshot: Snapshot | None = None
     fault: str = ""
-    missing_dumps: Sequence[Writer] = ()
+    missing_dumps: Sequence[VolumeWriter] = ()
 
 
 def volumes_save(volumes: Sequence[Volume], *, reason: str) -> Iterator[Outcome]:
     """Save volumes, one after the other. Those of one service share its command and its pause."""
     groups: dict[int | str, list[Volume]] = {}
     for volume in sorted(volumes, key=lambda volume: volume.pk):
-        writers = (*writers_to(volume), *find_service_writers(volume))
+        writers = (*list_volume_writers(volume), *find_service_writers(volume))
         asking = (writer.allocation.pk for writer in writers if writer.wishes.command or writer.wishes.pause)
         groups.setdefault(next(asking, volume.pk), []).append(volume)
     handled = set(volumes)
@@ -80,7 +80,7 @@ def volumes_save(volumes: Sequence[Volume], *, reason: str) -> Iterator[Outcome]
 
 
 def _save_in_turn(
-    group: Sequence[Volume], reason: str, *, instead_of: Sequence[Writer] = ()
+    group: Sequence[Volume], reason: str, *, instead_of: Sequence[VolumeWriter] = ()
 ) -> list[Outcome]:
     """Save a group once no other backup reads it. `instead_of`: the services whose missing dumps it stands in for."""
     with ExitStack() as turns:
@@ -93,7 +93,9 @@ def _save_in_turn(
         for outcome in outcomes:
             if outcome.snapshot and not instead_of:
                 report_completeness(outcome.volume, outcome.snapshot)
-            backup_ended(outcome.volume, answers=asked.get(outcome.volume.pk), fault=outcome.fault)
+            record_backup_outcome(
+                outcome.volume, requested_at=asked.get(outcome.volume.pk), error=outcome.fault
+            )
     mirrors_trim()
     return outcomes
 
@@ -110,13 +112,13 @@ def asked_save(owner_id: int) -> None:
                 logger.warning("the backup of the volume %s: %s", one.volume.name, one.fault)
 
 
-def _saved(group: list[Volume], reason: str, instead_of: Sequence[Writer]) -> list[Outcome]:
-    refused = [Outcome(volume, fault=why) for volume in group if (why := why_not_saved(volume))]
+def _saved(group: list[Volume], reason: str, instead_of: Sequence[VolumeWriter]) -> list[Outcome]:
+    refused = [Outcome(volume, fault=why) for volume in group if (why := explain_backup_blocker(volume))]
     group = [volume for volume in group if all(volume != one.volume for one in refused)]
     try:
         site_restic()
         missing_dumps = instead_of or make_dumps(group)
-        pauses = any(one.wishes.pause for volume in group for one in writers_to(volume))
+        pauses = any(one.wishes.pause for volume in group for one in list_volume_writers(volume))
         folders = _mirrored(group if pauses else [volume for volume in group if not _is_straight(volume)])
     except Exception as fault:  # whatever one machine answers, the other volumes get their backups
         raise_if_stopping()
@@ -147,7 +149,7 @@ def _mirrored(group: Sequence[Volume]) -> dict[int, Path]:
         mirrors = {volume.pk: Mirror(volume, ends, stack) for volume in group}
         for mirror in mirrors.values():
             mirror.update(last=False)
-        if any(one.wishes.pause for volume in group for one in writers_to(volume)):
+        if any(one.wishes.pause for volume in group for one in list_volume_writers(volume)):
             _settle(group, list(mirrors.values()), ends)
     return {key: mirror.folder for key, mirror in mirrors.items()}
 
@@ -168,13 +170,13 @@ def _settle(group: Sequence[Volume], mirrors: Sequence[Mirror], ends: Ends) -> N
 
 
 @contextmanager
-def _paused(writers: Sequence[Writer], ends: Ends) -> Iterator[None]:
+def _paused(writers: Sequence[VolumeWriter], ends: Ends) -> Iterator[None]:
     """Pause services for the time of the block. Raise Fault unless each pause has lasted to its end."""
     began, within_s = time.monotonic(), NUMBERS.backup_pause_s
     with ExitStack() as stack:
         pauses = []
         for writer in writers:
-            terminal = AllocationTerminals().open(writer.allocation.pk, Command(files=PAUSE, argv=("/",)))
+            terminal = AllocationTerminals().open(writer.allocation.pk, ExecCommand(files=PAUSE, argv=("/",)))
             pauses.append(stack.enter_context(Running(terminal, within_s)))
             if not pauses[-1].begun(ends.look):
                 raise Fault("not_paused", f"{writer} could not be paused")
@@ -182,7 +184,7 @@ def _paused(writers: Sequence[Writer], ends: Ends) -> Iterator[None]:
         codes = [one.finish(ends.look) for one in pauses]
     for writer, code in zip(writers, codes, strict=True):
         row, took_s = writer.allocation, time.monotonic() - began
-        record(
+        record_timeline_event(
             row.deployment,
             EventKind.EXEC,
             f"{row} was paused for a backup for {took_s:.1f} s",
@@ -195,7 +197,9 @@ def _paused(writers: Sequence[Writer], ends: Ends) -> Iterator[None]:
             raise Fault("pause_ended", text)
 
 
-def _stored(volume: Volume, mirror: Path | None, reason: str, missing_dumps: Sequence[Writer]) -> Outcome:
+def _stored(
+    volume: Volume, mirror: Path | None, reason: str, missing_dumps: Sequence[VolumeWriter]
+) -> Outcome:
     """Have restic save the mirror of a volume, or without one the volume itself."""
     home = settings.DMS_HOME.root
     try:
@@ -227,6 +231,6 @@ def _spoiled(volume: Volume, unread: Sequence[str], *, straight: bool) -> str:
     same = Volume.objects.filter(pk=volume.pk, name=volume.name, copy_key=volume.copy_key)
     if not same.filter(delete_wanted=False).exists():
         return "it was deleted or replaced during its backup"
-    if straight and (started := [one for one in writers_to(volume) if one.wishes.pause]):
+    if straight and (started := [one for one in list_volume_writers(volume) if one.wishes.pause]):
         return f"{started[0]} needs a pause, and has started during the backup"
     return f"{len(unread)} of its files could not be read" if unread else ""

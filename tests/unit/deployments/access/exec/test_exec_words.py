@@ -7,8 +7,8 @@ import shlex
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deployments.access.exec.rules import SshCommand, ending, printable
-from deployments.outside import Command
+from deployments.access.exec.rules import SshCommand, describe_session_end, format_command_line
+from deployments.access.worker_interfaces import ExecCommand
 from workers.executors.rules import MARK, additions, argv_of
 
 WORDS = st.lists(st.text(max_size=40), min_size=1, max_size=8)
@@ -16,7 +16,7 @@ WORDS = st.lists(st.text(max_size=40), min_size=1, max_size=8)
 
 @given(WORDS, st.integers(2, 400))
 def test_a_command_is_one_bounded_line(words: list[str], limit: int) -> None:
-    text = printable(words, limit)
+    text = format_command_line(words, limit)
     assert len(text) <= limit
     assert text.isprintable()
 
@@ -25,25 +25,25 @@ def test_a_command_is_one_bounded_line(words: list[str], limit: int) -> None:
     st.lists(st.text(st.characters(min_codepoint=32, max_codepoint=126), max_size=20), min_size=1, max_size=5)
 )
 def test_nothing_of_it_is_lost(words: list[str]) -> None:
-    assert shlex.split(printable(words, 10_000)) == words
+    assert shlex.split(format_command_line(words, 10_000)) == words
 
 
 def test_what_would_hide_something_is_shown() -> None:
-    assert printable(["sh", "-c", "true\nrm -rf /\x1b[2K"]) == r"sh -c 'true\nrm -rf /\x1b[2K'"
-    assert printable([]) == "(shell)"
+    assert format_command_line(["sh", "-c", "true\nrm -rf /\x1b[2K"]) == r"sh -c 'true\nrm -rf /\x1b[2K'"
+    assert format_command_line([]) == "(shell)"
 
 
 def test_an_end_is_a_sentence() -> None:
-    assert ending(0, "", 1.24) == "exit code 0 after 1.2 s"
-    assert ending(None, "site_stopped", 75.4) == "no exit code, site stopped after 75 s"
+    assert describe_session_end(0, "", 1.24) == "exit code 0 after 1.2 s"
+    assert describe_session_end(None, "site_stopped", 75.4) == "no exit code, site stopped after 75 s"
 
 
 def test_a_terminal_adds_what_line_editing_needs_and_keeps_the_workloads_choice() -> None:
-    shell = Command(tty=True, term="vt100")
+    shell = ExecCommand(tty=True, term="vt100")
     assert additions(shell, [], "m") == {MARK: "m", "TERM": "vt100", "LANG": "C.UTF-8"}
     assert additions(shell, ["LC_ALL"], "m") == {MARK: "m", "TERM": "vt100"}
-    assert additions(Command(), [], "m") == {MARK: "m"}
-    assert argv_of(Command(argv=("ls", "-l"))) == ["ls", "-l"]
+    assert additions(ExecCommand(), [], "m") == {MARK: "m"}
+    assert argv_of(ExecCommand(argv=("ls", "-l"))) == ["ls", "-l"]
     assert "bash" in argv_of(shell)[-1]
 
 
@@ -55,5 +55,5 @@ def test_ssh_command_survives_a_request(line: str | None, agent: str, variables:
 
 
 def test_ssh_command_hides_only_locale_variables() -> None:
-    assert printable(SshCommand("ls", variables={"LANG": "C"}).argv) == "over ssh: ls"
-    assert "BASH_ENV" in printable(SshCommand("ls", variables={"BASH_ENV": "/x"}).argv)
+    assert format_command_line(SshCommand("ls", variables={"LANG": "C"}).argv) == "over ssh: ls"
+    assert "BASH_ENV" in format_command_line(SshCommand("ls", variables={"BASH_ENV": "/x"}).argv)

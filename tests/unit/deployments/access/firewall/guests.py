@@ -8,12 +8,12 @@ from typing import Any
 from django.utils import timezone
 
 from capabilities.models import Identity
-from deployments.engine.provider import job_allocate, job_commit
+from deployments.engine.provider import commit_legacy_job, start_legacy_job
 from deployments.models import Bid, Deployment
-from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.remote.messages import AllocateRequest, CommitRequest
-from deployments.remote.services.received_requests import request_answer
-from deployments.spec.ensemble.document import ensemble_document
+from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.spec.ensemble.document import serialize_ensemble
 from node.models import Peer
 from tests.unit.deployments import world
 
@@ -43,18 +43,22 @@ def container(*ports: dict[str, Any], **root: Any) -> dict[str, Any]:
 def bid(guest: Identity, tree: dict[str, Any]) -> Bid:
     """Return this site's answer to a bid request."""
     ensemble, _ = world.parse_or_refuse(tree)
-    request_answer(guest, Requested.of(ensemble).document(f"{next(NUMBERS):064x}", 1), timezone.now())
+    respond_to_bid_request(
+        guest, RequestedEnsemble.from_ensemble(ensemble).document(f"{next(NUMBERS):064x}", 1), timezone.now()
+    )
     return Bid.objects.latest("pk")
 
 
 def commit(guest: Identity, tree: dict[str, Any], offer: Bid, **environment: str) -> Deployment:
     """Commit what was bid for, and start it with the variables that the guest's site tells."""
-    key, document = offer.request.ensemble_id, ensemble_document(world.parse_or_refuse(tree)[0])
+    key, document = offer.request.ensemble_id, serialize_ensemble(world.parse_or_refuse(tree)[0])
     asked = CommitRequest(
         ensemble_id=key, epoch=1, nonce=1, nodes={"here": offer.node.peer_id}, ensemble=document
     )
-    job_commit(guest, asked, timezone.now())
-    job_allocate(guest, AllocateRequest(ensemble_id=key, epoch=1, environment=environment), timezone.now())
+    commit_legacy_job(guest, asked, timezone.now())
+    start_legacy_job(
+        guest, AllocateRequest(ensemble_id=key, epoch=1, environment=environment), timezone.now()
+    )
     return Deployment.objects.get(pk=key)
 
 

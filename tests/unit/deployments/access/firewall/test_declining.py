@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.placement.bids.rules.request import LATER_FEATURES, Requested
+from deployments.placement.bids.rules.request import LATER_FEATURES, RequestedEnsemble
 from deployments.placement.bids.services.bidding import offers
-from deployments.rules.versions import outline
+from deployments.rules.versions import build_desired_allocations
 from node.firewall.rules.egress import FirewallVerification
 from node.firewall.services import record_firewall_verification, set_firewall_waiver, update_firewall_rule
 from node.models import NodeEvent
@@ -22,7 +22,9 @@ def declined(guest, tree):
 
 
 def declined_to_own(node, tree):
-    found = offers(node, Requested.of(world.parse_or_refuse(tree)[0]), None, owner=world.make_owner())
+    found = offers(
+        node, RequestedEnsemble.from_ensemble(world.parse_or_refuse(tree)[0]), None, owner=world.make_owner()
+    )
     return [line["check"] for line in found["here"]]
 
 
@@ -81,14 +83,15 @@ def test_the_setting_of_the_nodes_own_worker_counts(node, settings):
 
 
 def test_earlier_releases_are_asked_for_an_allowance_that_they_do_not_know():
-    request = Requested.of(world.parse_or_refuse(container(egress="none"))[0])
+    request = RequestedEnsemble.from_ensemble(world.parse_or_refuse(container(egress="none"))[0])
     assert request.nodes[0].document()["Allowances"] == ["egress"]
     assert LATER_FEATURES["egress"] == "0.3.0"
 
 
 def test_an_update_that_closes_the_way_out_replaces_the_instances():
     before, after = (
-        outline(world.parse_or_refuse(tree)[0]) for tree in (container(), container(egress="none"))
+        build_desired_allocations(world.parse_or_refuse(tree)[0])
+        for tree in (container(), container(egress="none"))
     )
     assert before["web"].hash != after["web"].hash
 

@@ -8,8 +8,8 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 from django.utils import timezone
 
-from deployments.access.firewall.rules import detoured
-from deployments.access.firewall.selectors import egress_of, running_on
+from deployments.access.firewall.rules import reroute_blocked_ports
+from deployments.access.firewall.selectors import compute_deployment_egress, compute_node_egresses
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from node.firewall import addresses
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.slow
 
 
 def reach(deployment, node):
-    found = egress_of(deployment, node)
+    found = compute_deployment_egress(deployment, node)
     return [found.reach.value, *map(format_opening, found.openings)]
 
 
@@ -40,9 +40,9 @@ def own(node, tree):
 
 def test_guests_reach_the_internet_and_own_people_everything(node):
     theirs, ours = job(site("lab"), container()), own(node, container())
-    assert running_on(node) == {theirs.pk: Egress(Reach.INTERNET), ours.pk: Egress()}
+    assert compute_node_egresses(node) == {theirs.pk: Egress(Reach.INTERNET), ours.pk: Egress()}
     theirs.instances.update(status=Allocation.Status.FAILED)
-    assert list(running_on(node)) == [ours.pk]
+    assert list(compute_node_egresses(node)) == [ours.pk]
 
 
 def test_an_address_that_is_allowed_for_one_site_is_closed_to_the_next(node):
@@ -74,7 +74,7 @@ def test_acceptance_lifts_the_firewall_only_while_it_fails(node):
 def test_a_worker_with_the_firewall_off_is_never_asked_to_guard(node, settings):
     job(site("lab"), container(egress="none"))
     settings.FIREWALL = False
-    assert list(running_on(node).values()) == [Egress()]
+    assert list(compute_node_egresses(node).values()) == [Egress()]
 
 
 def test_the_executor_gets_the_firewall_with_each_start(node, settings):
@@ -185,4 +185,4 @@ def test_only_the_variables_of_a_closed_port_lead_through_the_private_network(ho
     rest = ["DMS_MY_DB_NAME=my-db", "DMS_OLD_HOST=10.0.0.1", "DMS_OLD_PORT_80=80", "PLAIN"]
     given = [f"DMS_MY_DB_HOST={host}", f"DMS_MY_DB_PORT_5432={port}", *rest]
     wanted = [f"DMS_MY_DB_HOST={told[0]}", f"DMS_MY_DB_PORT_5432={told[1]}", *rest]
-    assert detoured(given, egress, resolve_host_cached) == wanted
+    assert reroute_blocked_ports(given, egress, resolve_host_cached) == wanted

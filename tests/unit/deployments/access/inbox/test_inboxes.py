@@ -9,11 +9,11 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
-from deployments.manifest import manifest_of
+from deployments.entry.manifest import build_deployment_manifest
 from deployments.models import Allocation, AllocationSample, Deployment
-from deployments.placement.bids.rules.request import Requested
-from deployments.remote.services.grants import ensemble_grant
-from deployments.remote.services.received_requests import request_answer
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.remote.services.grants import grant_ensemble_access
+from deployments.remote.services.received_requests import respond_to_bid_request
 from deployments.rules import states
 from node.actors.invocation import receive
 from node.actors.rules.handle import Handle
@@ -50,9 +50,9 @@ def orchestrator(here: House) -> Sender:
         {"one": world.allocation("service", healthcheck={"type": "command", "exec": ["true"]})}
     )
     ensemble, _ = parse_or_refuse(tree)
-    request_answer(owner, Requested.of(ensemble).document(ID, 1), timezone.now())
+    respond_to_bid_request(owner, RequestedEnsemble.from_ensemble(ensemble).document(ID, 1), timezone.now())
     commit(owner, here.node, tree)
-    ensemble_grant(sender.did, ID)
+    grant_ensemble_access(sender.did, ID)
     allocate(owner)
     deployment_advance(ID)
     world.started(Allocation.objects.get())
@@ -63,7 +63,7 @@ def orchestrator(here: House) -> Sender:
 
 def handle() -> Handle:
     """The allocation's handle, as the manifest tells it."""
-    (row,) = manifest_of(Deployment.objects.get())["allocations"].values()
+    (row,) = build_deployment_manifest(Deployment.objects.get())["allocations"].values()
     found = Handle.parse(row["handle"])
     assert found.inbox == Allocation.objects.get().pk
     return found
@@ -164,7 +164,7 @@ def test_a_root_speaks_to_what_the_site_runs_itself(here: House, own: Deployment
 
 
 def test_an_ensemble_has_an_inbox_at_its_orchestrator(here: House, own: Deployment) -> None:
-    orchestrator = Handle.parse(manifest_of(own)["orchestrator"])
+    orchestrator = Handle.parse(build_deployment_manifest(own)["orchestrator"])
     assert (orchestrator.inbox, orchestrator.host) == (own.pk, here.node.peer_id)
 
     def told(behavior: str) -> Any:

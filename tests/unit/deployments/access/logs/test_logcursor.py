@@ -10,8 +10,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from deployments.access.logs.cursor import MARK_NS, SECOND_NS, Cursor, Unread, pack, place_of_tail, unpack
-from deployments.access.logs.text import Piece, is_missing
+from deployments.access.logs.cursor import (
+    MARK_NS,
+    SECOND_NS,
+    Cursor,
+    UnreadFilter,
+    find_tail_position,
+    pack_log_pieces,
+    unpack_log_pieces,
+)
+from deployments.access.logs.text import LogPiece, is_gap_notice
 from tests.support.examples import examples
 from workers.executors.process import shim
 
@@ -21,7 +29,7 @@ LINES = st.lists(
 )
 
 
-def log_of(drawn: list[tuple[int, int, bytes]]) -> list[Piece]:
+def log_of(drawn: list[tuple[int, int, bytes]]) -> list[LogPiece]:
     """Return whole lines with times that only grow, as an engine gives them."""
     times = itertools.accumulate(step for step, _, _ in drawn)
     return [
@@ -30,12 +38,12 @@ def log_of(drawn: list[tuple[int, int, bytes]]) -> list[Piece]:
     ]
 
 
-def again(log: list[Piece], cursor: Cursor) -> list[Piece]:
+def again(log: list[LogPiece], cursor: Cursor) -> list[LogPiece]:
     """Return what a provider gives that reads the log again from the cursor on."""
     since_ns = 0
     if cursor.since is not None:
         since_ns = int(cursor.since.timestamp()) * SECOND_NS + cursor.since.microsecond * 1_000
-    return Unread(cursor).of(piece for piece in log if piece[0] >= since_ns)
+    return UnreadFilter(cursor).drop_seen(piece for piece in log if piece[0] >= since_ns)
 
 
 @settings(deadline=None, max_examples=examples(300))
@@ -44,20 +52,20 @@ def test_a_log_read_in_parts_is_the_log(drawn: list[tuple[int, int, bytes]], siz
     log, read, text = log_of(drawn), [], ""
     for size in itertools.cycle(sizes):
         cursor = Cursor.parse(text)
-        cursor.enter(1)
+        cursor.switch_attempt(1)
         part = again(log, cursor)[:size]
         if not part:
             break
         for piece in part:
-            cursor.passed(piece)
+            cursor.advance(piece)
         read += part
         text = str(cursor)
     assert read == log
 
 
-def bucketed(log: list[Piece]) -> list[Piece]:
+def bucketed(log: list[LogPiece]) -> list[LogPiece]:
     """Return the log as files give it back: one time for each tenth of a second."""
-    found: list[Piece] = []
+    found: list[LogPiece] = []
     times: dict[tuple[int, int], int] = {}
     for at_ns, stream, payload in log:
         found.append((times.setdefault((stream, at_ns // MARK_NS), at_ns), stream, payload))
@@ -71,13 +79,13 @@ def test_the_last_lines_of_a_live_log_are_read_on_in_the_kept_one(
 ) -> None:
     whole = log_of(drawn)
     live = whole[:later]
-    found = place_of_tail(lambda lines: [live[-lines:]], tail)
+    found = find_tail_position(lambda lines: [live[-lines:]], tail)
     assert found is not None
     cursor = Cursor(attempt=1)
     cursor.anchor(*found)
     read = again(live, cursor)[:size]
     for piece in read:
-        cursor.passed(piece)
+        cursor.advance(piece)
     read += again(bucketed(whole), Cursor.parse(str(cursor)))
     wanted = whole[max(len(live) - tail, 0) :]
     for stream in (1, 2):
@@ -88,17 +96,17 @@ def test_the_last_lines_of_a_live_log_are_read_on_in_the_kept_one(
 
 def test_what_was_lost_behind_a_place_is_said() -> None:
     cursor = Cursor(attempt=1)
-    cursor.passed((BEGIN_NS, 1, b"gone\n"))
-    pieces = Unread(cursor).of([(BEGIN_NS + SECOND_NS, 1, b"later\n")])
+    cursor.advance((BEGIN_NS, 1, b"gone\n"))
+    pieces = UnreadFilter(cursor).drop_seen([(BEGIN_NS + SECOND_NS, 1, b"later\n")])
     assert [payload for _, stream, payload in pieces if stream] == [b"later\n"]
-    assert is_missing(pieces[0][2])
+    assert is_gap_notice(pieces[0][2])
 
 
 def test_a_place_moves_on_so_that_little_is_read_again() -> None:
     cursor = Cursor()
-    cursor.enter(1)
+    cursor.switch_attempt(1)
     for index in range(1000):
-        cursor.passed((BEGIN_NS + index * SECOND_NS // 10, 1, b"line\n"))
+        cursor.advance((BEGIN_NS + index * SECOND_NS // 10, 1, b"line\n"))
     assert cursor.seen_out < 40 * 5
     assert cursor.since is not None
     assert cursor.since > datetime.fromtimestamp(1_700_000_097, UTC)
@@ -107,7 +115,7 @@ def test_a_place_moves_on_so_that_little_is_read_again() -> None:
 def test_a_place_is_never_within_a_line_that_was_written_in_parts() -> None:
     cursor = Cursor()
     for index in range(30):
-        cursor.passed((BEGIN_NS + index * SECOND_NS, 1, b"." if index else b"loading "))
+        cursor.advance((BEGIN_NS + index * SECOND_NS, 1, b"." if index else b"loading "))
     assert cursor.since_ns == BEGIN_NS
     assert cursor.seen_out == 8 + 29
 
@@ -118,12 +126,12 @@ def test_files_and_places_count_in_the_same_steps() -> None:
 
 def test_another_attempt_begins_at_its_beginning() -> None:
     cursor = Cursor()
-    cursor.enter(1)
-    cursor.passed((BEGIN_NS, 1, b"x\n"))
+    cursor.switch_attempt(1)
+    cursor.advance((BEGIN_NS, 1, b"x\n"))
     before = replace(cursor)
-    cursor.enter(1)
+    cursor.switch_attempt(1)
     assert cursor == before
-    cursor.enter(2)
+    cursor.switch_attempt(2)
     assert cursor == Cursor(attempt=2, later=1)
 
 
@@ -134,13 +142,14 @@ def test_what_is_no_place_is_refused(text: str) -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 2**63), st.sampled_from([0, 1, 2]), st.binary(max_size=50))))
-def test_pieces_travel_as_they_are(pieces: list[Piece]) -> None:
-    assert unpack(pack(pieces), 1 << 20) == pieces
+def test_pieces_travel_as_they_are(pieces: list[LogPiece]) -> None:
+    assert unpack_log_pieces(pack_log_pieces(pieces), 1 << 20) == pieces
 
 
 @pytest.mark.parametrize(
-    "text", ["", "%%", "aGVsbG8=", pack([(1, 1, b"x" * 2000)]), pack([(1, 1, b"x")])[:8]]
+    "text",
+    ["", "%%", "aGVsbG8=", pack_log_pieces([(1, 1, b"x" * 2000)]), pack_log_pieces([(1, 1, b"x")])[:8]],
 )
 def test_what_is_broken_or_too_large_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match="part of a log"):
-        unpack(text, 1000)
+        unpack_log_pieces(text, 1000)

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from capabilities.rules import times
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.query import LogQuery, from_params
-from deployments.access.logs.text import LINE_MAX_BYTES, notice, rendered
+from deployments.access.logs.query import LogQuery, parse_log_query
+from deployments.access.logs.text import LINE_MAX_BYTES, build_log_notice, render_log
 
 NOW = datetime(2026, 1, 31, 12, tzinfo=UTC)
 AT = 1_769_860_800_000_000_000
@@ -20,7 +20,7 @@ STAMP = b"2026-01-31T12:00:00.000000Z "
 
 
 def shown(query: LogQuery, *pieces: tuple[int, bytes], **limits: Any) -> bytes:
-    return b"".join(rendered([[(AT, stream, data)] for stream, data in pieces], query, **limits))
+    return b"".join(render_log([[(AT, stream, data)] for stream, data in pieces], query, **limits))
 
 
 @given(st.lists(st.binary(max_size=9), max_size=8), st.integers(1, 9))
@@ -55,8 +55,8 @@ def test_a_search_is_bounded_and_says_so() -> None:
 
 
 def test_a_notice_begins_a_line() -> None:
-    batch = [(AT, 1, b"half"), notice("3.0 MB skipped"), (AT, 1, b" rest\n")]
-    assert b"".join(rendered([batch], LogQuery())) == b"half\n... 3.0 MB skipped\n rest\n"
+    batch = [(AT, 1, b"half"), build_log_notice("3.0 MB skipped"), (AT, 1, b" rest\n")]
+    assert b"".join(render_log([batch], LogQuery())) == b"half\n... 3.0 MB skipped\n rest\n"
 
 
 def test_spans_and_moments() -> None:
@@ -85,7 +85,7 @@ def test_every_wrong_parameter_is_named() -> None:
         "search": "x" * 300,
     }
     with pytest.raises(Refusal) as refused:
-        from_params(wrong, NOW)
+        parse_log_query(wrong, NOW)
     assert {reason.path for reason in refused.value.reasons} == set(wrong)
-    query = from_params({"attempt": "previous", "since": "1m", "timestamps": "1"}, NOW)
+    query = parse_log_query({"attempt": "previous", "since": "1m", "timestamps": "1"}, NOW)
     assert (query.attempt, query.since, query.timestamps) == (-1, NOW - timedelta(minutes=1), True)

@@ -9,8 +9,8 @@ import pytest
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.open import probes
+from deployments.access.worker_interfaces import WORKER_INTERFACES, OpenFailedError
 from deployments.models import Allocation
-from deployments.outside import OUTSIDE, Unopened
 from tests.support.services import wait_for
 
 pytestmark = pytest.mark.slow
@@ -29,7 +29,7 @@ class Service:
     async def open(self, allocation_id, port, factory, host=""):
         answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
         if isinstance(answer, str):
-            raise Unopened(answer, answer)
+            raise OpenFailedError(answer, answer)
 
         async def serve(reader, writer):
             server.close()
@@ -44,14 +44,14 @@ class Service:
 
 @pytest.fixture
 def probed(monkeypatch):
-    asking = probes.Probes()
+    asking = probes.HttpPortProber()
     monkeypatch.setattr(probes, "publish_live_update", lambda group: None)
 
     def begin(*answers, **numbers):
         service = Service(answers)
-        monkeypatch.setattr(OUTSIDE, "connections", service)
+        monkeypatch.setattr(WORKER_INTERFACES, "connections", service)
         monkeypatch.setattr(probes, "NUMBERS", replace(NUMBERS, **numbers))
-        return service, lambda: asking.http_ports([ROW])[ROW.pk]
+        return service, lambda: asking.list_http_ports([ROW])[ROW.pk]
 
     yield begin
     wait_for(lambda: not asyncio.all_tasks(asking._loop), what="the end of the probe")
@@ -84,4 +84,4 @@ def test_another_protocol_is_asked_once(probed):
 def test_another_process_shows_the_result_without_asking(probed):
     _, ports = probed(HTTP)
     wait_for(ports, what="the button")
-    assert probes.Probes().http_ports([ROW]) == {ROW.pk: [8080]}
+    assert probes.HttpPortProber().list_http_ports([ROW]) == {ROW.pk: [8080]}

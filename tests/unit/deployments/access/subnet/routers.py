@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
-from deployments.access.subnet.rules.shares import addresses_in
-from deployments.access.subnet.rules.wire import Endpoint, Holding, Link, Name, Plan, Report, Way
-from deployments.access.subnet.services import reported
+from deployments.access.subnet.rules.shares import list_share_addresses
+from deployments.access.subnet.rules.wire import Endpoint, Holding, Link, Name, NetworkPlan, Report, Way
+from deployments.access.subnet.services import record_router_report
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, Router
 from node.models import Node
@@ -46,16 +46,16 @@ class Machines:
     odd: dict[str, dict[str, Any]] = field(default_factory=dict)
     addresses: dict[tuple[str, str], IPv4Address] = field(default_factory=dict)
 
-    def report(self, plan: Plan, member: str, names: Iterable[str] = ()) -> Report:
+    def report(self, plan: NetworkPlan, member: str, names: Iterable[str] = ()) -> Report:
         """Return what a machine says on which the allocations with these names run."""
-        own = plan.member(member)
+        own = plan.find_member(member)
         assert own is not None
         usual = next((one for one in own.shares if not one.segment), None)
         route = self.routes.get(member)
         taken = tuple(one.subnet for one in plan.segments if route and one.subnet.overlaps(route))
         report = Report(member=member, generation=plan.generation, taken=taken)
         if usual is not None and not taken:
-            free = addresses_in(usual) - {usual.router}
+            free = list_share_addresses(usual) - {usual.router}
             names = names if free else ()  # its containers are in other networks
             for name in names:
                 if self.addresses.get((member, name)) not in free:
@@ -74,7 +74,7 @@ class Machines:
             report = report.model_copy(update=more)
         return report.model_copy(update=self.odd.get(member, {}))
 
-    def _link(self, plan: Plan, member: str, other: str) -> Link:
+    def _link(self, plan: NetworkPlan, member: str, other: str) -> Link:
         pair = frozenset((member, other))
         if pair not in self.cut:
             return Link(to=other, way=Way.DIRECT, seen_at=endpoint_of(other, 50_000))
@@ -86,9 +86,11 @@ class Machines:
         news = False
         for row in Router.objects.filter(deployment=deployment).select_related("node"):
             running = deployment.instances.filter(node=row.node, status="running", current=True)
-            report = self.report(row.planned, row.node.peer_id, list(running.values_list("name", flat=True)))
-            news |= report != row.reported
-            reported(deployment.pk, row.node_id, report)
+            report = self.report(
+                row.parsed_plan, row.node.peer_id, list(running.values_list("name", flat=True))
+            )
+            news |= report != row.parsed_report
+            record_router_report(deployment.pk, row.node_id, report)
         return news
 
     def settle(self, deployment: Deployment, *, start: bool = True) -> Deployment:

@@ -11,20 +11,20 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.access.subnet.rules.planning import WAITS_MAX
-from deployments.access.subnet.rules.shares import addresses_in
-from deployments.access.subnet.rules.wire import Holding, Name, Plan, Report, Segment
-from deployments.access.subnet.services import links_awaited, reported
+from deployments.access.subnet.rules.shares import list_share_addresses
+from deployments.access.subnet.rules.wire import Holding, Name, NetworkPlan, Report, Segment
+from deployments.access.subnet.services import describe_link_wait, record_router_report
 from deployments.engine.advance import deployment_advance
-from deployments.engine.due import under_way
-from deployments.engine.wishes import deployment_start
-from deployments.given import read_given
-from deployments.lifecycle.nodes.services.loss import node_beat
-from deployments.manifest import manifest_of
+from deployments.engine.desired_state import start_ended_deployment
+from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.entry.manifest import build_deployment_manifest
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Allocation, Deployment, Router, Subnet
 from deployments.rules import states
-from deployments.selectors import warnings_of
-from deployments.services.stop import stop_ask
-from deployments.submit import warnings_before
+from deployments.selectors import list_placement_warnings
+from deployments.services.stop import request_deployment_stop
+from deployments.submission.services import list_submission_warnings
+from deployments.submission.submitted_file import parse_submitted_file
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
@@ -43,7 +43,7 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> Nodes:
     host, left, right = (with_engine(world.make_node()) for _ in range(3))
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     for node in (left, right):
-        node_beat(node, timezone.now(), starting=True)
+        handle_node_heartbeat(node, timezone.now(), starting=True)
     return host, left, right
 
 
@@ -57,8 +57,8 @@ def submitted(nodes: Nodes, **root: Any) -> Deployment:
     return world.submit(nodes[0], world.make_owner(), tree)
 
 
-def plan() -> Plan:
-    return Subnet.objects.get().planned
+def plan() -> NetworkPlan:
+    return Subnet.objects.get().parsed_plan
 
 
 def address_of(name: str) -> IPv4Address:
@@ -89,16 +89,16 @@ def test_nothing_starts_before_the_links_are_up(nodes: Nodes, machines: Machines
     assert not Allocation.objects.exclude(execution_id="").exists()
     machines.cut.clear()
     deployment = machines.settle(deployment)
-    assert (deployment.status, warnings_of(deployment)) == (states.RUNNING, [])
+    assert (deployment.status, list_placement_warnings(deployment)) == (states.RUNNING, [])
     assert {one.name for one in plan().names} == {"web", "db"}
-    assert [row.planned for row in Router.objects.all()] == [plan()] * 2
-    assert under_way(nodes[0], timezone.now()) == []
+    assert [row.parsed_plan for row in Router.objects.all()] == [plan()] * 2
+    assert list_advanceable_deployments(nodes[0], timezone.now()) == []
 
 
 def test_the_wait_for_routers_ends_with_a_line_on_the_timeline(nodes: Nodes) -> None:
     deployment = submitted(nodes)
     assert deployment_advance(deployment.pk) == states.COMMITTING
-    assert under_way(nodes[0], timezone.now()) == [deployment.pk]
+    assert list_advanceable_deployments(nodes[0], timezone.now()) == [deployment.pk]
     wait = timedelta(seconds=NUMBERS.subnet_wait_s)
     Allocation.objects.update(created_at=timezone.now() - wait)
     assert deployment_advance(deployment.pk) == states.COMMITTING, "the plan has only just changed"
@@ -120,7 +120,7 @@ def test_machines_that_cannot_route_start_at_once_with_the_warning(nodes: Nodes,
     deployment = submitted(nodes)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     deployment.refresh_from_db()
-    assert "names do not reach across" in warnings_of(deployment)[0].message
+    assert "names do not reach across" in list_placement_warnings(deployment)[0].message
     assert not Router.objects.exists() and not Subnet.objects.exists()
 
 
@@ -128,7 +128,7 @@ def test_machines_that_cannot_route_start_at_once_with_the_warning(nodes: Nodes,
 def test_a_submission_warns_only_if_a_machine_cannot_route(nodes: Nodes, engine: str, warnings: int) -> None:
     Node.objects.filter(pk=nodes[2].pk).update(router_engine=engine)
     tree, owner = spread({"web": nodes[1].peer_id, "db": nodes[2].peer_id}), world.make_owner()
-    assert len(warnings_before(owner, read_given(tree))) == warnings
+    assert len(list_submission_warnings(owner, parse_submitted_file(tree))) == warnings
 
 
 def test_a_third_machine_that_cannot_route_leaves_the_others_connected(
@@ -138,7 +138,7 @@ def test_a_third_machine_that_cannot_route_leaves_the_others_connected(
     tree = spread(dict(zip(("old", "web", "db"), (one.peer_id for one in nodes), strict=True)))
     deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree))
     assert {one.name for one in plan().names} == {"web", "db"}
-    assert f"{nodes[0].name} runs an earlier release" in warnings_of(deployment)[0].message
+    assert f"{nodes[0].name} runs an earlier release" in list_placement_warnings(deployment)[0].message
 
 
 def test_a_subnet_that_one_machine_cannot_have_is_replaced(nodes: Nodes, machines: Machines) -> None:
@@ -147,7 +147,7 @@ def test_a_subnet_that_one_machine_cannot_have_is_replaced(nodes: Nodes, machine
     first = machines.routes[nodes[2].peer_id] = plan().segments[0].subnet
     deployment = machines.settle(deployment)
     assert plan().segments[0].subnet != first
-    assert (deployment.status, warnings_of(deployment)) == (states.RUNNING, [])
+    assert (deployment.status, list_placement_warnings(deployment)) == (states.RUNNING, [])
 
 
 @pytest.mark.parametrize("fault", ["routes", "problem"])
@@ -161,7 +161,7 @@ def test_a_machine_that_says_it_cannot_join_is_not_waited_for(
     deployment = machines.settle(submitted(nodes))
     assert deployment.status == states.RUNNING
     why = "cannot have the subnet" if fault == "routes" else "no /dev/net/tun"
-    assert why in warnings_of(deployment)[0].message and why in timeline(deployment)
+    assert why in list_placement_warnings(deployment)[0].message and why in timeline(deployment)
 
 
 def test_spreading_later_keeps_the_subnet_and_the_addresses(nodes: Nodes, machines: Machines) -> None:
@@ -172,7 +172,7 @@ def test_spreading_later_keeps_the_subnet_and_the_addresses(nodes: Nodes, machin
     assert plan().segments == ()
     segment, address = Segment(subnet=IPv4Network("10.219.4.0/22")), IPv4Address("10.219.6.1")
     held = (Holding(segment=segment, addresses=(address,)),)
-    reported(deployment.pk, first.pk, Report(member=first.peer_id, generation=1, holdings=held))
+    record_router_report(deployment.pk, first.pk, Report(member=first.peer_id, generation=1, holdings=held))
     machines.addresses[first.peer_id, "web"] = address
     deployment_advance(deployment.pk)
     assert machines.settle(deployment).status == states.RUNNING
@@ -188,7 +188,7 @@ def test_a_name_follows_its_allocation_and_the_old_address_leads_there(
     old, web = address_of("db"), address_of("web")
     changed(deployment, spread({"web": nodes[1].peer_id, "db": nodes[target].peer_id}))
     assert machines.settle(deployment).status == states.RUNNING
-    assert address_of("db") in addresses_in(plan().member(nodes[target].peer_id).shares[0])
+    assert address_of("db") in list_share_addresses(plan().find_member(nodes[target].peer_id).shares[0])
     assert [(one.old, one.new) for one in plan().forwards] == [(old, address_of("db"))]
     assert address_of("web") == web
     assert {row.node for row in Router.objects.all()} == {nodes[1], nodes[target]}
@@ -206,11 +206,11 @@ def test_no_key_outlasts_the_end_and_a_later_start_has_the_same_addresses(
 ) -> None:
     deployment = machines.settle(submitted(nodes))
     before = plan()
-    stop_ask(deployment, "enough")
+    request_deployment_stop(deployment, "enough")
     assert machines.settle(deployment).status == states.COMPLETED
     assert (Router.objects.count(), Subnet.objects.get().reports) == (0, {})
     assert [(one.public_key, one.endpoints) for one in plan().members] == [(None, ())] * 2
-    deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
     assert Router.objects.count() == 2
     assert machines.settle(deployment).status == states.RUNNING
     assert (plan().segments, plan().members, plan().names) == (before.segments, before.members, before.names)
@@ -221,12 +221,12 @@ def test_a_start_after_the_end_waits_on_its_node_for_a_time(
     nodes: Nodes, machines: Machines, relief: str
 ) -> None:
     def waiting() -> set[str]:
-        return {links_awaited(row, timezone.now()) for row in Allocation.objects.all()}
+        return {describe_link_wait(row, timezone.now()) for row in Allocation.objects.all()}
 
     deployment = machines.settle(submitted(nodes))
     assert waiting() == {""}
-    stop_ask(deployment, "enough")
-    deployment_start(machines.settle(deployment).pk, actor="", name="alice", now=timezone.now())
+    request_deployment_stop(deployment, "enough")
+    start_ended_deployment(machines.settle(deployment).pk, actor="", name="alice", now=timezone.now())
     machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
     machines.settle(deployment, start=False)
     assert waiting() == {"the private network is up"}
@@ -250,13 +250,13 @@ def test_the_timeline_says_since_when_there_is_no_way_and_when_there_is_one_agai
     machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
     machines.settle(deployment)
     assert "no way between" not in timeline(deployment)
-    assert under_way(nodes[0], timezone.now()) == [deployment.pk]
+    assert list_advanceable_deployments(nodes[0], timezone.now()) == [deployment.pk]
     outages_last(NUMBERS.subnet_down_s)
     machines.settle(machines.settle(deployment))
     assert timeline(deployment).count("no way between") == 1
-    assert under_way(nodes[0], timezone.now()) == []
+    assert list_advanceable_deployments(nodes[0], timezone.now()) == []
     machines.cut.clear()
-    assert warnings_of(machines.settle(deployment)) == []
+    assert list_placement_warnings(machines.settle(deployment)) == []
     assert timeline(deployment).count("reach each other again") == 1
 
 
@@ -274,11 +274,11 @@ def test_an_update_does_not_wait_for_a_link_that_has_long_been_down(nodes: Nodes
 def test_the_orchestrator_relays_for_two_machines_without_a_way(nodes: Nodes, machines: Machines) -> None:
     machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
     deployment = machines.settle(submitted(nodes))
-    assert plan().member(nodes[0].peer_id) is None
+    assert plan().find_member(nodes[0].peer_id) is None
     outages_last(NUMBERS.subnet_direct_s)
     assert machines.settle(deployment).status == states.RUNNING
     assert [one.by for one in plan().relays] == [nodes[0].peer_id]
-    assert not plan().member(nodes[0].peer_id).host
+    assert not plan().find_member(nodes[0].peer_id).host
     machines.cut.clear()
     machines.settle(deployment)
     assert plan().relays == ()
@@ -319,7 +319,7 @@ def test_the_manifest_has_the_subnet_and_the_peer_of_each_address(nodes: Nodes, 
     deployment = machines.settle(submitted(nodes))
     for name in ("web", "db"):
         Allocation.objects.filter(name=name).update(priv_addr=str(address_of(name)))
-    said, subnet = manifest_of(deployment)["subnet"], plan().segments[0].subnet
+    said, subnet = build_deployment_manifest(deployment)["subnet"], plan().segments[0].subnet
     assert (said["cidr"], said["gateway_ip"], said["broadcast_ip"]) == tuple(
         map(str, (subnet, subnet[1], subnet[-1]))
     )
@@ -338,12 +338,12 @@ def test_a_name_follows_to_the_machine_that_takes_over_from_a_lost_one(
     deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree))
     lost, old = deployment.allocations.get(name="db").node, address_of("db")
     (other,) = {*nodes[1:]} - {lost}
-    assert (plan().member(other.peer_id) is not None) == bool(standbys)
+    assert (plan().find_member(other.peer_id) is not None) == bool(standbys)
     machines.cut |= {frozenset((lost.peer_id, one.peer_id)) for one in nodes}
     vanish(lost)
     long_gone(lost)
     assert machines.settle(deployment).status == states.RUNNING
-    assert address_of("db") in addresses_in(plan().member(other.peer_id).shares[0])
+    assert address_of("db") in list_share_addresses(plan().find_member(other.peer_id).shares[0])
     assert [one.old for one in plan().forwards] == [old]
     assert {row.node for row in Router.objects.all()} == {nodes[0], other}
     assert "starting without" not in timeline(deployment)
@@ -368,7 +368,7 @@ def test_a_fixed_address_moves_with_its_allocation(nodes: Nodes, machines: Machi
 
     def holders() -> list[str]:
         shares = ((one.id, share) for one in plan().members for share in one.shares)
-        return [key for key, share in shares if IPv4Address("172.28.0.254") in addresses_in(share)]
+        return [key for key, share in shares if IPv4Address("172.28.0.254") in list_share_addresses(share)]
 
     deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree(nodes[2])))
     assert holders() == [nodes[2].peer_id]

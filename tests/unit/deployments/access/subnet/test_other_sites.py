@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from deployments.access.subnet.overview import overview_of
-from deployments.access.subnet.rules.wire import Link, Plan, Report, Way
-from deployments.access.subnet.services import reported
+from deployments.access.subnet.overview import build_network_overview
+from deployments.access.subnet.rules.wire import Link, NetworkPlan, Report, Way
+from deployments.access.subnet.services import record_router_report
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, Job, Part, Router, Subnet
-from deployments.remote.rules.leases import SILENT
-from deployments.remote.services.reports import report_answered, report_due
+from deployments.remote.rules.leases import LOST_TIMEOUT
+from deployments.remote.services.reports import find_due_job_report, respond_with_job_report
 from deployments.rules import states
-from deployments.selectors import warnings_of
+from deployments.selectors import list_placement_warnings
 from node.actors.rules.envelope import Envelope
 from node.models import Node
 from node.outside import OUTSIDE
@@ -63,7 +63,7 @@ class Pair:
 
     def _answer(self, envelope: Envelope) -> Any:
         if document := envelope.payload().get("Network"):
-            self.plans.append(Plan.model_validate(document))
+            self.plans.append(NetworkPlan.model_validate(document))
         answer = self.there.answer(envelope)
         return answer | self.network() if "Sequence" in answer else answer
 
@@ -92,8 +92,8 @@ def test_a_site_gets_the_plan_with_its_commit_and_starts_when_the_link_is_up(pai
     assert (pair.plans[0].generation, pair.there.told[1]) == (1, "commit")
     assert "allocate" not in pair.there.told
     deployment = pair.settle()
-    assert (deployment.status, warnings_of(deployment)) == (states.RUNNING, [])
-    assert pair.plans[-1] == Router.objects.get().planned
+    assert (deployment.status, list_placement_warnings(deployment)) == (states.RUNNING, [])
+    assert pair.plans[-1] == Router.objects.get().parsed_plan
     assert {one.name for one in pair.plans[-1].names} == {"web", "one"}
 
 
@@ -106,7 +106,7 @@ def test_a_site_that_cannot_change_a_part_gets_no_plan_and_no_wait(
     pair = Pair(here, there)
     deployment = pair.settle()
     assert (deployment.status, pair.plans) == (states.RUNNING, [])
-    assert "names do not reach across" in warnings_of(deployment)[0].message
+    assert "names do not reach across" in list_placement_warnings(deployment)[0].message
 
 
 def test_a_site_speaks_only_for_its_own_nodes_and_a_broken_report_keeps_its_job(
@@ -120,7 +120,7 @@ def test_a_site_speaks_only_for_its_own_nodes_and_a_broken_report_keeps_its_job(
 
 
 def test_the_overview_names_the_machine_of_another_site(pair: Pair) -> None:
-    names = {one.id: one.name for one in overview_of(pair.settle()).machines}
+    names = {one.id: one.name for one in build_network_overview(pair.settle()).machines}
     assert pair.there.peer_id in names
     assert not names.keys() & names.values()
 
@@ -134,7 +134,7 @@ def test_a_new_round_trip_is_stored_and_sends_no_plan(pair: Pair, here: House) -
         pair.machines.odd[pair.there.peer_id] = {"links": (timed,)}
         reports(pair.there, pair.deployment, pair.there.report(pair.deployment.pk, **pair.network()))
         deployment_advance(pair.deployment.pk)
-    assert Subnet.objects.get().reported[pair.there.peer_id].links == (timed,)
+    assert Subnet.objects.get().parsed_reports[pair.there.peer_id].links == (timed,)
     assert Part.objects.get().generation == generation
 
 
@@ -144,7 +144,7 @@ def test_a_plan_that_a_silent_site_has_missed_does_not_put_its_loss_off(pair: Pa
     pair.machines.turn(pair.deployment)
     deployment_advance(pair.deployment.pk)
     assert Part.objects.get().behind
-    silent_for(SILENT + timedelta(seconds=1))
+    silent_for(LOST_TIMEOUT + timedelta(seconds=1))
     assert Part.objects.get().lost_at is not None
 
 
@@ -167,10 +167,10 @@ def plan_with(site: Orchestrator, **changes: Any) -> dict[str, Any]:
 
 def test_a_provider_gives_the_plan_to_its_node_and_reports_for_it_until_the_end(site: Orchestrator) -> None:
     site.hold("one", network=plan_with(site))
-    assert report_answered(ID, timezone.now()).network == []
+    assert respond_with_job_report(ID, timezone.now()).network == []
     report = Report(member=site.node.peer_id, generation=1, public_key=key_of("ours"))
-    reported(ID, Router.objects.get().node_id, report)
-    due = report_due(ID, timezone.now())
+    record_router_report(ID, Router.objects.get().node_id, report)
+    due = find_due_job_report(ID, timezone.now())
     assert due is not None and due.state.wire()["Network"] == [report.model_dump(mode="json")]
     site.wish("run", "one").send(network=plan_with(site))
     world.started(site.row("one"))
@@ -178,7 +178,7 @@ def test_a_provider_gives_the_plan_to_its_node_and_reports_for_it_until_the_end(
     assert Router.objects.exists()
     world.ended(site.row("one"), "stopped", None)
     assert deployment_advance(ID) == states.COMPLETED
-    assert not Router.objects.exists() and "Network" not in report_answered(ID, timezone.now()).wire()
+    assert not Router.objects.exists() and "Network" not in respond_with_job_report(ID, timezone.now()).wire()
 
 
 def test_a_part_without_a_plan_ends_the_membership(site: Orchestrator) -> None:
@@ -209,8 +209,8 @@ def test_a_provider_keeps_its_plan_and_says_what_is_wrong_with_the_next(
 ) -> None:
     site.hold("one", network=plan_with(site))
     site.send(network=plan_with(site, generation=2, **changes))
-    assert Router.objects.get().planned.generation == 1
-    (document,) = report_answered(ID, timezone.now()).network or ()
+    assert Router.objects.get().parsed_plan.generation == 1
+    (document,) = respond_with_job_report(ID, timezone.now()).network or ()
     assert said in Report.model_validate(document).problem
     site.send(network=plan_with(site, generation=3))
-    assert (Router.objects.get().planned.generation, Job.objects.get().plan_fault) == (3, "")
+    assert (Router.objects.get().parsed_plan.generation, Job.objects.get().plan_fault) == (3, "")

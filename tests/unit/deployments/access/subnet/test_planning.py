@@ -8,12 +8,16 @@ from random import Random
 
 import pytest
 
-from deployments.access.subnet.rules.checks import fault_of
-from deployments.access.subnet.rules.parties import Memory, Need, Party
-from deployments.access.subnet.rules.planning import Wish, next_plan, troubles_of
-from deployments.access.subnet.rules.segments import networks_of
-from deployments.access.subnet.rules.shares import addresses_in
-from deployments.access.subnet.rules.wire import Endpoint, Holding, Name, Plan, Report
+from deployments.access.subnet.rules.checks import find_network_plan_error
+from deployments.access.subnet.rules.parties import NetworkParty, PlannerState, SegmentNeed
+from deployments.access.subnet.rules.planning import (
+    DesiredNetwork,
+    compute_network_plan,
+    list_member_problems,
+)
+from deployments.access.subnet.rules.segments import collect_party_networks
+from deployments.access.subnet.rules.shares import list_share_addresses
+from deployments.access.subnet.rules.wire import Endpoint, Holding, Name, NetworkPlan, Report
 from deployments.spec.ensemble.workload.networks import Network
 from tests.unit.deployments.access.subnet.routers import Machines, endpoint_of, key_of
 
@@ -23,40 +27,47 @@ NOW = datetime(2030, 1, 1, tzinfo=UTC)
 POOL = IPv4Network("10.216.0.0/13")
 
 
-def party(key: str, *names: str, **more: object) -> Party:
-    return Party(id=key, name=key, needs={"": Need(instances=len(names), names=frozenset(names))}, **more)
+def party(key: str, *names: str, **more: object) -> NetworkParty:
+    return NetworkParty(
+        id=key, name=key, needs={"": SegmentNeed(instances=len(names), names=frozenset(names))}, **more
+    )
 
 
-def first_plan(*parties: Party, **more: object) -> Plan:
-    return next_plan(Wish(parties=parties, pool=POOL, **more), {}, None, Memory(), NOW, Random(1))[0]
+def first_plan(*parties: NetworkParty, **more: object) -> NetworkPlan:
+    return compute_network_plan(
+        DesiredNetwork(parties=parties, pool=POOL, **more), {}, None, PlannerState(), NOW, Random(1)
+    )[0]
 
 
-def owners(plan: Plan) -> dict[IPv4Address, str]:
+def owners(plan: NetworkPlan) -> dict[IPv4Address, str]:
     return {
-        address: one.id for one in plan.members for share in one.shares for address in addresses_in(share)
+        address: one.id
+        for one in plan.members
+        for share in one.shares
+        for address in list_share_addresses(share)
     }
 
 
 @pytest.mark.parametrize("seed", range(12))
 def test_every_plan_is_valid_and_final_and_takes_no_address_that_is_in_use(seed: int) -> None:
     random, machines, names = Random(seed), Machines(), "abcdefgh"
-    plan, memory, reports, now = None, Memory(), {}, NOW
+    plan, memory, reports, now = None, PlannerState(), {}, NOW
     places = {name: random.choice("XYZ") for name in names}
     for _ in range(25):
         places[random.choice(names)] = random.choice("VWXYZ")
         machines.cut ^= {frozenset(random.sample("VWXYZ", 2))}
         machines.addresses = {at: one for at, one in machines.addresses.items() if places[at[1]] == at[0]}
         running = {key: [name for name in names if places[name] == key] for key in {*places.values()}}
-        wish = Wish(
+        wish = DesiredNetwork(
             parties=[party(key, *listed, begun=key in reports) for key, listed in running.items()],
             pool=POOL,
             names={("", name) for name in names},
         )
         for _ in range(3):
             before, now = plan, now + timedelta(seconds=4)
-            plan, memory = next_plan(wish, reports, before, memory, now, random)
-            assert fault_of(plan, networks_of(wish.parties)) == ""
-            assert next_plan(wish, reports, plan, memory, now, random)[0] == plan
+            plan, memory = compute_network_plan(wish, reports, before, memory, now, random)
+            assert find_network_plan_error(plan, collect_party_networks(wish.parties)) == ""
+            assert compute_network_plan(wish, reports, plan, memory, now, random)[0] == plan
             assert before is None or before.segments == plan.segments
             owned = owners(plan)
             assert all(owned[address] == key for (key, _), address in machines.addresses.items())
@@ -71,75 +82,81 @@ def test_a_machine_that_claims_every_address_leaves_enough_for_later_ones() -> N
     reports = {
         "liar": Report(member="liar", holdings=(Holding(segment=segment, addresses=tuple(segment.subnet)),))
     }
-    wish = Wish(parties=[party("liar", "a", begun=True)], pool=POOL)
+    wish = DesiredNetwork(parties=[party("liar", "a", begun=True)], pool=POOL)
     for _ in range(3):
-        plan = next_plan(wish, reports, plan, Memory(), NOW, Random(1))[0]
+        plan = compute_network_plan(wish, reports, plan, PlannerState(), NOW, Random(1))[0]
     assert len(owners(plan)) <= 16 and segment.subnet[1] not in owners(plan)
 
 
 def test_a_subnet_that_a_machine_reports_is_not_taken_over_if_it_is_public() -> None:
     held = {"segment": {"subnet": "8.8.8.0/22"}, "addresses": ["8.8.8.8"]}
     reports = {"A": Report(member="A", holdings=[held])}
-    wish = Wish(parties=[party("A", "a", begun=True), party("B", "b")], pool=POOL)
-    assert next_plan(wish, reports, None, Memory(), NOW, Random(1))[0].segments[0].subnet.subnet_of(POOL)
+    wish = DesiredNetwork(parties=[party("A", "a", begun=True), party("B", "b")], pool=POOL)
+    assert (
+        compute_network_plan(wish, reports, None, PlannerState(), NOW, Random(1))[0]
+        .segments[0]
+        .subnet.subnet_of(POOL)
+    )
 
 
 def test_a_named_network_keeps_its_subnet_its_gateway_and_its_fixed_addresses() -> None:
     network = Network("back", subnet="172.28.0.0/28", gateway="172.28.0.14")
     fixed, unplaced = IPv4Address("172.28.0.13"), IPv4Address("172.28.0.12")
     plan = first_plan(
-        Party(id="A", needs={"": Need(), network.key: Need(network, 1)}),
-        Party(id="B", needs={"": Need(), network.key: Need(network, 1, fixed=frozenset([fixed]))}),
+        NetworkParty(id="A", needs={"": SegmentNeed(), network.key: SegmentNeed(network, 1)}),
+        NetworkParty(
+            id="B", needs={"": SegmentNeed(), network.key: SegmentNeed(network, 1, fixed=frozenset([fixed]))}
+        ),
         party("C", "c"),
         fixed={fixed, unplaced},
     )
     owned = {address: key for address, key in owners(plan).items() if address in IPv4Network(network.subnet)}
     assert owned[fixed] == "B" and set(owned.values()) == {"A", "B"}
     assert owned.keys().isdisjoint({unplaced, IPv4Address(network.gateway)})
-    assert fault_of(plan, {network.key: network}) == ""
+    assert find_network_plan_error(plan, {network.key: network}) == ""
 
 
 def test_a_machine_without_an_address_in_a_full_subnet_is_a_trouble() -> None:
     network = Network("tiny", subnet="172.28.0.0/30")
-    parties = [Party(id=key, name=key, needs={network.key: Need(network, 1)}) for key in "AB"]
-    assert troubles_of(parties, {}, first_plan(*parties)).keys() == {"A", "B"}
+    parties = [NetworkParty(id=key, name=key, needs={network.key: SegmentNeed(network, 1)}) for key in "AB"]
+    assert list_member_problems(parties, {}, first_plan(*parties)).keys() == {"A", "B"}
 
 
 def test_a_large_share_leaves_room_and_too_many_copies_are_a_trouble() -> None:
-    def copies(key: str, count: int) -> Party:
+    def copies(key: str, count: int) -> NetworkParty:
         return party(key, *(f"{key}{number}" for number in range(count)))
 
     plan = first_plan(copies("A", 200))
     for count, troubled in ((250, set()), (300, {"B"})):
-        wish = Wish(parties=[copies("A", 200), copies("B", count)], pool=POOL)
-        later = next_plan(wish, {}, plan, Memory(), NOW, Random(1))[0]
-        assert troubles_of(wish.parties, {}, later).keys() == troubled
+        wish = DesiredNetwork(parties=[copies("A", 200), copies("B", count)], pool=POOL)
+        later = compute_network_plan(wish, {}, plan, PlannerState(), NOW, Random(1))[0]
+        assert list_member_problems(wish.parties, {}, later).keys() == troubled
 
 
 def test_a_client_has_one_address_and_keeps_it() -> None:
     client = party("client:1", public_key=key_of("laptop"), via="A")
     plan = first_plan(party("A", "a"), client)
-    wish = Wish(parties=[party("0", "z"), party("A", "a", "b", "c", "d"), client], pool=POOL)
-    later = next_plan(wish, {}, plan, Memory(), NOW, Random(2))[0]
-    assert later.member("client:1") == plan.member("client:1")
+    wish = DesiredNetwork(parties=[party("0", "z"), party("A", "a", "b", "c", "d"), client], pool=POOL)
+    later = compute_network_plan(wish, {}, plan, PlannerState(), NOW, Random(2))[0]
+    assert later.find_member("client:1") == plan.find_member("client:1")
     assert list(owners(later).values()).count("client:1") == 1
 
 
 def test_endpoints_are_those_that_a_member_names_and_then_those_that_others_see() -> None:
-    wish, machines = Wish(parties=[party("A", "a"), party("B", "b")], pool=POOL), Machines()
+    wish, machines = DesiredNetwork(parties=[party("A", "a"), party("B", "b")], pool=POOL), Machines()
     machines.odd["A"] = {"endpoints": (Endpoint(host="127.0.0.1", port=53), endpoint_of("A"))}
     plan = first_plan(*wish.parties)
     for _ in range(2):
-        plan = next_plan(
-            wish, {key: machines.report(plan, key) for key in "AB"}, plan, Memory(), NOW, Random(1)
+        plan = compute_network_plan(
+            wish, {key: machines.report(plan, key) for key in "AB"}, plan, PlannerState(), NOW, Random(1)
         )[0]
-    assert plan.member("A").endpoints == (endpoint_of("A"), endpoint_of("A", 50_000))
+    assert plan.find_member("A").endpoints == (endpoint_of("A"), endpoint_of("A", 50_000))
 
 
 def test_copies_on_two_machines_share_their_name() -> None:
-    wish = Wish(parties=[party("A", "web"), party("B", "web")], pool=POOL)
+    wish = DesiredNetwork(parties=[party("A", "web"), party("B", "web")], pool=POOL)
     plan = first_plan(*wish.parties)
     reports = {key: Machines().report(plan, key, ["web"]) for key in "AB"}
-    names = next_plan(wish, reports, plan, Memory(), NOW, Random(1))[0].names
+    names = compute_network_plan(wish, reports, plan, PlannerState(), NOW, Random(1))[0].names
     assert set(names) == {Name(name="web", address=one.names[0].address) for one in reports.values()}
     assert len(names) == 2

@@ -12,16 +12,16 @@ from django.utils import timezone
 
 from capabilities.services import ensure_peer_identity
 from deployments.billing.cost.rules.amounts import ChargeKind
-from deployments.billing.cost.rules.contract import SignedContract, did_for
-from deployments.billing.cost.rules.papers import Deed
-from deployments.billing.cost.rules.spans import Clock, Span, second
-from deployments.billing.cost.rules.statement import Counted, SignedStatement
+from deployments.billing.cost.rules.contract import SignedContract, derive_contract_did
+from deployments.billing.cost.rules.signed_documents import Deed
+from deployments.billing.cost.rules.spans import ClockReading, Span, to_epoch_second
+from deployments.billing.cost.rules.statement import MeterSum, SignedStatement
 from deployments.billing.cost.rules.terms import NS, Terms
-from deployments.billing.cost.selectors import spent
+from deployments.billing.cost.selectors import sum_charges
 from deployments.billing.cost.services import contracts, statements
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.assignments import Ending
-from deployments.lifecycle.allocation.services.reports import allocation_ended
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
+from deployments.lifecycle.allocation.services.reports import record_allocation_end
 from deployments.models import Allocation, AllocationSample, Charge, Contract, Statement
 from node.models import Node, Peer
 from node.peers.services.peers import upsert_peer
@@ -44,8 +44,8 @@ class Machine:
     boot: str = "first"
     booted: float = BEGIN.timestamp() - DAY
 
-    def read(self) -> Clock:
-        return Clock(self.true + self.wrong, self.boot, self.true - self.booted)
+    def read(self) -> ClockReading:
+        return ClockReading(self.true + self.wrong, self.boot, self.true - self.booted)
 
     def passes(self, seconds: float = 0) -> None:
         self.true += seconds
@@ -98,18 +98,20 @@ class Partner:
             "nonce": secrets.token_hex(16),
         }
         made = Terms.model_validate(terms | more)
-        return SignedContract(contract_did=did_for(made), terms=made).signed(self.other.key)
+        return SignedContract(contract_did=derive_contract_did(made), terms=made).signed(self.other.key)
 
     def sends(self, paper: Any) -> None:
         """Send a copy as JSON, as a real site does."""
-        take = contracts.contract_take if isinstance(paper, SignedContract) else statements.statement_take
+        take = (
+            contracts.receive_contract if isinstance(paper, SignedContract) else statements.receive_statement
+        )
         take(self.did, type(paper).model_validate(paper.wire()), timezone.now())
 
     def contract(self, *args: Any, **more: Any) -> Contract:
         """Return a contract that it has proposed, and that this site has accepted."""
         paper = self.proposal(*args, **more)
         self.sends(paper)
-        contracts.contract_accept(paper.contract_did, timezone.now())
+        contracts.accept_contract(paper.contract_did, timezone.now())
         Contract.objects.update(untold=False, tell_at=None)
         return Contract.objects.get(pk=paper.contract_did)
 
@@ -128,8 +130,8 @@ class Partner:
         body, own = row.paper.statement, {}
         for line in body.lines:
             seconds, amount = readings.get(line.name, (line.provider.seconds, line.provider.amount))
-            own[line.key] = Counted(line.key, seconds, Decimal(amount))
-        self.sends(SignedStatement.of(body.checked(own)).signed(self.other.key))
+            own[line.key] = MeterSum(line.key, seconds, Decimal(amount))
+        self.sends(SignedStatement.from_body(body.with_requestor_readings(own)).signed(self.other.key))
         return Statement.objects.get(pk=row.pk)
 
     def claim(self) -> Statement | None:
@@ -139,18 +141,18 @@ class Partner:
         AllocationSample.objects.bulk_create(
             AllocationSample(allocation=row, at=timezone.now()) for row in running
         )
-        statements.statements_look(timezone.now())
+        statements.issue_due_statements(timezone.now())
         return Statement.objects.filter(site=self.did, given=True, standing="unsigned").first()
 
 
-def ends(guest: Orchestrator, name: str, ending: Ending, number: int = 1) -> None:
-    allocation_ended(guest.row(name, number), ending)
+def ends(guest: Orchestrator, name: str, ending: ExecutionEnd, number: int = 1) -> None:
+    record_allocation_end(guest.row(name, number), ending)
     deployment_advance(guest.key)
 
 
 def so_far(**which: Any) -> tuple[int, str]:
     """Return the seconds and the money of the meter until now, such as `(60, "0.01 EUR")`."""
-    found = spent(Charge.objects.filter(**which), Span(0, second(timezone.now())))
+    found = sum_charges(Charge.objects.filter(**which), Span(0, to_epoch_second(timezone.now())))
     return found.seconds, " and ".join(f"{one.amount.normalize():f} {one.currency}" for one in found.exact)
 
 
@@ -163,5 +165,10 @@ def charged(site: str, start: datetime, seconds: int, price: str = "1", **more: 
         "key": "one~1",
         "name": "web",
     }
-    usual |= {"per_s": HOUR, "currency": "EUR", "start": second(start), "end": second(start) + seconds}
+    usual |= {
+        "per_s": HOUR,
+        "currency": "EUR",
+        "start": to_epoch_second(start),
+        "end": to_epoch_second(start) + seconds,
+    }
     return Charge(site=site, price=price, **usual | more)

@@ -16,14 +16,14 @@ from capabilities.rules.refusal import Refusal
 from deployments.billing.cost.behaviors.contracts import contract_create
 from deployments.billing.cost.messages import ContractRequest
 from deployments.billing.cost.rules.contract import (
-    NEXT,
+    TRANSITIONS,
     ContractEvent,
     ContractState,
     SignedContract,
-    after,
-    did_for,
+    derive_contract_did,
+    require_contract_transition,
 )
-from deployments.billing.cost.rules.papers import Deed
+from deployments.billing.cost.rules.signed_documents import Deed
 from deployments.billing.cost.services import contracts, statements
 from deployments.models import Contract
 from node.actors.registry import Call
@@ -72,10 +72,10 @@ def test_both_sites_sign_the_same_bytes_and_the_contract_runs_its_course(node, l
     assert state(row) == "ACTIVE"
     machine.passes(2 * DAY + HOUR)
     assert state(row) == "COMPLETED"
-    contracts.contracts_settle(timezone.now())
+    contracts.settle_contracts(timezone.now())
     row = Contract.objects.get()
     row.paper.verify()
-    events = [one.event for one in row.paper.transitions(timezone.now(), row.settled_at)]
+    events = [one.event for one in row.paper.list_transitions(timezone.now(), row.settled_at)]
     assert events == ["PROPOSE", "ACCEPTED", "ACTIVATE", "COMPLETE", "SETTLE"]
 
 
@@ -85,49 +85,49 @@ def test_a_contract_with_charges_is_settled_only_when_they_are_paid(lab, machine
     guest.run("web")
     machine.passes(HOUR)
     guest.stop("web")
-    contracts.contract_terminate(row.did, timezone.now())
+    contracts.terminate_contract(row.did, timezone.now())
     machine.passes(30 * DAY)
 
     def settled():
-        contracts.contracts_settle(timezone.now())
+        contracts.settle_contracts(timezone.now())
         return state(row) == "SETTLED"
 
     assert not settled()
     statement = lab.signs(lab.claim())
     lab.does(statement, Deed.PAY, "transfer 7")
     assert not settled()
-    statements.statement_pay(statement.pk, None, timezone.now())
+    statements.mark_statement_paid(statement.pk, None, timezone.now())
     assert settled()
 
 
 def test_only_the_allowed_changes_of_state_exist():
     for before, event in itertools.product(ContractState, ContractEvent):
-        if (before, event) not in NEXT:
-            assert refused(after, before, event).code == "contract_state"
+        if (before, event) not in TRANSITIONS:
+            assert refused(require_contract_transition, before, event).code == "contract_state"
 
 
 def test_each_site_can_take_only_the_steps_that_are_open_to_it(node, lab, machine):
     now = timezone.now()
-    assert "lab has to accept it" in refused(contracts.contract_accept, create(node).did, now).detail
+    assert "lab has to accept it" in refused(contracts.accept_contract, create(node).did, now).detail
     firm = lab.contract(termination_option={"allowed": False})
-    assert "is ACTIVE" in refused(contracts.contract_accept, firm.did, now).detail
-    assert refused(contracts.contract_terminate, firm.did, now).code == "termination_not_allowed"
+    assert "is ACTIVE" in refused(contracts.accept_contract, firm.did, now).detail
+    assert refused(contracts.terminate_contract, firm.did, now).code == "termination_not_allowed"
     assert refused(lab.does, firm, Deed.TERMINATE).code == "contract_forged"
     loose = lab.contract(notice_s=HOUR)
-    contracts.contract_terminate(loose.did, now)
-    assert "given notice" in refused(contracts.contract_terminate, loose.did, now).detail
+    contracts.terminate_contract(loose.did, now)
+    assert "given notice" in refused(contracts.terminate_contract, loose.did, now).detail
     machine.passes(HOUR)
-    assert "is TERMINATED" in refused(contracts.contract_terminate, loose.did, timezone.now()).detail
+    assert "is TERMINATED" in refused(contracts.terminate_contract, loose.did, timezone.now()).detail
 
 
 def test_a_declined_or_outdated_proposal_cannot_be_accepted(lab, machine):
     declined, outdated = lab.proposal(), lab.proposal()
     for paper in (declined, outdated):
         lab.sends(paper)
-    contracts.contract_terminate(declined.contract_did, timezone.now())
-    assert refused(contracts.contract_accept, declined.contract_did, timezone.now()).code == "contract_state"
+    contracts.terminate_contract(declined.contract_did, timezone.now())
+    assert refused(contracts.accept_contract, declined.contract_did, timezone.now()).code == "contract_state"
     machine.passes(100 * DAY)
-    assert refused(contracts.contract_accept, outdated.contract_did, timezone.now()).code == "contract_state"
+    assert refused(contracts.accept_contract, outdated.contract_did, timezone.now()).code == "contract_state"
 
 
 def test_an_altered_contract_is_refused_by_name(lab):
@@ -141,7 +141,7 @@ def test_a_forged_contract_is_refused_by_name(node, lab):
     ours = create(node).paper
     cheaper = ours.model_copy(deep=True)
     cheaper.terms.payment_details.fee_per_time_unit = "99"
-    cheaper.contract_did = did_for(cheaper.terms)
+    cheaper.contract_did = derive_contract_did(cheaper.terms)
     stranger, now = PrivateKey.generate(), timezone.now()
     for forged in (
         accepted_by(lab, cheaper),
@@ -197,11 +197,11 @@ def test_a_site_that_was_restored_gets_its_contract_back(lab):
 
 def test_a_withdrawal_wins_against_an_acceptance_that_crosses_it(node, lab):
     ours = create(node)
-    contracts.contract_terminate(ours.did, timezone.now())
+    contracts.terminate_contract(ours.did, timezone.now())
     assert refused(lab.sends, accepted_by(lab, ours.paper)).code == "contract_replayed"
     theirs = lab.proposal()
     lab.sends(theirs)
-    row = contracts.contract_accept(theirs.contract_did, timezone.now())
+    row = contracts.accept_contract(theirs.contract_did, timezone.now())
     lab.sends(theirs.with_act(lab.other.key, Deed.WITHDRAW, timezone.now()))
     assert state(ours) == state(row) == "TERMINATED"
 
@@ -289,8 +289,8 @@ def test_any_timing_of_the_acts_gives_only_allowed_changes_of_state(lab):
             paper = paper.with_act(key, Deed.ACCEPT, accepted)
         if ended:
             paper = paper.with_act(key, Deed.TERMINATE if accepted else Deed.WITHDRAW, ended)
-        found = paper.transitions(now)
-        assert all(NEXT[one.before, one.event] is one.to for one in found)
+        found = paper.list_transitions(now)
+        assert all(TRANSITIONS[one.before, one.event] is one.to for one in found)
 
     check()
 

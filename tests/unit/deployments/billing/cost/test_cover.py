@@ -6,7 +6,7 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
-from deployments.billing.cost.services.contracts import contract_terminate
+from deployments.billing.cost.services.contracts import terminate_contract
 from deployments.models import Allocation, Bid, Contract
 from node.models import Node
 from tests.unit.deployments.billing.cost.books import Partner
@@ -33,7 +33,7 @@ def test_a_provider_that_demands_a_contract_says_so(lab):
 def test_a_provider_does_not_bid_under_a_contract_that_is_unsigned_ended_or_another_sites(node, lab):
     lab.sends(proposal := lab.proposal())
     ended, foreign = lab.contract(), Partner(node, Other(name="third")).contract()
-    contract_terminate(ended.did, timezone.now())
+    terminate_contract(ended.did, timezone.now())
     rows = (Contract.objects.get(pk=proposal.contract_did), ended, foreign)
     found = [against(lab.guest("web", contract=row), "web")[0][0] for row in rows]
     assert found == ["contract_unsigned", "contract_ended", "contract_foreign"]
@@ -71,7 +71,7 @@ def test_a_bid_does_not_outlast_its_contract(lab):
     contract = lab.contract()
     guest = lab.guest("web", contract=contract)
     guest.bid(1, "web")
-    contract_terminate(contract.did, timezone.now())
+    terminate_contract(contract.did, timezone.now())
     with pytest.raises(Refusal, match="ended on"):
         guest.wish("hold", "web").send()
     assert not Allocation.objects.exists()
@@ -82,6 +82,6 @@ def test_a_stopped_instance_does_not_start_after_the_end_of_its_contract(lab):
     guest = lab.guest("web", contract=contract)
     guest.run("web")
     guest.stop("web")
-    contract_terminate(contract.did, timezone.now())
+    terminate_contract(contract.did, timezone.now())
     guest.start("web")
     assert (guest.row("web").reason, "ended on" in guest.row("web").detail) == ("refused", True)

@@ -8,15 +8,15 @@ import pytest
 from django.utils import timezone
 
 from deployments.billing.cost.rules.spans import OPEN
-from deployments.billing.cost.services.meter import meter_end, meter_start, meters_check
-from deployments.billing.cost.services.statements import statements_look
-from deployments.billing.cost.services.volumes import volumes_meter
+from deployments.billing.cost.services.meter import reconcile_meters, start_metering, stop_metering
+from deployments.billing.cost.services.statements import issue_due_statements
+from deployments.billing.cost.services.volumes import meter_volumes
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.assignments import Ending
-from deployments.lifecycle.allocation.services.lifecycle import allocations_write_off
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
+from deployments.lifecycle.allocation.services.lifecycle import write_off_allocations
 from deployments.models import Allocation, AllocationSample, Charge, Deployment, Statement
-from deployments.remote.services.reports import report_answered
-from deployments.removal import deployments_delete, take_away
+from deployments.operations.cleanup.removal import delete_ended_deployments, purge_deleted_deployments
+from deployments.remote.services.reports import respond_with_job_report
 from deployments.rules.failures import Cause
 from node.capability.rules.money import Rates
 from node.models import Node, Volume
@@ -72,13 +72,13 @@ def test_an_end_that_is_noticed_late_counts_from_the_time_of_the_engine(guest, m
     ended = timezone.now() + timedelta(minutes=10)
     guest.wish("stop", "web").send()
     machine.passes(5 * HOUR)
-    ends(guest, "web", Ending(Cause.STOPPED, at=ended))
+    ends(guest, "web", ExecutionEnd(Cause.STOPPED, at=ended))
     assert so_far() == (600, "0.1 EUR")
 
 
 def test_a_restart_after_a_crash_goes_on_in_the_same_span(guest, machine):
     machine.passes(100)
-    ends(guest, "web", Ending(Cause.EXIT_CODE, exit_code=1, at=timezone.now()))
+    ends(guest, "web", ExecutionEnd(Cause.EXIT_CODE, exit_code=1, at=timezone.now()))
     machine.passes(2)
     assert world.started(guest.row("web"))
     machine.passes(98)
@@ -103,7 +103,7 @@ def test_a_machine_without_power_charges_until_its_last_sample(guest, machine):
     machine.passes(9 * HOUR)
     machine.reboots()
     machine.passes(30)
-    ends(guest, "web", Ending(Cause.ENGINE_RESTARTED, at=timezone.now()))
+    ends(guest, "web", ExecutionEnd(Cause.ENGINE_RESTARTED, at=timezone.now()))
     assert world.started(guest.row("web"))
     machine.passes(HOUR)
     assert so_far() == (2 * HOUR, "1.2 EUR")
@@ -113,7 +113,7 @@ def test_a_lost_node_charges_until_its_last_sample(guest, machine):
     machine.passes(HOUR)
     AllocationSample.objects.create(allocation=guest.row("web"), at=timezone.now())
     machine.passes(HOUR)
-    allocations_write_off(Allocation.objects.all(), Cause.NODE_LOST, "lost", timezone.now())
+    write_off_allocations(Allocation.objects.all(), Cause.NODE_LOST, "lost", timezone.now())
     machine.passes(HOUR)
     assert so_far()[0] == HOUR
 
@@ -126,7 +126,7 @@ def test_no_statement_counts_the_time_in_which_a_node_stays_lost(lab, guest, mac
     for days, standing in ((2, "due"), (1, "unsigned")):
         machine.passes(days * DAY)
         lab.is_heard()
-        statements_look(timezone.now())
+        issue_due_statements(timezone.now())
         assert Statement.objects.get().standing == standing
     assert lab.signs(Statement.objects.get()).seconds == HOUR
 
@@ -136,7 +136,7 @@ def test_a_clock_that_is_set_does_not_change_the_length_of_a_span(guest, machine
     machine.passes(100)
     machine.is_off_by(step)
     machine.passes(100)
-    ends(guest, "web", Ending(Cause.GONE, at=timezone.now()))
+    ends(guest, "web", ExecutionEnd(Cause.GONE, at=timezone.now()))
     assert Charge.objects.get().span.seconds == 200
 
 
@@ -146,21 +146,21 @@ def test_a_span_never_begins_in_a_period_that_is_signed(lab, guest, machine):
     machine.goes_to(2027, 4, 1, 0, 5)
     march = lab.signs(lab.claim())
     machine.is_off_by(-HOUR)
-    meter_start(guest.row("web"), timezone.now(), timezone.now())
+    start_metering(guest.row("web"), timezone.now(), timezone.now())
     machine.passes(60)
-    meter_end(guest.row("web"), timezone.now())
+    stop_metering(guest.row("web"), timezone.now())
     assert Charge.objects.latest("number").span == (march.end, march.end + 60)
 
 
 def test_a_span_of_a_clock_that_was_years_ahead_comes_back_to_the_present_month(node, lab, guest, machine):
     guest.stop("web")
     machine.is_off_by(1_000 * DAY)
-    meter_start(guest.row("web"), timezone.now(), timezone.now())
+    start_metering(guest.row("web"), timezone.now(), timezone.now())
     machine.passes(60)
-    meter_end(guest.row("web"), timezone.now())
+    stop_metering(guest.row("web"), timezone.now())
     machine.is_off_by(0)
     lab.is_heard()
-    meters_check(node, timezone.now())
+    reconcile_meters(node, timezone.now())
     assert so_far()[0] == 60
 
 
@@ -174,11 +174,11 @@ def test_an_update_charges_the_old_and_the_new_instance_for_their_own_times(node
     machine.passes(60)
     del guest.wishes["web", 1]
     guest.wish("run", "web", number=2, current=True).send()
-    ends(guest, "web", Ending(Cause.STOPPED, at=timezone.now()))
+    ends(guest, "web", ExecutionEnd(Cause.STOPPED, at=timezone.now()))
     machine.passes(HOUR - 60)
     assert (so_far(key="web~1"), so_far(key="web~2")) == ((3_660, "0.61 EUR"), (HOUR, "1.2 EUR"))
     # The report no longer lists the old instance, and still has its end.
-    told = report_answered(guest.key, timezone.now()).metered
+    told = respond_with_job_report(guest.key, timezone.now()).metered
     assert [(key, end and end - start) for key, _, start, end in told] == [("web~2", None), ("web~1", 3_660)]
 
 
@@ -187,7 +187,7 @@ def test_what_has_run_since_before_an_upgrade_is_counted_from_then_on_without_a_
     Allocation.objects.update(tariff=None)
     machine.passes(HOUR)
     for _ in range(2):
-        meters_check(node, timezone.now())
+        reconcile_meters(node, timezone.now())
     machine.passes(60)
     assert so_far() == (60, "")
 
@@ -195,9 +195,9 @@ def test_what_has_run_since_before_an_upgrade_is_counted_from_then_on_without_a_
 def test_the_meter_outlives_the_deployment(guest, machine):
     machine.passes(HOUR)
     guest.stop("web")
-    report_answered(guest.key, timezone.now())
-    deployments_delete([guest.key], actor="")
-    take_away(lambda key: None)
+    respond_with_job_report(guest.key, timezone.now())
+    delete_ended_deployments([guest.key], actor="")
+    purge_deleted_deployments(lambda key: None)
     assert not Deployment.objects.exists()
     assert so_far() == (HOUR, "0.6 EUR")
 
@@ -223,8 +223,8 @@ def test_a_volume_that_stays_costs_the_rate_of_the_bid_for_each_begun_gib(node, 
     asks(node, "9 EUR per GiB-month")
     Volume.objects.create(node=node, owner=guest.site, name="data.0123456789abcdef", used_bytes=world.GIB + 1)
     for days, size in ((10, 5 * world.GIB), (10, 0), (10, 0)):
-        volumes_meter(timezone.now())
-        volumes_meter(timezone.now())
+        meter_volumes(timezone.now())
+        meter_volumes(timezone.now())
         machine.passes(days * DAY)
         Volume.objects.update(used_bytes=size)
     # 2 GiB and then 5 GiB, each for a third of a month.

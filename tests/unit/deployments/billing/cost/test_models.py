@@ -7,12 +7,12 @@ from decimal import Decimal
 import pytest
 from django.utils import timezone
 
-from deployments.billing.cost.rules.amounts import Sum, amount_of, balance
-from deployments.billing.cost.rules.papers import Deed
-from deployments.billing.cost.services.contracts import contract_terminate
+from deployments.billing.cost.rules.amounts import CostSum, compute_balance, compute_charge_amount
+from deployments.billing.cost.rules.signed_documents import Deed
+from deployments.billing.cost.services.contracts import terminate_contract
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.assignments import Ending
-from deployments.lifecycle.nodes.services.notice import notices_give
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
+from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
 from deployments.models import Bid, Charge, Job
 from deployments.rules.failures import Cause
 from node.capability.rules.money import Money
@@ -105,7 +105,7 @@ def test_rent_goes_on_until_the_end_of_the_notice(lab, machine, by_us):
     contract = lab.contract(RENT, notice_s=7 * DAY)
     machine.passes(3 * DAY + 6 * HOUR)
     if by_us:
-        contract_terminate(contract.did, timezone.now())
+        terminate_contract(contract.did, timezone.now())
     else:
         lab.does(contract, Deed.TERMINATE)
     machine.passes(15 * DAY)
@@ -124,7 +124,7 @@ def test_work_has_the_notice_period_and_then_is_given_back(node, lab, machine):
     def after(seconds):
         machine.passes(seconds)
         Job.objects.update(confirmed_at=timezone.now())
-        for key in notices_give(node, timezone.now()):
+        for key in sync_eviction_notices(node, timezone.now()):
             deployment_advance(key)
         return guest.row("web").must_leave, guest.row("web").desired
 
@@ -132,7 +132,7 @@ def test_work_has_the_notice_period_and_then_is_given_back(node, lab, machine):
     assert after(60) == (f"{contract} ends on Wed 15:00 UTC", "run")
     assert after(15 * 60)[1] == "stop"
     assert "its contract has ended" in guest.job.failure
-    ends(guest, "web", Ending(Cause.STOPPED, at=timezone.now()))
+    ends(guest, "web", ExecutionEnd(Cause.STOPPED, at=timezone.now()))
     assert so_far() == (3 * HOUR, "1.8 EUR")
 
 
@@ -150,12 +150,12 @@ def test_a_proposal_costs_no_rent(lab):
 
 
 def test_a_line_has_eight_decimals_and_a_total_is_rounded_half_up_once():
-    assert amount_of(Decimal(1), HOUR, 1) == Decimal("0.00027778")
-    found = Sum()
+    assert compute_charge_amount(Decimal(1), HOUR, 1) == Decimal("0.00027778")
+    found = CostSum()
     found.add(0, [Money(Decimal("0.0025"), "EUR")] * 2 + [Money(Decimal("0.004"), "USD")])
     assert [str(one) for one in found.rounded] == ["0.01 EUR", "0.00 USD"]
 
 
 def test_currencies_are_never_added_up():
     given, taken = [Money(Decimal(5), "EUR")], [Money(Decimal(2), "EUR"), Money(Decimal(4), "USD")]
-    assert [str(one) for one in balance(given, taken)] == ["3 EUR", "-4 USD"]
+    assert [str(one) for one in compute_balance(given, taken)] == ["3 EUR", "-4 USD"]

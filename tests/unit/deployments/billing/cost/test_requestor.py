@@ -9,19 +9,19 @@ from django.utils import timezone
 
 from capabilities.models import Organisation, Role, Team, TeamMembership
 from capabilities.rules.refusal import Refusal
-from deployments.billing.cost.rules.spans import second
+from deployments.billing.cost.rules.spans import to_epoch_second
 from deployments.billing.cost.services import budgets, contracts
-from deployments.billing.cost.services.cover import Cover
-from deployments.billing.cost.services.exchange import papers_tell, sites_to_tell
-from deployments.billing.cost.services.volumes import volumes_meter
+from deployments.billing.cost.services.coverage import ContractCoverage
+from deployments.billing.cost.services.exchange import deliver_signed_documents, list_sites_awaiting_delivery
+from deployments.billing.cost.services.volumes import meter_volumes
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.change.services import change_apply, change_of
 from deployments.models import Allocation, BidRequest, Charge, Contract, Deployment, OwnMachinesRule
+from deployments.operations.change.services import apply_version_change, build_version_change
 from deployments.placement.consent.rules import Machines
-from deployments.placement.plan.services import plan
-from deployments.placement.price.services import total_of
+from deployments.placement.plan.services import plan_placement
+from deployments.placement.price.services import sum_hourly_price
 from deployments.rules import states
-from deployments.spec.translate.compose import translate
+from deployments.spec.translate.compose import translate_compose
 from node.capability.rules.money import Money
 from node.models import Node, Notice, Peer, Volume
 from node.peers.rules.delivery import Unreachable
@@ -72,7 +72,7 @@ def refused(here, **root):
 
 def test_it_counts_the_reported_spans_at_the_price_of_its_own_copy_of_the_bid(machine, here, there):
     there.price = "0.36"
-    deployment, begin = running(here, there), second(timezone.now())
+    deployment, begin = running(here, there), to_epoch_second(timezone.now())
     there.price = "100"
     machine.passes(3 * HOUR)
     tells(there, deployment, (begin, begin + HOUR), (begin + 2 * HOUR, None))
@@ -91,14 +91,14 @@ def test_rates_cannot_charge_more_than_the_price_that_the_bid_has_shown(machine,
 
 @pytest.mark.parametrize("spans", [[(-DAY, DAY)], [(0, HOUR)] * 50, [(0, HOUR), (0, None)], [(0, None)] * 3])
 def test_a_provider_cannot_report_more_time_than_has_passed(machine, here, there, spans):
-    deployment, begin = running(here, there), second(timezone.now())
+    deployment, begin = running(here, there), to_epoch_second(timezone.now())
     machine.passes(HOUR)
     tells(there, deployment, *((begin + start, end and begin + end) for start, end in spans))
     assert HOUR <= so_far()[0] <= HOUR + 120
 
 
 def test_a_provider_cannot_fill_the_table_with_spans(machine, here, there):
-    tells(there, running(here, there), *[(second(timezone.now()),) * 2] * 5_000)
+    tells(there, running(here, there), *[(to_epoch_second(timezone.now()),) * 2] * 5_000)
     assert Charge.objects.count() == 100
 
 
@@ -112,7 +112,10 @@ def test_an_instance_that_it_has_not_placed_costs_nothing(machine, here, there):
 
 
 def test_a_lost_site_is_counted_until_it_is_given_up_and_then_as_it_reports(machine, here, there):
-    deployment, begin = running(here, there, spec={"failure_recovery": "redeploy"}), second(timezone.now())
+    deployment, begin = (
+        running(here, there, spec={"failure_recovery": "redeploy"}),
+        to_epoch_second(timezone.now()),
+    )
     machine.passes(100)
     silent_for(timedelta(seconds=100))
     machine.passes(HOUR)
@@ -136,14 +139,16 @@ def test_a_site_of_an_earlier_release_is_counted_from_its_starts_and_ends(machin
 def test_a_volume_on_a_provider_costs_the_rate_of_the_bid(machine, here, there):
     there.terms = {"rates": {"amount": "0", "currency": "EUR", "volume": "0.03"}}
     said = "volumes on there cost 0.03 EUR per GiB-month, until they are deleted"
-    planned = plan(owner=here.root, node=here.node, ensemble=world.ensemble({"one": world.allocation()}))
+    planned = plan_placement(
+        owner=here.root, node=here.node, ensemble=world.ensemble({"one": world.allocation()})
+    )
     assert said in [one.message for one in planned.warnings]
     assert running(here, there).events.filter(text=said).exists()
     far = Node.known.get(site=there.other.did)
     Volume.objects.create(
         node=far, owner=here.root, name="data", stored_as="data.0123456789abcdef", used_bytes=1
     )
-    volumes_meter(timezone.now())
+    meter_volumes(timezone.now())
     machine.passes(10 * DAY)
     assert so_far(kind="volume", owner=here.root, name="data")[1] == "0.01 EUR"
 
@@ -160,7 +165,10 @@ def test_work_under_a_contract_goes_to_its_provider_at_its_price(machine, here, 
     contract = lab.contract(provides=True)
     there.price, there.terms = "50", {"contract": contract.did}
     deployment = running(here, there, **under(contract))
-    assert (Allocation.objects.get().contract, total_of(deployment).words) == (contract, "0.60 EUR an hour")
+    assert (Allocation.objects.get().contract, sum_hourly_price(deployment).words) == (
+        contract,
+        "0.60 EUR an hour",
+    )
     machine.passes(HOUR)
     assert so_far() == (HOUR, "0.6 EUR")
 
@@ -185,7 +193,7 @@ def test_an_ensemble_is_refused_before_anything_runs_unless_its_contract_covers_
         lab.contract(provides=True),
         lab.contract(provides=True, resource_configuration={"cpu": {"cores": 0.25}}),
     )
-    contracts.contract_terminate(ended.did, timezone.now())
+    contracts.terminate_contract(ended.did, timezone.now())
     later = timezone.now() + timedelta(days=1)
     early = lab.contract(provides=True, duration={"start_date": later, "end_date": later + timedelta(days=1)})
     cases = {
@@ -200,7 +208,10 @@ def test_an_ensemble_is_refused_before_anything_runs_unless_its_contract_covers_
     assert refused(here, **under(Contract(did="did:key:z"))).code == "contract_foreign"
     assert not Deployment.objects.exists()
     tree = world.ensemble({"one": world.allocation()}, **under(ended))
-    assert "ended on" in plan(owner=here.root, node=here.node, ensemble=tree, own_site=True).trial.forbidden
+    assert (
+        "ended on"
+        in plan_placement(owner=here.root, node=here.node, ensemble=tree, own_site=True).trial.forbidden
+    )
 
 
 def test_work_is_told_of_a_notice_and_comes_home_at_the_end(machine, here, there, lab):
@@ -208,7 +219,7 @@ def test_work_is_told_of_a_notice_and_comes_home_at_the_end(machine, here, there
     contract = lab.contract(provides=True, notice_s=10)
     there.terms = {"contract": contract.did}
     deployment = running(here, there, **under(contract))
-    contracts.contract_terminate(contract.did, timezone.now())
+    contracts.terminate_contract(contract.did, timezone.now())
     assert deployment.events.filter(text__contains="then its work moves or stops", untold=True).exists()
     machine.passes(10)
     there.states, there.status, there.lapsed = {"one": "terminated"}, states.FAILED, True
@@ -228,38 +239,43 @@ def test_work_does_not_come_home_just_before_its_next_contract_begins(
     following = lab.contract(
         provides=True, duration={"start_date": start, "end_date": start + timedelta(days=9)}
     )
-    assert (Cover.of(here.root, [following.did], timezone.now()).elsewhere is None) is bids
+    assert (
+        ContractCoverage.for_request(here.root, [following.did], timezone.now()).elsewhere is None
+    ) is bids
 
 
 def test_a_compose_file_names_its_contracts_below_x_dms():
     text = "x-dms: {contracts: {main: {did: 'did:contract:ab'}}}\nservices: {web: {image: nginx}}"
-    assert translate(text).ensemble.contracts["main"].did == "did:contract:ab"
+    assert translate_compose(text).ensemble.contracts["main"].did == "did:contract:ab"
 
 
 def test_a_copy_is_sent_again_until_it_has_arrived(machine, here, there, lab):
     contract = lab.contract(provides=True, notice_s=10 * DAY)
-    contracts.contract_terminate(contract.did, timezone.now())
+    contracts.terminate_contract(contract.did, timezone.now())
     there.other.answer, there.other.failures = lambda envelope: {}, [Unreachable("connect", "nobody listens")]
     with pytest.raises(Unreachable):
-        papers_tell(Peer.objects.get())
-    assert (sites_to_tell(timezone.now()), "nobody listens" in Contract.objects.get().trouble) == (
+        deliver_signed_documents(Peer.objects.get())
+    assert (
+        list_sites_awaiting_delivery(timezone.now()),
+        "nobody listens" in Contract.objects.get().trouble,
+    ) == (
         {lab.did},
         True,
     )
-    papers_tell(Peer.objects.get())
+    deliver_signed_documents(Peer.objects.get())
     assert there.other.seen[-1].payload()["Contract"] == Contract.objects.get().document
-    assert (sites_to_tell(timezone.now()), Contract.objects.get().untold) == (set(), False)
+    assert (list_sites_awaiting_delivery(timezone.now()), Contract.objects.get().untold) == (set(), False)
 
 
 def spends(who, hours, **more):
     start = timezone.now() - timedelta(hours=hours)
     charged("did:key:zLab", start, int(hours * HOUR), **{"given": False, "owner": who} | more).save()
-    budgets.budgets_warn(timezone.now())
+    budgets.send_budget_warnings(timezone.now())
     return list(Notice.objects.filter(kind="budget").order_by("pk").values_list("to__name", "title"))
 
 
 def test_a_budget_warns_once_at_80_percent_and_starts_nothing_new_at_100(machine, here, there):
-    budgets.budget_set(here.root, Money.parse("10 EUR"))
+    budgets.set_budget(here.root, Money.parse("10 EUR"))
     assert spends(here.root, 7.9) == spends(here.root, 50, currency="USD") == spends(here.person, 50) == []
     assert spends(here.root, 0.1) == spends(here.root, 1) == [("root", "The budget of root is 80 % spent")]
     waiting = submitted(here)
@@ -274,7 +290,7 @@ def test_a_budget_warns_once_at_80_percent_and_starts_nothing_new_at_100(machine
 
 def test_with_a_used_up_budget_work_goes_on_and_may_change_but_not_grow(machine, here, there):
     deployment = running(here, there)
-    budgets.budget_set(here.root, Money.parse("0 EUR"))
+    budgets.set_budget(here.root, Money.parse("0 EUR"))
 
     def change(cores):
         one = world.allocation("service")
@@ -282,8 +298,8 @@ def test_with_a_used_up_budget_work_goes_on_and_may_change_but_not_grow(machine,
         ensemble, text = world.parse_or_refuse(
             {"allocations": {"one": one}, "nodes": {"n": {"allocations": ["one"]}}}
         )
-        return change_apply(
-            change_of(again(deployment), here.root, ensemble, source=text), now=timezone.now()
+        return apply_version_change(
+            build_version_change(again(deployment), here.root, ensemble, source=text), now=timezone.now()
         )
 
     with pytest.raises(Refusal, match="the budget is used up"):
@@ -295,20 +311,20 @@ def test_with_a_used_up_budget_work_goes_on_and_may_change_but_not_grow(machine,
 @pytest.mark.parametrize("held_by", ["rule", "peer", "restore"])
 def test_a_used_up_budget_lets_work_start_that_cannot_leave_the_site(machine, here, there, held_by):
     take_work(here)
-    budgets.budget_set(here.root, Money.parse("0 EUR"))
+    budgets.set_budget(here.root, Money.parse("0 EUR"))
     if held_by == "rule":
         OwnMachinesRule.objects.create(identity=here.root)
     members = {"rule": {}, "peer": {"peer": here.node.peer_id}, "restore": {"failure_recovery": "restore"}}
     nodes = {"n": {"allocations": ["one"], **members[held_by]}}
     tree = world.ensemble({"one": world.allocation("service")}, nodes=nodes)
-    assert plan(owner=here.root, node=here.node, ensemble=tree).placeable
+    assert plan_placement(owner=here.root, node=here.node, ensemble=tree).placeable
     row = world.submit(here.node, here.root, tree)
     updating.played(row)
     assert row.status == states.RUNNING
 
 
 def test_a_used_up_budget_refuses_standbys_of_work_that_begins_on_this_site(machine, here, there):
-    budgets.budget_set(here.root, Money.parse("0 EUR"))
+    budgets.set_budget(here.root, Money.parse("0 EUR"))
     nodes = {"n": {"allocations": ["one"], "peer": here.node.peer_id, "redundancy": 1}}
     with pytest.raises(Refusal, match="the budget is used up"):
         world.submit(here.node, here.root, world.ensemble({"one": world.allocation("service")}, nodes=nodes))
@@ -318,7 +334,7 @@ def test_the_budget_of_a_team_counts_for_all_its_members(machine, here, there):
     team = Team.objects.create(organisation=Organisation.objects.create(name="uni"), name="optics")
     for who in (here.root, here.person):
         TeamMembership.objects.create(team=team, identity=who, role=Role.objects.get(name="deployer"))
-    budgets.budget_set(team, Money.parse("2 EUR"))
+    budgets.set_budget(team, Money.parse("2 EUR"))
     assert {name for name, _ in spends(here.person, 2, team=team)} == {"root", "person"}
     tree = world.ensemble({"one": world.allocation()})
     with pytest.raises(Refusal, match="uni/optics has spent"):
@@ -336,7 +352,7 @@ def test_with_a_used_up_budget_no_version_takes_work_to_another_site(machine, he
 
     row = world.submit(here.node, here.root, version(here.node.peer_id))
     updating.played(row)
-    budgets.budget_set(here.root, Money.parse("0 EUR"))
+    budgets.set_budget(here.root, Money.parse("0 EUR"))
     updating.changed(row, version(there.peer_id))
     machine.passes(1)
     updating.played(row)

@@ -14,8 +14,8 @@ from django.utils import timezone
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from deployments.billing.cost.rules.spans import Span, month_of
-from deployments.billing.cost.selectors import spent
+from deployments.billing.cost.rules.spans import Span, compute_month_span
+from deployments.billing.cost.selectors import sum_charges
 from deployments.billing.cost.services import meter, statements
 from deployments.models import Allocation, Charge, Statement
 from node.models import Peer
@@ -53,7 +53,7 @@ class History:
         self.is_off_by, self.passes = machine.is_off_by, machine.passes
 
     def nears_the_end_of_the_month(self, seconds):
-        self.passes(max(0, month_of(int(self.machine.true)).end - seconds - self.machine.true))
+        self.passes(max(0, compute_month_span(int(self.machine.true)).end - seconds - self.machine.true))
 
     def is_cut(self, cut):
         self.cut = cut
@@ -63,22 +63,22 @@ class History:
             self.ends(name)
         elif name:
             self.since[name] = self.machine.true
-            meter.meter_start(self.guest.row(name), timezone.now(), timezone.now())
+            meter.start_metering(self.guest.row(name), timezone.now(), timezone.now())
 
     def ends(self, name):
         if name in self.since:
             self.seconds += self.machine.true - self.since.pop(name)
-            meter.meter_end(self.guest.row(name), timezone.now())
+            meter.stop_metering(self.guest.row(name), timezone.now())
 
     def talks(self, what):
         wrong = self.machine.wrong
         if self.cut or abs(wrong) > SKEW_S:
             return
         self.lab.is_heard()
-        meter.clock_follow(timezone.now())
-        if what == "close" and statements._next(self.lab.did)[1] < timezone.now().timestamp():
-            statements.statement_close(Peer.objects.get(did=self.lab.did), timezone.now())
-        metered = meter.spans_told(self.guest.key, self.lab.did, len(NAMES))
+        meter.realign_spans_to_clock(timezone.now())
+        if what == "close" and statements._compute_next_period(self.lab.did)[1] < timezone.now().timestamp():
+            statements.close_billing_period(Peer.objects.get(did=self.lab.did), timezone.now())
+        metered = meter.list_spans_to_report(self.guest.key, self.lab.did, len(NAMES))
         self.is_off_by(0)
         reports(self.there, self.twin, self.there.report(self.twin.pk, Metered=metered))
         self.is_off_by(wrong)
@@ -87,7 +87,7 @@ class History:
 
     def signs(self, claim):
         """Let the requestor sign with its own meter."""
-        own = spent(Charge.objects.filter(given=False), Span(claim.start, claim.end))
+        own = sum_charges(Charge.objects.filter(given=False), Span(claim.start, claim.end))
         lines = claim.paper.statement.lines
         self.lab.signs(claim, **{one.name: (own.seconds, "0") for one in lines})
 
@@ -126,16 +126,16 @@ def test_no_second_is_charged_twice_or_lost(machine, here, there):
             transaction.set_rollback(True)
         assert sum(seconds for _, _, seconds in signed) == history.seconds
         assert all(before[1] <= after[0] for before, after in zip(signed, signed[1:], strict=False))
-        assert all(month_of(start) == month_of(end - 1) for start, end, _ in signed)
+        assert all(compute_month_span(start) == compute_month_span(end - 1) for start, end, _ in signed)
 
     check()
 
 
 def test_months_follow_each_other_without_a_gap():
-    month = month_of(int(datetime(2027, 1, 31, 23, 59, 59, tzinfo=UTC).timestamp()))
+    month = compute_month_span(int(datetime(2027, 1, 31, 23, 59, 59, tzinfo=UTC).timestamp()))
     days = []
     for _ in range(14):
         days.append(month.seconds // DAY)
-        assert month_of(month.end).start == month.end
-        month = month_of(month.end)
+        assert compute_month_span(month.end).start == month.end
+        month = compute_month_span(month.end)
     assert days == [31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31, 31, 29]

@@ -16,9 +16,16 @@ from capabilities.services import add_root_anchor
 from deployments.billing.cost.behaviors.costs import cost_list
 from deployments.billing.cost.messages import CostsRequest
 from deployments.billing.cost.rules.amounts import ChargeKind
-from deployments.billing.cost.rules.papers import Deed
-from deployments.billing.cost.rules.spans import moment, month_of, second
-from deployments.billing.cost.rules.statement import LINES_MAX, Body, Counted, Key, Line, SignedStatement
+from deployments.billing.cost.rules.signed_documents import Deed
+from deployments.billing.cost.rules.spans import compute_month_span, from_epoch_second, to_epoch_second
+from deployments.billing.cost.rules.statement import (
+    LINES_MAX,
+    Body,
+    Line,
+    MeterSum,
+    SignedStatement,
+    StatementLineKey,
+)
 from deployments.billing.cost.services import statements
 from deployments.models import AllocationSample, Charge, Part, Statement
 from dmsweb.cli.cost.statement import verify
@@ -30,7 +37,7 @@ from tests.unit.deployments.billing.cost.books import BEGIN, DAY, HOUR, Partner,
 from tests.unit.node.other_site import Other
 
 pytestmark = pytest.mark.django_db
-MARCH = month_of(second(BEGIN))
+MARCH = compute_month_span(to_epoch_second(BEGIN))
 
 
 def refused(act, *args):
@@ -51,19 +58,20 @@ def claim(lab, machine):
 
 def claimed(lab, period=MARCH, **hours):
     """Return the other site's claim against this one, at 1 EUR an hour."""
-    keys = {name: Key(ChargeKind.WORK, "", "EUR", subject=name) for name in hours}
+    keys = {name: StatementLineKey(ChargeKind.WORK, "", "EUR", subject=name) for name in hours}
     lines = [
-        Line.claimed(Counted(keys[name], n * HOUR, Decimal(n), (name, "", ""))) for name, n in hours.items()
+        Line.from_provider_sum(MeterSum(keys[name], n * HOUR, Decimal(n), (name, "", "")))
+        for name, n in hours.items()
     ]
     body = Body(
         provider=lab.did,
         requestor=lab.node.identity.did,
-        start=moment(period.start),
-        end=moment(period.end),
+        start=from_epoch_second(period.start),
+        end=from_epoch_second(period.end),
         grouping="deployment",
         lines=lines,
     )
-    return SignedStatement.of(body).signed(lab.other.key)
+    return SignedStatement.from_body(body).signed(lab.other.key)
 
 
 def month(node, **asked):
@@ -90,7 +98,7 @@ def test_both_sites_sign_the_month_after_its_end(lab, machine):
     row = lab.signs(lab.claim())
     row.paper.verify()
     # 21.5 days of the 30 lie in March.
-    assert (row.paper.complete, row.standing, row.untold) == (True, "unpaid", True)
+    assert (row.paper.is_fully_signed, row.standing, row.untold) == (True, "unpaid", True)
     assert (row.seconds, row.totals, row.differences) == (
         516 * HOUR,
         [{"amount": "51.60", "currency": "EUR"}],
@@ -135,24 +143,24 @@ def test_a_provider_waits_until_it_has_seen_what_ran_at_the_end(lab, machine):
     guest = lab.guest("web")
     guest.run("web")
     machine.passes(HOUR)
-    statements.statement_close(Peer.objects.get(), timezone.now())
+    statements.close_billing_period(Peer.objects.get(), timezone.now())
     lab.is_heard()
-    statements.statements_look(timezone.now())
+    statements.issue_due_statements(timezone.now())
     assert Statement.objects.get().standing == "due"
     machine.passes(10)
     AllocationSample.objects.create(allocation=guest.row("web"), at=timezone.now())
-    statements.statements_look(timezone.now())
+    statements.issue_due_statements(timezone.now())
     assert lab.signs(Statement.objects.get()).standing == "nothing_due"
     machine.goes_to(2027, 4, 1, 1)
     rest = lab.signs(lab.claim())
-    assert (rest.start, rest.seconds) == (second(BEGIN) + HOUR, 515 * HOUR)
+    assert (rest.start, rest.seconds) == (to_epoch_second(BEGIN) + HOUR, 515 * HOUR)
 
 
 def test_nothing_is_drawn_up_by_a_clock_that_no_site_has_confirmed(lab, machine):
     charged(lab.did, BEGIN, HOUR).save()
     lab.is_heard()
     machine.is_off_by(100 * DAY)
-    statements.statements_look(timezone.now())
+    statements.issue_due_statements(timezone.now())
     assert not Statement.objects.exists()
 
 
@@ -161,23 +169,30 @@ def test_a_site_of_an_earlier_release_gets_no_statement(lab, machine):
     Peer.objects.update(version="0.2.0")
     machine.passes(40 * DAY)
     assert lab.claim() is None
-    assert refused(statements.statement_close, Peer.objects.get(), timezone.now()).code == "earlier_release"
+    assert (
+        refused(statements.close_billing_period, Peer.objects.get(), timezone.now()).code == "earlier_release"
+    )
 
 
 def test_an_altered_statement_is_refused_by_name(lab, claim):
     body = claim.paper.statement
-    fewer = body.model_copy(update={"lines": body.lines[:1]}).checked({})
-    cheaper = body.checked({one.key: Counted(one.key, HOUR, Decimal(9)) for one in body.lines})
+    fewer = body.model_copy(update={"lines": body.lines[:1]}).with_requestor_readings({})
+    cheaper = body.with_requestor_readings(
+        {one.key: MeterSum(one.key, HOUR, Decimal(9)) for one in body.lines}
+    )
     cheaper.totals[0].amount = "0.01"
-    changed = SignedStatement.of(body.checked({})).signed(lab.other.key)
+    changed = SignedStatement.from_body(body.with_requestor_readings({})).signed(lab.other.key)
     changed.statement.requestor_name = "somebody"
-    for paper in (*(SignedStatement.of(one).signed(lab.other.key) for one in (fewer, cheaper)), changed):
+    for paper in (
+        *(SignedStatement.from_body(one).signed(lab.other.key) for one in (fewer, cheaper)),
+        changed,
+    ):
         assert refused(lab.sends, paper).code == "statement_altered"
     assert Statement.objects.get().paper == claim.paper
 
 
 def test_a_forged_statement_is_refused_by_name(lab, claim):
-    answer = SignedStatement.of(claim.paper.statement.checked({}))
+    answer = SignedStatement.from_body(claim.paper.statement.with_requestor_readings({}))
     ours_reused = answer.signed(lab.other.key).model_copy(deep=True)
     ours_reused.signatures += claim.paper.signatures
     twice = claimed(lab, web=1).statement
@@ -186,7 +201,7 @@ def test_a_forged_statement_is_refused_by_name(lab, claim):
         answer,
         answer.signed(PrivateKey.generate()),
         ours_reused,
-        SignedStatement.of(twice).signed(lab.other.key),
+        SignedStatement.from_body(twice).signed(lab.other.key),
         claimed(lab, MARCH._replace(end=MARCH.end + 1), web=1),
         claimed(lab, web=1).with_act(lab.other.key, Deed.PAY, timezone.now(), "early"),
     ):
@@ -217,18 +232,18 @@ def test_a_provider_that_was_restored_takes_the_statement_that_it_had_signed(lab
 @pytest.mark.parametrize("marked_here", [True, False])
 def test_one_site_marks_it_as_paid_and_the_other_confirms(lab, claim, marked_here):
     now = timezone.now()
-    assert "not signed" in refused(statements.statement_pay, claim.pk, "early", now).detail
+    assert "not signed" in refused(statements.mark_statement_paid, claim.pk, "early", now).detail
     row = lab.signs(claim)
-    assert "nothing to confirm" in refused(statements.statement_pay, row.pk, None, now).detail
+    assert "nothing to confirm" in refused(statements.mark_statement_paid, row.pk, None, now).detail
     if marked_here:
-        assert statements.statement_pay(row.pk, "=1+1", now).standing == "marked"
-        assert "lab has to confirm" in refused(statements.statement_pay, row.pk, None, now).detail
+        assert statements.mark_statement_paid(row.pk, "=1+1", now).standing == "marked"
+        assert "lab has to confirm" in refused(statements.mark_statement_paid, row.pk, None, now).detail
         lab.does(row, Deed.CONFIRM)
     else:
         lab.does(row, Deed.PAY, "=1+1")
-        statements.statement_pay(row.pk, None, now)
+        statements.mark_statement_paid(row.pk, None, now)
     paper = Statement.objects.get().paper
-    assert (paper.standing, paper.act(Deed.PAY).reference) == ("paid", "=1+1")
+    assert (paper.standing, paper.find_act(Deed.PAY).reference) == ("paid", "=1+1")
 
 
 def test_a_signed_statement_outlives_the_meter_and_is_verified_without_a_site(
@@ -254,7 +269,7 @@ def test_a_signed_statement_outlives_the_meter_and_is_verified_without_a_site(
 def test_the_largest_statement_fits_into_a_message(lab, machine):
     def lines(side):
         for number in range(LINES_MAX):
-            key = Key(
+            key = StatementLineKey(
                 ChargeKind.VOLUME,
                 "did:contract:" + "c" * 64,
                 "EUR",
@@ -262,13 +277,15 @@ def test_the_largest_statement_fits_into_a_message(lab, machine):
                 "m" * 52,
                 f"{side}{number:0127}",
             )
-            yield Counted(key, 2**40, Decimal("123456.12345678"), ("名" * 60, "名" * 60, "名" * 60))
+            yield MeterSum(key, 2**40, Decimal("123456.12345678"), ("名" * 60, "名" * 60, "名" * 60))
 
-    body = claimed(lab).statement.model_copy(update={"lines": list(map(Line.claimed, lines("a")))})
-    whole = body.checked({one.key: one for one in (*lines("a"), *lines("b"))})
+    body = claimed(lab).statement.model_copy(update={"lines": list(map(Line.from_provider_sum, lines("a")))})
+    whole = body.with_requestor_readings({one.key: one for one in (*lines("a"), *lines("b"))})
     # An envelope has its payload in base64.
     size = len(
-        json.dumps(SignedStatement.of(whole).wire(), ensure_ascii=False, separators=(",", ":")).encode()
+        json.dumps(
+            SignedStatement.from_body(whole).wire(), ensure_ascii=False, separators=(",", ":")
+        ).encode()
     )
     assert size * 4 / 3 < NUMBERS.envelope_max_bytes
 
@@ -278,5 +295,5 @@ def test_a_site_counts_as_heard_again_after_the_clock_was_set_back(lab, machine)
     for wrong in (400 * DAY, 30 * DAY):
         machine.is_off_by(wrong)
         record_peer_seen(Peer.objects.get())
-    statements.statements_look(timezone.now())
+    statements.issue_due_statements(timezone.now())
     assert Statement.objects.get().standing == "unsigned"

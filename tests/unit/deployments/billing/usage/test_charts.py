@@ -8,10 +8,22 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from deployments.billing.usage.charts import RESOURCES, course, reserved_in, shares
-from deployments.billing.usage.rules import Amounts, By, Line, Period, shown, steps_of
-from deployments.billing.usage.selectors import usage_of
-from deployments.billing.usage.services import usage_sweep
+from deployments.billing.usage.charts import (
+    RESOURCES,
+    build_usage_bars,
+    build_usage_chart,
+    list_reserved_resources,
+)
+from deployments.billing.usage.rules import (
+    By,
+    Line,
+    Period,
+    UsageAmounts,
+    format_usage_figure,
+    list_chart_steps,
+)
+from deployments.billing.usage.selectors import list_usage
+from deployments.billing.usage.services import roll_up_usage
 from tests.unit.deployments.billing.usage.test_usage import BEGAN, running
 from tests.unit.deployments.test_behaviors import Site, site
 
@@ -38,24 +50,27 @@ HOUR_MS = 3_600_000
     ],
 )
 def test_an_amount_has_the_unit_that_people_say(name: str, value: float, now: bool, text: str) -> None:
-    assert shown(name, value, now=now) == text
+    assert format_usage_figure(name, value, now=now) == text
 
 
 def test_a_resource_that_nobody_has_reserved_gets_no_chart() -> None:
-    assert list(reserved_in([Line("", "ann", Amounts(cpu_held_ms=1))])) == ["cores"]
-    assert reserved_in([]) == {}
+    assert list(list_reserved_resources([Line("", "ann", UsageAmounts(cpu_held_ms=1))])) == ["cores"]
+    assert list_reserved_resources([]) == {}
 
 
 def test_a_bar_says_what_is_used_of_what_is_reserved() -> None:
-    lines = [Line("", "ann", Amounts(HOUR_MS // 2, HOUR_MS)), Line("", "ben", Amounts(0, 4 * HOUR_MS))]
-    assert [(one.name, one.text, one.reserved) for one in shares(lines, RESOURCES["cores"])] == [
+    lines = [
+        Line("", "ann", UsageAmounts(HOUR_MS // 2, HOUR_MS)),
+        Line("", "ben", UsageAmounts(0, 4 * HOUR_MS)),
+    ]
+    assert [(one.name, one.text, one.reserved) for one in build_usage_bars(lines, RESOURCES["cores"])] == [
         ("ben", "0 of 4 cores", 100),
         ("ann", "0.5 cores of 1 core", 25),
     ]
 
 
 def test_a_week_has_each_day_once_although_the_clocks_change() -> None:
-    days = [step.day for step in steps_of(Period.WEEK, NOW, ZoneInfo("Europe/Berlin"))]
+    days = [step.day for step in list_chart_steps(Period.WEEK, NOW, ZoneInfo("Europe/Berlin"))]
     assert days == list(range(23, 31))
 
 
@@ -63,18 +78,20 @@ def test_a_week_has_each_day_once_although_the_clocks_change() -> None:
 def test_columns_stay_inside_the_chart_and_leave_nobody_out(seed: int) -> None:
     chance = random.Random(seed)
     period = chance.choice([Period.DAY, Period.WEEK, Period.MONTH])
-    steps, lines = steps_of(period, NOW, UTC), []
+    steps, lines = list_chart_steps(period, NOW, UTC), []
     for number in range(chance.randint(1, 9)):
-        held = {step: Amounts(cpu_held_ms=10 ** chance.randint(0, 9)) for step in chance.sample(steps, 3)}
-        lines.append(Line("", f"person {number}", sum(held.values(), Amounts()), course=held))
-    chart = course(lines, RESOURCES["cores"], period, steps, UTC)
+        held = {
+            step: UsageAmounts(cpu_held_ms=10 ** chance.randint(0, 9)) for step in chance.sample(steps, 3)
+        }
+        lines.append(Line("", f"person {number}", sum(held.values(), UsageAmounts()), course=held))
+    chart = build_usage_chart(lines, RESOURCES["cores"], period, steps, UTC)
     assert all(
         -0.02 <= one.y <= one.y + one.height <= 100.02 and one.x + one.width <= 100 for one in chart.blocks
     )
     assert min(one.y for one in chart.blocks) <= 50
     assert len(chart.legend) == min(len(lines), 5)
-    whole = sum((line.amounts for line in lines), Amounts()).figures()["cores_held"]
-    assert chart.summary.startswith(shown("cores_held", whole, now=False))
+    whole = sum((line.amounts for line in lines), UsageAmounts()).figures()["cores_held"]
+    assert chart.summary.startswith(format_usage_figure("cores_held", whole, now=False))
 
 
 @pytest.mark.django_db
@@ -82,7 +99,7 @@ def test_the_days_of_a_course_are_those_of_the_viewer(site: Site) -> None:
     running(site, site.alice)
     now, zone = BEGAN + timedelta(minutes=90), ZoneInfo("Pacific/Pago_Pago")  # its day begins at 11:00 UTC
     for _ in ("from samples", "from stored hours"):
-        (line,) = usage_of(site.alice, By.PERSON, Period.WEEK, now, zone=zone)
+        (line,) = list_usage(site.alice, By.PERSON, Period.WEEK, now, zone=zone)
         assert {step.day: one.cpu_ms // 60_000 for step, one in line.course.items()} == {3: 29, 4: 60}
-        assert set(line.course) <= set(steps_of(Period.WEEK, now, zone))
-        usage_sweep(now)
+        assert set(line.course) <= set(list_chart_steps(Period.WEEK, now, zone))
+        roll_up_usage(now)

@@ -9,11 +9,11 @@ import pytest
 from capabilities.models import Identity
 from capabilities.services import ensure_peer_identity
 from deployments.billing.usage.rules import By, Period
-from deployments.billing.usage.selectors import usage_of
-from deployments.billing.usage.services import usage_sweep
+from deployments.billing.usage.selectors import list_usage
+from deployments.billing.usage.services import roll_up_usage
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationAttempt, AllocationSample, UsageHour
-from deployments.removal import deployments_delete, take_away
+from deployments.operations.cleanup.removal import delete_ended_deployments, purge_deleted_deployments
 from node.actors.invocation import invoke
 from tests.unit.deployments import world
 from tests.unit.deployments.test_behaviors import Site, site
@@ -51,24 +51,24 @@ def cpu_s(lines) -> list[int]:
 def test_hours_are_counted_once_and_the_rest_when_somebody_asks(site: Site) -> None:
     running(site, site.alice)
     now = BEGAN + timedelta(minutes=90)
-    assert cpu_s(usage_of(site.alice, By.PERSON, Period.DAY, now)) == [89 * 60]
+    assert cpu_s(list_usage(site.alice, By.PERSON, Period.DAY, now)) == [89 * 60]
     for _ in range(2):
-        usage_sweep(now)
+        roll_up_usage(now)
         assert list(UsageHour.objects.values_list("hour__hour", "cpu_ms")) == [
             (10, 29 * 60_000),
             (11, 60 * 60_000),
         ]
-        (line,) = usage_of(site.alice, By.PERSON, Period.DAY, now)
+        (line,) = list_usage(site.alice, By.PERSON, Period.DAY, now)
         assert cpu_s([line]) == [89 * 60]
         assert line.amounts.figures()["memory"] == pytest.approx(1.5)
-    assert usage_of(site.alice, By.PERSON, Period.DAY, now + timedelta(days=3)) == []
+    assert list_usage(site.alice, By.PERSON, Period.DAY, now + timedelta(days=3)) == []
 
 
 def test_a_first_sample_after_the_hour_counts_from_the_start(site: Site) -> None:
     row, hour = running(site, site.alice), BEGAN + timedelta(minutes=30)
     AllocationAttempt.objects.filter(allocation=row).update(started_at=hour - timedelta(seconds=5))
     AllocationSample.objects.filter(at__lt=hour).delete()
-    assert cpu_s(usage_of(site.alice, By.PERSON, Period.DAY, hour + timedelta(minutes=60))) == [89 * 60]
+    assert cpu_s(list_usage(site.alice, By.PERSON, Period.DAY, hour + timedelta(minutes=60))) == [89 * 60]
 
 
 def test_what_a_deleted_deployment_has_used_stays(site: Site) -> None:
@@ -77,23 +77,23 @@ def test_what_a_deleted_deployment_has_used_stays(site: Site) -> None:
     deployment_advance(row.deployment_id)
     AllocationAttempt.objects.filter(allocation=row).update(ended_at=BEGAN + timedelta(minutes=90))
     now = BEGAN + timedelta(minutes=100)
-    usage_sweep(BEGAN + timedelta(minutes=40))
-    assert deployments_delete([row.deployment_id], actor="") == 1
-    for later in (take_away, usage_sweep):
-        (line,) = usage_of(site.alice, By.DEPLOYMENT, Period.DAY, now)
+    roll_up_usage(BEGAN + timedelta(minutes=40))
+    assert delete_ended_deployments([row.deployment_id], actor="") == 1
+    for later in (purge_deleted_deployments, roll_up_usage):
+        (line,) = list_usage(site.alice, By.DEPLOYMENT, Period.DAY, now)
         assert (cpu_s([line]), line.exists, line.owner) == ([89 * 60], False, str(site.alice))
-        later(print if later is take_away else now)
+        later(print if later is purge_deleted_deployments else now)
     assert UsageHour.objects.filter(early=True).count() == 1
-    assert cpu_s(usage_of(site.alice, By.DEPLOYMENT, Period.DAY, now)) == [89 * 60]
+    assert cpu_s(list_usage(site.alice, By.DEPLOYMENT, Period.DAY, now)) == [89 * 60]
 
 
 def test_a_person_sees_their_own_usage_and_an_administrator_everybodys(site: Site) -> None:
     running(site, site.alice)
     running(site, site.bob, minutes=31)
     now = BEGAN + timedelta(minutes=90)
-    assert cpu_s(usage_of(site.alice, By.PERSON, Period.WEEK, now)) == [89 * 60]
-    assert cpu_s(usage_of(site.admin, By.DEPLOYMENT, Period.WEEK, now)) == [89 * 60, 30 * 60]
-    assert cpu_s(usage_of(site.admin, By.NODE, Period.WEEK, now, node=site.node)) == [119 * 60]
+    assert cpu_s(list_usage(site.alice, By.PERSON, Period.WEEK, now)) == [89 * 60]
+    assert cpu_s(list_usage(site.admin, By.DEPLOYMENT, Period.WEEK, now)) == [89 * 60, 30 * 60]
+    assert cpu_s(list_usage(site.admin, By.NODE, Period.WEEK, now, node=site.node)) == [119 * 60]
     for who, lines in ((site.admin, 2), (site.bob, 1)):
         answer = invoke(identity=who, path="/dms/node/usage/list", payload={}, source="rest", node=site.node)
         assert answer.wire()["Total"] == lines
@@ -106,12 +106,12 @@ def test_the_jobs_of_other_sites_are_lines_of_their_own(site: Site) -> None:
         running(site, who, minutes=11)
     now = BEGAN + timedelta(minutes=90)
     for _ in ("from samples", "from stored hours"):
-        lines = usage_of(site.admin, By.SITE, Period.DAY, now, node=site.node)
+        lines = list_usage(site.admin, By.SITE, Period.DAY, now, node=site.node)
         assert [(line.id, line.name) for line in lines] == [
             (lab.did, "lab"),
             (site.node.identity.did, site.node.name),
         ]
         assert cpu_s(lines) == [89 * 60, 20 * 60]
-        usage_sweep(now)
-    assert {line.name for line in usage_of(site.admin, By.SITE, Period.NOW, now)} == {"lab", site.node.name}
-    assert [line.name for line in usage_of(site.alice, By.SITE, Period.DAY, now)] == [site.node.name]
+        roll_up_usage(now)
+    assert {line.name for line in list_usage(site.admin, By.SITE, Period.NOW, now)} == {"lab", site.node.name}
+    assert [line.name for line in list_usage(site.alice, By.SITE, Period.DAY, now)] == [site.node.name]

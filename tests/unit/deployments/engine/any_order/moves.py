@@ -7,7 +7,7 @@ import itertools
 from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import Node
-from deployments.engine.plan import CallUp, Conclude, Plan, RunBeside
+from deployments.engine.plan import ActivateStandby, FinishUpdate, RunBeside, StepPlan
 from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Instance
 from deployments.rules.states import AllocationStatus, UpdateState
@@ -54,11 +54,13 @@ class WithData(Network):
         if instance.name == "db" and copies.get(node) == self._written:
             self._written = copies[node] = self._written | {next(self._numbers)}
 
-    def stepped(self, deployment: Deployment, plan: Plan) -> None:
+    def stepped(self, deployment: Deployment, plan: StepPlan) -> None:
         super().stepped(deployment, plan)
         if plan.facts.move:
             self._beside.update(*(action.keys for action in plan.actions if isinstance(action, RunBeside)))
-        called = (one for action in plan.actions if isinstance(action, CallUp) for one in action.instances)
+        called = (
+            one for action in plan.actions if isinstance(action, ActivateStandby) for one in action.instances
+        )
         self._afresh |= {one.round for one in called if one.name == "db"}
         taken = (one for one in plan.expected.primaries.instances if one.round in self._afresh)
         self._taken_to |= {self.nodes[one.machine.id] for one in taken if one.node == self.shop.volume.node}
@@ -77,7 +79,7 @@ class WithData(Network):
         if facts.update is None and facts.running_at and facts.version["db"].redeploy:
             self._afresh.add(facts.round)
             return None
-        # As in `deployments.storage.volume.places`: where it is told to start, where it ran, where it is placed.
+        # As in `deployments.storage.volume.homes`: where it is told to start, where it ran, where it is placed.
         coming = [one for one in facts.primaries.active if one.name == "db"]
         starting = (
             one for one in coming if one.phase is Phase.SERVING and one.status is AllocationStatus.PENDING
@@ -93,7 +95,7 @@ class WithData(Network):
 
 def the_source_goes_only_when_the_target_is_up(step: Step) -> None:
     facts = step.plan.facts
-    done = any(isinstance(one, Conclude) and one.state is UpdateState.DONE for one in step.plan.actions)
+    done = any(isinstance(one, FinishUpdate) and one.state is UpdateState.DONE for one in step.plan.actions)
     for name, origin in facts.move.origins.items() if done and facts.move else ():
         there = [one for one in step.plan.expected.primaries.instances if one.node == name]
         assert not any(one.active and one.machine.id == origin.id for one in there), f"{name} has not left"

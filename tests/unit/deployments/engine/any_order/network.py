@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.world import Flaw, Node, World
-from deployments.engine.plan import Plan
-from deployments.engine.subjects import Instance, Machine
-from deployments.rules.versions import Wanted
+from deployments.engine.plan import StepPlan
+from deployments.engine.subjects import Instance, MachineFacts
+from deployments.rules.versions import DesiredAllocation
 from deployments.spec.ensemble.model import COMPLETED, STARTED, AllocationSpec, UpdateSpec, VolumeSpec
 
 COPIES = ("api-1", "api-2", "api-3")
@@ -31,7 +31,7 @@ def wanted(
     migrates: bool = False,
     standbys: int = 0,
     keeps_files: bool = False,
-) -> Wanted:
+) -> DesiredAllocation:
     """Return one allocation of a version. `db` writes to a volume, and `web` depends on it and on `migrate`."""
     needs = {"migrate": ("db",), "web": ("db", "migrate") if migrates else ("db",)}
     spec = AllocationSpec(
@@ -43,7 +43,7 @@ def wanted(
         copy_of="api" if name in COPIES else "",
         update=policy,
     )
-    return Wanted(
+    return DesiredAllocation(
         spec=spec,
         node=NODES[name],
         hash=f"{name}:{image}",
@@ -59,7 +59,7 @@ class Step:
     """A plan, and the keys of the instances that were really prepared or running when it was made."""
 
     deployment: Deployment
-    plan: Plan
+    plan: StepPlan
     at: float
     prepared: frozenset[str]
     running: frozenset[str]
@@ -105,7 +105,7 @@ class Network(World):
         self,
         deployment: Deployment,
         names: Sequence[str],
-        homes: Mapping[str, Machine],
+        homes: Mapping[str, MachineFacts],
         without: Collection[str],
     ) -> tuple[float, Mapping[str, Node]]:
         able = [
@@ -118,7 +118,7 @@ class Network(World):
         if any(self.flaws.get(deployment.rows.version[name].hash) is Flaw.TOO_LARGE for name in names):
             return ROUND_S, {}
         winners = {}
-        for name in deployment.rows.nodes_of(tuple(names)):
+        for name in deployment.rows.list_ensemble_nodes(tuple(names)):
             only = self.nodes[homes[name].id] if name in homes else self._tie(deployment, name)
             if not (
                 bidders := [node for node in able if only in (None, node) and self._admits(deployment, node)]
@@ -141,11 +141,11 @@ class Network(World):
 
     def in_way(self, deployment: Deployment, instance: Instance) -> tuple[str, ...]:
         rows = deployment.rows
-        there = (one for one in rows.live if one.machine.id == instance.machine.id and rows.outdated(one))
+        there = (one for one in rows.live if one.machine.id == instance.machine.id and rows.is_outdated(one))
         names = {one.name for one in there if one.name == instance.name or one.name not in rows.version}
         return tuple(sorted(names)) if self.nodes[instance.machine.id] in self.tight else ()
 
-    def stepped(self, deployment: Deployment, plan: Plan) -> None:
+    def stepped(self, deployment: Deployment, plan: StepPlan) -> None:
         here = (one for each in self.deployments() for one in each.rows.live if not one.site)
         prepared = frozenset(one.key for one in here if one.prepared or self._only_commits(one))
         running = frozenset(key for node in self.nodes.values() for key in node.executions)

@@ -8,15 +8,15 @@ from datetime import datetime, timedelta
 
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import BEGIN, Flaw
-from deployments.engine.facts import Facts
-from deployments.engine.plan import OnAllocations, Plan, StopPredecessors
+from deployments.engine.facts import DeploymentFacts
+from deployments.engine.plan import PlacementAction, StepPlan, StopPredecessors
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.engine.rules import standby
 from deployments.engine.rules.phases import BESIDE
-from deployments.engine.rules.retiring import may_move
+from deployments.engine.rules.retirement import can_relocate
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
-from deployments.rules.states import ARROWS, AllocationStatus, Desired, PartState, Status, UpdateState
+from deployments.rules.states import TRANSITIONS, AllocationStatus, Desired, PartState, Status, UpdateState
 from tests.unit.deployments.engine.any_order.network import Network, Step
 
 
@@ -31,11 +31,11 @@ def nothing_runs_twice(network: Network) -> None:
 
 def only_a_prepared_successor_stops_what_works(step: Step) -> None:
     facts = wanted_by(step)
-    successors = [one for one in facts.active if not facts.outdated(one)]
+    successors = [one for one in facts.active if not facts.is_outdated(one)]
     ready = {one.name for one in successors if one.key in step.prepared or one.desired is Desired.RUN}
     complete = ready | {one.name for one in facts.current.values() if not (one.active or one.retired)}
     for one in (one for one in stopped_by(step) if one.current):
-        replaced = facts.outdated(one) and (one.name in ready if one.name in facts.version else True)
+        replaced = facts.is_outdated(one) and (one.name in ready if one.name in facts.version else True)
         dropped_early = (
             one.name not in facts.version and not facts.version.keys() - facts.held_back <= complete
         )
@@ -57,7 +57,7 @@ def a_version_leaves_unchanged_instances_alone(step: Step) -> None:
         return (
             one.name in facts.version
             and facts.version[one.name].hash == one.hash
-            and not facts.misplaced(one)
+            and not facts.is_misplaced(one)
         )
 
     for one in filter(unchanged, stopped_by(step)):
@@ -66,7 +66,7 @@ def a_version_leaves_unchanged_instances_alone(step: Step) -> None:
         one.name for one in expected.primaries.instances if unchanged(one) and not (one.retired or one.paused)
     }
     for action in step.plan.actions:
-        if isinstance(action, OnAllocations) and not action.standby:
+        if isinstance(action, PlacementAction) and not action.standby:
             assert not staying.intersection(action.names), f"{action}: one of them has not changed"
 
 
@@ -78,9 +78,9 @@ def trouble_stays_with_its_ensemble_node(step: Step) -> None:
     lost = {site for site, part in step.plan.expected.parts.items() if part.lost_at}
     # An update is about the whole deployment.
     suffering = [
-        one for one in _harmed(step.plan) if not (one.phase in BESIDE or wanted_by(step).outdated(one))
+        one for one in _harmed(step.plan) if not (one.phase in BESIDE or wanted_by(step).is_outdated(one))
     ]
-    for node in {one.node for one in suffering if one.site not in lost and not facts.whole(one)}:
+    for node in {one.node for one in suffering if one.site not in lost and not facts.is_on_legacy_site(one)}:
         own = tuple(one for one in facts.instances if one.node == node)
         alone = replace(
             facts,
@@ -105,7 +105,7 @@ def check_eviction_keeps_files(step):
         taken_back = instance.machine.reclaimed and instance.key in step.running and not instance.leased
         paused_there = instance.cause == Cause.EVICTED and instance.status is AllocationStatus.TERMINATED
         evicted = taken_back or instance.paused or paused_there
-        if evicted and instance.bound_to_machine and not (instance.retired or facts.outdated(instance)):
+        if evicted and instance.bound_to_machine and not (instance.retired or facts.is_outdated(instance)):
             assert instance.key not in retired, f"{instance.key} loses its files"
 
 
@@ -127,7 +127,7 @@ def the_status_is_true(network: Network, deployment: Orchestrated) -> None:
     hopeless = not flaws.isdisjoint((Flaw.NEVER_HEALTHY, Flaw.TOO_LARGE))
     if facts.status is Status.UPDATING and (hopeless or _needs_a_second_part(network, facts)):
         return
-    if not standby.lacking(facts):
+    if not standby.count_missing_standbys(facts):
         plan = reconcile(facts, network.now)
         assert plan.empty, f"{deployment} goes on: {list(map(str, plan.actions))}"
     facts = facts.primaries
@@ -139,13 +139,13 @@ def the_status_is_true(network: Network, deployment: Orchestrated) -> None:
         assert facts.desired is Desired.RUN
         assert not facts.missing
         busy = {one.node for one in facts.active}
-        assert all(one.node in busy for one in facts.instances if may_move(one)), (
+        assert all(one.node in busy for one in facts.instances if can_relocate(one)), (
             "something lost has not moved"
         )
         broken = any(one.new and one.hash in network.flaws for one in facts.instances)
         assert hopeless or running == {one.key for one in facts.active if not (broken and one.new)}
         assert all(one.current for one in facts.instances if one.key in running)
-        if others := [one.key for one in facts.active if facts.outdated(one)]:
+        if others := [one.key for one in facts.active if facts.is_outdated(one)]:
             assert "going back has failed" in facts.reason or broken, f"{others} have another version"
 
 
@@ -164,10 +164,10 @@ def sites_hold_what_is_wanted(network: Network, deployment: Orchestrated) -> Non
 
 def the_status_follows_the_arrows(step: Step) -> None:
     before, after = step.plan.facts.status, step.plan.expected.status
-    assert after is before or after in ARROWS[before], f"{step.deployment}: {before} -> {after}"
+    assert after is before or after in TRANSITIONS[before], f"{step.deployment}: {before} -> {after}"
 
 
-def wanted_by(step: Step) -> Facts:
+def wanted_by(step: Step) -> DeploymentFacts:
     """Return the facts before a step with what it wants: it may go back, or begin a move."""
     facts, expected = step.plan.facts.primaries, step.plan.expected
     return replace(facts, version=expected.version, update=expected.update or facts.update)
@@ -177,7 +177,7 @@ def time_of(step: Step) -> datetime:
     return BEGIN + timedelta(seconds=step.at)
 
 
-def _harmed(plan: Plan) -> list[Instance]:
+def _harmed(plan: StepPlan) -> list[Instance]:
     """Return the instances that were to run, and that the plan stops or counts as ended."""
     left = {one.key for one in plan.expected.active}
     return [one for one in plan.facts.active if one.desired is Desired.RUN and one.key not in left]
@@ -195,14 +195,14 @@ def has_cause(step: Step, one: Instance) -> bool:
     if facts.desired is Desired.STOP or one.machine.reclaimed:
         return True
     if (job := facts.job) is None:
-        return facts.launching or facts.whole(one)  # these are all or nothing
+        return facts.launching or facts.is_on_legacy_site(one)  # these are all or nothing
     return job.whole or (one.leased and time_of(step) > job.confirmed_at + timedelta(seconds=job.lease_s))
 
 
-def _needs_a_second_part(network: Network, facts: Facts) -> bool:
+def _needs_a_second_part(network: Network, facts: DeploymentFacts) -> bool:
     """Say whether something can only be placed on a site that runs a whole part, and takes no second one."""
     busy = [one for one in facts.live if one.site and facts.parts[one.site].whole]
     bound = {one.node for one in busy} | {
         name for name, node in network.pins.items() if busy and node.site.whole
     }
-    return not bound.isdisjoint(facts.nodes_of(facts.missing))
+    return not bound.isdisjoint(facts.list_ensemble_nodes(facts.missing))

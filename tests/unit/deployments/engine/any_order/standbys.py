@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import Flaw
-from deployments.engine.plan import AskForBids, CallUp
+from deployments.engine.plan import ActivateStandby, RequestBids
 from deployments.rules.failures import Cause
 from deployments.rules.states import Desired, Status
 from tests.unit.deployments.engine.any_order.network import Network, Step
@@ -19,7 +19,7 @@ def a_standby_never_runs_before_it_is_called_up(step: Step) -> None:
 def only_what_has_lost_its_place_is_taken_over(step: Step) -> None:
     """A standby has no data, so it takes over nothing that has just failed, or that an update has stopped."""
     facts = step.plan.facts
-    for action in (one for one in step.plan.actions if isinstance(one, CallUp)):
+    for action in (one for one in step.plan.actions if isinstance(one, ActivateStandby)):
         there = [one for one in step.plan.expected.instances if one.node == action.instances[0].node]
         lost = any(one.cause == Cause.NODE_LOST for one in there if not one.spare)
         over = facts.update is None or step.plan.expected.update is None  # it may end in this step
@@ -29,12 +29,14 @@ def only_what_has_lost_its_place_is_taken_over(step: Step) -> None:
 
 def a_lost_primary_asks_for_no_bids_while_a_standby_is_ready(step: Step) -> None:
     facts = step.plan.expected
-    for action in (one for one in step.plan.actions if isinstance(one, AskForBids) and not one.standby):
-        for node in set(facts.nodes_of(action.names)) - {one.node for one in facts.primaries.active}:
+    for action in (one for one in step.plan.actions if isinstance(one, RequestBids) and not one.standby):
+        for node in set(facts.list_ensemble_nodes(action.names)) - {
+            one.node for one in facts.primaries.active
+        }:
             before = (one for one in facts.current.values() if one.node == node and one.name in action.names)
-            spares = (one for one in facts.spares if one.node == node and not facts.away(one))
+            spares = (one for one in facts.spares if one.node == node and not facts.is_unreachable(one))
             if facts.update is None and any(one.cause == Cause.NODE_LOST for one in before):
-                assert not any(map(facts.prepared, spares)), f"the standby of {node} is passed over"
+                assert not any(map(facts.is_prepared, spares)), f"the standby of {node} is passed over"
 
 
 def standbys_are_as_many_as_can_be(network: Network, deployment: Orchestrated) -> None:
@@ -48,7 +50,9 @@ def standbys_are_as_many_as_can_be(network: Network, deployment: Orchestrated) -
         if Flaw.TOO_LARGE not in _flaws(network, deployment):
             assert len(spares) == (wanted.standbys if primaries else 0), f"{name} has {len(spares)} standbys"
         assert len({one.machine.id for one in spares} - primaries) == len(spares)
-        assert all(one.prepared and one.hash == wanted.hash and not facts.whole(one) for one in spares)
+        assert all(
+            one.prepared and one.hash == wanted.hash and not facts.is_on_legacy_site(one) for one in spares
+        )
 
 
 def _flaws(network: Network, deployment: Orchestrated) -> set[Flaw | None]:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from deployments.engine.facts import Facts
-from deployments.engine.plan import Conclude, OnAllocations
+from deployments.engine.facts import DeploymentFacts
+from deployments.engine.plan import FinishUpdate, PlacementAction
 from deployments.engine.rules.phases import Phase
 from deployments.engine.subjects import Instance
 from deployments.rules.states import AllocationStatus, Desired, UpdateState
@@ -17,9 +17,12 @@ from tests.unit.deployments.engine.any_order.rules import has_cause, stopped_by,
 def a_start_first_service_keeps_serving(step: Step) -> None:
     facts, expected = wanted_by(step), step.plan.expected
     for one in _replaced(step):
-        others = [new for new in facts.active if not facts.outdated(new)]
+        others = [new for new in facts.active if not facts.is_outdated(new)]
         moves = any(new.node == one.node and new.machine.id != one.machine.id for new in others)
-        no_room = any(one.name in new.in_way or (new.name == one.name and facts.whole(new)) for new in others)
+        no_room = any(
+            one.name in new.in_way or (new.name == one.name and facts.is_on_legacy_site(new))
+            for new in others
+        )
         if not (
             facts.version[one.name].gap(back=_back(facts)) or no_room or moves or _lenient(facts, one.name)
         ):
@@ -31,13 +34,13 @@ def a_start_first_service_keeps_serving(step: Step) -> None:
 def copies_go_a_few_at_a_time(step: Step) -> None:
     """A copy's turn comes only while fewer than `parallelism` others are on their way or within their delay."""
     facts, expected = wanted_by(step), step.plan.expected
-    begun = {one.name for one in _told_to_run(step) if facts.serving(one.name)}
+    begun = {one.name for one in _told_to_run(step) if facts.is_serving(one.name)}
     begun |= {one.name for one in _replaced(step) if expected.current[one.name].key == one.key}
     copies = [one for one in facts.live if one.name in COPIES]
     # Copies that leave their machine go together.
     if not (begun := begun & set(COPIES)) or len({one.machine.id for one in copies}) > 1:
         return
-    policy = facts.policy(min(begun))
+    policy = facts.resolve_update_policy(min(begun))
     rested_before = time_of(step) - timedelta(seconds=policy.delay_s)
     tried = (one for one in facts.on_trial if one in copies and one.desired is Desired.RUN)
     others = {one.name for one in tried if not (one.up_at and one.up_at <= rested_before)}
@@ -48,11 +51,11 @@ def copies_go_a_few_at_a_time(step: Step) -> None:
 def dependencies_go_first(step: Step) -> None:
     """A service that works is replaced only when what it depends on has the new version, and is up."""
     facts, expected = wanted_by(step), step.plan.expected
-    for one in (one for one in _told_to_run(step) if facts.update and facts.serving(one.name)):
+    for one in (one for one in _told_to_run(step) if facts.update and facts.is_serving(one.name)):
         for name in set(facts.version[one.name].spec.depends_on) - facts.held_back:
             needed = expected.current[name]
             if needed.desired is not Desired.STOP and not _lenient(facts, name):
-                assert not facts.outdated(needed), f"{one.key} runs before the new {name}"
+                assert not facts.is_outdated(needed), f"{one.key} runs before the new {name}"
                 assert needed.up or needed not in expected.primaries.on_trial, (
                     f"{one.key} runs before {name} is up"
                 )
@@ -74,20 +77,24 @@ def a_completed_task_runs_again_only_if_it_has_changed(step: Step) -> None:
     if facts.update is None or step.plan.expected.update is None:
         return
     done = (one for one in facts.current.values() if one.status is AllocationStatus.COMPLETED)
-    for one in (one for one in done if not (facts.outdated(one) or one.retired or facts.whole(one))):
+    for one in (
+        one for one in done if not (facts.is_outdated(one) or one.retired or facts.is_on_legacy_site(one))
+    ):
         assert not step.plan.expected.current[one.name].retired or one.phase is Phase.RESUMING, (
             f"{one.key} is retired"
         )
         assert not any(
-            isinstance(each, OnAllocations) and not each.standby and one.name in each.names
+            isinstance(each, PlacementAction) and not each.standby and one.name in each.names
             for each in step.plan.actions
         )
 
 
 def an_update_is_done_when_its_version_works(step: Step) -> None:
-    if any(isinstance(one, Conclude) and one.state is UpdateState.DONE for one in step.plan.actions):
+    if any(isinstance(one, FinishUpdate) and one.state is UpdateState.DONE for one in step.plan.actions):
         facts = step.plan.expected
-        assert not any(facts.outdated(one) for one in facts.primaries.active), "the former version still runs"
+        assert not any(facts.is_outdated(one) for one in facts.primaries.active), (
+            "the former version still runs"
+        )
         for one in step.plan.facts.primaries.on_trial:
             now = facts.current[one.name]
             if not one.current and not step.plan.facts.current[one.name].active and step.plan.facts.move:
@@ -109,12 +116,12 @@ def _told_to_run(step: Step) -> list[Instance]:
     return [one for one in step.plan.expected.instances if one.key in new and one.desired is Desired.RUN]
 
 
-def _back(facts: Facts) -> bool:
+def _back(facts: DeploymentFacts) -> bool:
     return facts.update is not None and facts.update.back
 
 
-def _lenient(facts: Facts, name: str) -> bool:
-    policy = facts.policy(name)
+def _lenient(facts: DeploymentFacts, name: str) -> bool:
+    policy = facts.resolve_update_policy(name)
     return policy.failure_action == CONTINUE or policy.max_failure_ratio > 0
 
 

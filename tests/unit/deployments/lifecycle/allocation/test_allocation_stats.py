@@ -14,7 +14,11 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.services.samples import is_kept, samples_forget, samples_keep
+from deployments.lifecycle.allocation.services.samples import (
+    is_first_in_step,
+    prune_allocation_samples,
+    store_allocation_samples,
+)
 from deployments.models import Allocation, AllocationSample
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
@@ -63,7 +67,7 @@ def sample(allocation: Allocation, at: datetime, **values: Any) -> AllocationSam
 def measure(allocation: Allocation, now: datetime, turns: int = 3) -> None:
     """Keep a sample every ten seconds up to `now`: half of the granted half core, 100 bytes a second received."""
     for turn in range(turns):
-        samples_keep(
+        store_allocation_samples(
             [
                 sample(
                     allocation,
@@ -188,7 +192,7 @@ def test_samples_of_an_allocation_that_has_just_been_deleted_are_left_out(site: 
     now = timezone.now()
     samples = [sample(kept, now), sample(gone, now)]
     gone.deployment.delete()
-    assert samples_keep(samples) == 1
+    assert store_allocation_samples(samples) == 1
     assert AllocationSample.objects.get().allocation_id == kept.pk
 
 
@@ -202,12 +206,12 @@ def test_thirty_days_stay_bounded(site: Site) -> None:
         rows = []
         for turn in range(864):
             at = start + timedelta(days=day, seconds=100 * turn)
-            rows.append(sample(allocation, at, kept=is_kept(at, before), rx_bytes=turn))
+            rows.append(sample(allocation, at, kept=is_first_in_step(at, before), rx_bytes=turn))
             before = at
         AllocationSample.objects.bulk_create(rows)
-        samples_forget(start + timedelta(days=day + 1))
+        prune_allocation_samples(start + timedelta(days=day + 1))
         assert AllocationSample.objects.count() <= 864 + 7 * 288 + 2
-    samples_forget(timezone.now())
+    prune_allocation_samples(timezone.now())
     left = AllocationSample.objects.order_by("at")
     oldest, newest = left.first(), left.last()
     assert oldest

@@ -8,9 +8,9 @@ import pytest
 from django.apps import apps
 
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.services.health import specs_of
+from deployments.lifecycle.allocation.services.health import load_health_check_specs
 from deployments.models import Allocation
-from deployments.removal import tombstone
+from deployments.operations.cleanup.removal import build_tombstone
 from deployments.rules.ports import PortBinding
 from tests.unit.deployments import world
 
@@ -34,7 +34,7 @@ def row() -> Allocation:
 
 def test_the_spec_holds_only_the_workload(row: Allocation) -> None:
     assert row.spec == row.deployment.ensemble["V1"]["allocations"]["one"]
-    assert (row.declared.max_runtime_s, row.resources.ram_bytes) == (3600, 256 << 20)
+    assert (row.parsed_spec.max_runtime_s, row.resources.ram_bytes) == (3600, 256 << 20)
     assert row.lasts_s is not None and row.lasts_s >= 3600
     assert row.bindings == (PortBinding(row.ports[0]["public"], 80),)
 
@@ -45,10 +45,10 @@ def test_an_upgrade_keeps_what_a_node_had_added_to_the_spec(row: Allocation) -> 
     MIGRATION.split(apps, None)
     after = Allocation.objects.get()
     assert (after.spec, after.resources, after.lasts_s) == (row.spec, row.resources, 7.0)
-    assert specs_of([row.pk])[row.pk].exec == ("true",)
+    assert load_health_check_specs([row.pk])[row.pk].exec == ("true",)
     MIGRATION.join(apps, None)
     assert Allocation.objects.get().spec == before
 
 
 def test_a_tombstone_names_the_image(row: Allocation) -> None:
-    assert tombstone(row, "").image == "busybox:1"
+    assert build_tombstone(row, "").image == "busybox:1"

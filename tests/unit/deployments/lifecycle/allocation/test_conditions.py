@@ -9,16 +9,16 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.run.rules import needed_by
-from deployments.lifecycle.run.services import _demand_ready
 from deployments.models import Allocation, Deployment
-from deployments.placement.bids.rules.request import Requested
+from deployments.operations.run.rules import collect_dependency_conditions
+from deployments.operations.run.services import _require_dependencies_ready
+from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.rules import states
-from deployments.rules.versions import outline
-from deployments.services.stop import stop_ask
-from deployments.spec.ensemble.parse import parse
-from deployments.spec.ensemble.parts import for_release
-from deployments.spec.translate import translate
+from deployments.rules.versions import build_desired_allocations
+from deployments.services.stop import request_deployment_stop
+from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.ensemble.parts import downgrade_for_release
+from deployments.spec.translate import translate_compose
 from tests.support import reports
 from tests.unit.deployments import world
 from tests.unit.deployments.engine.test_updating import Shop
@@ -83,7 +83,7 @@ def test_the_conditions_hold_after_a_restart_of_the_engine() -> None:
 @pytest.mark.django_db
 def test_an_allocation_stops_after_those_that_wait_for_it() -> None:
     deployment = running()
-    stop_ask(deployment, "asked for")
+    request_deployment_stop(deployment, "asked for")
     deployment_advance(deployment.pk)
     turns = []
     while rows := [row for row in deployment.allocations.all() if reports.due(row.pk)]:
@@ -111,9 +111,13 @@ def test_an_update_starts_what_an_unhealthy_successor_needs() -> None:
 def test_a_one_off_needs_only_the_conditions_of_its_service() -> None:
     deployment = cluster()
     ensemble, rows = world.parse_or_refuse(deployment.ensemble)[0], list(deployment.allocations.all())
-    _demand_ready("setup", needed_by(ensemble, ensemble.allocations["setup"]), rows)
+    _require_dependencies_ready(
+        "setup", collect_dependency_conditions(ensemble, ensemble.allocations["setup"]), rows
+    )
     with pytest.raises(Refusal, match=r"here\.db, which is not ready"):
-        _demand_ready("web", needed_by(ensemble, ensemble.allocations["web"]), rows)
+        _require_dependencies_ready(
+            "web", collect_dependency_conditions(ensemble, ensemble.allocations["web"]), rows
+        )
 
 
 @pytest.mark.parametrize(
@@ -128,7 +132,7 @@ def test_a_one_off_needs_only_the_conditions_of_its_service() -> None:
 )
 def test_a_wrong_condition_is_named_with_its_place(given: object, path: str, said: str) -> None:
     tree = world.ensemble({"db": world.allocation("service"), "web": world.allocation(wait_for=given)})
-    (error,) = parse(json.dumps(tree)).errors
+    (error,) = parse_ensemble(json.dumps(tree)).errors
     assert (error.path, said in error.message) == (f"allocations.web.{path}", True), error
 
 
@@ -138,7 +142,9 @@ def test_a_wrong_condition_is_named_with_its_place(given: object, path: str, sai
     + [f"{key}: 'service:db'" for key in ("network_mode", "ipc", "pid")],
 )
 def test_a_member_that_uses_another_service_waits_for_the_start_of_its_copies(member: str) -> None:
-    done = translate(f"services:\n  db: {{image: a, scale: 2, profiles: [p]}}\n  web: {{image: a, {member}}}")
+    done = translate_compose(
+        f"services:\n  db: {{image: a, scale: 2, profiles: [p]}}\n  web: {{image: a, {member}}}"
+    )
     assert done.ensemble is not None, done.errors
     assert done.ensemble.allocations["web"].wait_for == {"db-1": "started", "db-2": "started"}
 
@@ -155,16 +161,16 @@ def test_an_earlier_release_is_asked_unless_it_would_wait_longer(
     db: str, condition: str, later: bool
 ) -> None:
     web = f"{{image: a, depends_on: {{db: {{condition: service_{condition}}}}}}}"
-    ensemble = translate(f"services:\n  db: {{image: a, {db}}}\n  web: {web}").ensemble
+    ensemble = translate_compose(f"services:\n  db: {{image: a, {db}}}\n  web: {web}").ensemble
     assert ensemble is not None
-    assert ("wait_for" in Requested.of(ensemble).later_features) == later
-    earlier = for_release(ensemble, "0.2.0").allocations["web"].document()
+    assert ("wait_for" in RequestedEnsemble.from_ensemble(ensemble).later_features) == later
+    earlier = downgrade_for_release(ensemble, "0.2.0").allocations["web"].document()
     assert (earlier["depends_on"], "wait_for" in earlier) == (["db"], False)
 
 
 def test_a_condition_replaces_no_instance() -> None:
     def hash_with(**more: Any) -> str:
         tree = world.ensemble({"db": world.allocation("service"), "web": world.allocation("service", **more)})
-        return outline(world.parse_or_refuse(tree)[0])["web"].hash
+        return build_desired_allocations(world.parse_or_refuse(tree)[0])["web"].hash
 
     assert hash_with(depends_on=["db"]) == hash_with(wait_for={"db": "started"})

@@ -9,16 +9,16 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
-from deployments.given import read_given
-from deployments.lifecycle.rights.rules import MAY_BE_TIGHT, Rights
-from deployments.lifecycle.rights.services import rights_placed
+from deployments.lifecycle.rights.rules import MAY_BE_TIGHT, ContainerRights
+from deployments.lifecycle.rights.services import assign_container_rights
 from deployments.models import Allocation, Bid, Deployment
-from deployments.placement.bids.rules.request import Requested
-from deployments.placement.bids.rules.signed import Terms
-from deployments.placement.plan.services import plan
-from deployments.remote.services.received_requests import request_answer
-from deployments.selectors import warnings_of
-from deployments.submit import warnings_before
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.placement.bids.rules.signed import BidTerms
+from deployments.placement.plan.services import plan_placement
+from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.selectors import list_placement_warnings
+from deployments.submission.services import list_submission_warnings
+from deployments.submission.submitted_file import parse_submitted_file
 from node.capability.rules import preferences
 from node.models import Allowance, Node
 from node.outside import OUTSIDE
@@ -57,8 +57,12 @@ def starts_with_default(deployment: Deployment) -> bool:
 
 def told(node: Node, owner: Identity, deployment: Deployment) -> list[list[str]]:
     """Return the hints of the plan, of the answer to a submission, and of the placed deployment."""
-    before = warnings_before(owner, read_given(tree()))
-    found = (plan(owner=owner, node=node, ensemble=tree()).warnings, before, warnings_of(deployment))
+    before = list_submission_warnings(owner, parse_submitted_file(tree()))
+    found = (
+        plan_placement(owner=owner, node=node, ensemble=tree()).warnings,
+        before,
+        list_placement_warnings(deployment),
+    )
     return [[one.hint.partition("to run: ")[2] for one in warnings] for warnings in found]
 
 
@@ -97,11 +101,11 @@ def test_a_deployment_of_an_earlier_release_stays_tight_until_its_next_version()
     node = world.make_node()
     deployment = placed(node, world.make_owner())
     updating.played(deployment)
-    Allocation.objects.update(rights=Rights.EARLIER)
+    Allocation.objects.update(rights=ContainerRights.EARLIER)
     assert not starts_with_default(deployment)
     deployment.refresh_from_db()
     deployment.attempt += 1  # a round that replaces a lost instance
-    assert rights_placed(deployment, [node]) == {node: Rights.EARLIER}
+    assert assign_container_rights(deployment, [node]) == {node: ContainerRights.EARLIER}
     deployment.refresh_from_db()
     updating.changed(deployment, tree(image="x:2"))
     updating.played(deployment)
@@ -112,12 +116,12 @@ def test_a_bid_promises_a_guest_default_rights_only_with_the_allowance() -> None
     node, site = world.make_node(), world.make_owner("other")
     site.kind = Identity.Kind.NODE
     site.save()
-    requested = Requested.of(world.parse_or_refuse(tree())[0])
-    request_answer(site, requested.document("ab" * 32, 1), timezone.now())
+    requested = RequestedEnsemble.from_ensemble(world.parse_or_refuse(tree())[0])
+    respond_to_bid_request(site, requested.document("ab" * 32, 1), timezone.now())
     Allowance.objects.create(node=node, allowance="default_rights")
-    request_answer(site, requested.document("ab" * 32, 2), timezone.now())
+    respond_to_bid_request(site, requested.document("ab" * 32, 2), timezone.now())
     bids = Bid.objects.order_by("pk")
-    assert [Terms.parse(row.bid["Terms"]).default_rights for row in bids] == [False, True]
+    assert [BidTerms.parse(row.bid["Terms"]).default_rights for row in bids] == [False, True]
 
 
 @pytest.mark.django_db(transaction=True)
@@ -126,13 +130,13 @@ def test_a_guest_is_warned_unless_the_other_site_promises_default_rights(
     here: House, there: played_site.Provider, promised: bool
 ) -> None:
     there.default_rights = promised
-    assert MAY_BE_TIGHT in warnings_before(here.root, read_given(tree()))
-    planned = plan(owner=here.root, node=here.node, ensemble=tree()).warnings
+    assert MAY_BE_TIGHT in list_submission_warnings(here.root, parse_submitted_file(tree()))
+    planned = plan_placement(owner=here.root, node=here.node, ensemble=tree()).warnings
     deployment = placed(here.node, here.root)
     played_site.bids_in(deployment)
     deployment.refresh_from_db()
     assert deployment.allocations.get().node.site
-    assert warnings_of(deployment) == planned
+    assert list_placement_warnings(deployment) == planned
     commands = [one.hint.partition("to run: ")[2] for one in planned]
     assert commands == ([] if promised else ["./dms allow default_rights --for everybody"])
 

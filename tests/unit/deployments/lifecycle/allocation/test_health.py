@@ -6,10 +6,10 @@ from hypothesis import strategies as st
 
 from deployments.lifecycle.allocation.rules import health
 from deployments.rules.states import HealthState
-from deployments.spec.ensemble.model import HealthcheckSpec, Response
+from deployments.spec.ensemble.model import ExpectedResponse, HealthcheckSpec
 
 PLANS = st.builds(
-    health.Plan,
+    health.HealthCheckPolicy,
     interval_s=st.floats(0.5, 60),
     timeout_s=st.floats(0.1, 60),
     retries=st.integers(1, 5),
@@ -21,12 +21,12 @@ ANSWERS = st.lists(st.tuples(st.booleans(), st.floats(0, 30)), max_size=60)
 
 def played(plan, answers):
     """Yield the moment, the answer, and where it stood before and after, as the runner asks in time."""
-    now, stands = 0.0, health.begin(plan, 0.0)
+    now, stands = 0.0, health.build_initial_health(plan, 0.0)
     for good, took in answers:
         at = now + took
-        before, stands = stands, health.after(stands, plan, good=good, at=at)
+        before, stands = stands, health.apply_check_result(stands, plan, good=good, at=at)
         yield at, good, before, stands
-        now = health.next_at(stands, plan, asked_at=now, answered_at=at)
+        now = health.compute_next_check_at(stands, plan, started_at=now, finished_at=at)
         assert now >= at
 
 
@@ -68,9 +68,9 @@ def test_asking_often_at_the_start_uses_up_no_retries(plan):
     st.sampled_from([HealthState.HEALTHY, HealthState.UNHEALTHY, HealthState.STARTING, ""]),
 )
 def test_a_restarted_worker_goes_on_from_what_was_written(plan, failures, state):
-    begun = health.begin(plan, -1000.0, state=state, failures=failures)
+    begun = health.build_initial_health(plan, -1000.0, state=state, failures=failures)
     assert begun.state == (state or HealthState.STARTING)
-    after = health.after(begun, plan, good=False, at=0.0)
+    after = health.apply_check_result(begun, plan, good=False, at=0.0)
     assert after.failures == failures + 1
     assert (after.state == HealthState.UNHEALTHY) == (
         failures + 1 >= plan.retries or state == HealthState.UNHEALTHY
@@ -81,8 +81,8 @@ def test_a_restarted_worker_goes_on_from_what_was_written(plan, failures, state)
     PLANS, st.floats(0, 100), st.floats(0, 30), st.sampled_from([HealthState.STARTING, HealthState.HEALTHY])
 )
 def test_what_starts_is_asked_sooner_but_not_all_the_time(plan, asked, took, state):
-    stands = health.Health(state, 0, 0.0)
-    again = health.next_at(stands, plan, asked_at=asked, answered_at=asked + took)
+    stands = health.HealthProgress(state, 0, 0.0)
+    again = health.compute_next_check_at(stands, plan, started_at=asked, finished_at=asked + took)
     assert asked + took <= again <= max(asked + plan.interval_s, asked + took)
     if state == HealthState.STARTING and took * 10 < plan.interval_s:
         assert again - asked >= took * 9.99
@@ -90,9 +90,12 @@ def test_what_starts_is_asked_sooner_but_not_all_the_time(plan, asked, took, sta
 
 @given(PLANS, st.text(max_size=20))
 def test_a_worker_that_begins_spreads_what_was_healthy(plan, name):
-    healthy = health.begin(plan, 0.0, state=HealthState.HEALTHY)
-    assert 50.0 <= health.resumed_at(healthy, plan, now=50.0, name=name) < 50.0 + plan.interval_s
-    assert health.resumed_at(health.begin(plan, 0.0), plan, now=50.0, name=name) == 50.0
+    healthy = health.build_initial_health(plan, 0.0, state=HealthState.HEALTHY)
+    assert 50.0 <= health.compute_first_check_at(healthy, plan, now=50.0, name=name) < 50.0 + plan.interval_s
+    assert (
+        health.compute_first_check_at(health.build_initial_health(plan, 0.0), plan, now=50.0, name=name)
+        == 50.0
+    )
 
 
 @pytest.mark.parametrize(
@@ -108,8 +111,8 @@ def test_a_worker_that_begins_spreads_what_was_healthy(plan, name):
     ],
 )
 def test_what_depends_on_it_may_start(status, state, expected):
-    assert health.ready(status, state, False) is expected
-    assert health.ready(status, state, True) is (status == "completed")
+    assert health.is_ready_for_dependents(status, state, False) is expected
+    assert health.is_ready_for_dependents(status, state, True) is (status == "completed")
 
 
 @pytest.mark.parametrize(
@@ -128,27 +131,27 @@ def test_what_depends_on_it_may_start(status, state, expected):
     ],
 )
 def test_expected_answers(kind, how, value, text, fine):
-    spec = HealthcheckSpec(kind, response=Response(how, value))
-    assert (health.fault_of(spec, text, cut=False) == "") is fine
-    if health.decided(spec, text):
-        assert (health.fault_of(spec, text, cut=True) == "") is fine
+    spec = HealthcheckSpec(kind, response=ExpectedResponse(how, value))
+    assert (health.describe_response_mismatch(spec, text, cut=False) == "") is fine
+    if health.has_read_enough(spec, text):
+        assert (health.describe_response_mismatch(spec, text, cut=True) == "") is fine
 
 
 def test_an_answer_that_goes_on_equals_nothing():
-    spec = HealthcheckSpec("http", response=Response(value="ok"))
-    assert "is not" in health.fault_of(spec, b"ok", cut=True)
+    spec = HealthcheckSpec("http", response=ExpectedResponse(value="ok"))
+    assert "is not" in health.describe_response_mismatch(spec, b"ok", cut=True)
 
 
 @given(st.binary(max_size=2000))
 def test_answers_are_shown_short_and_printable(text):
-    shown = health.shown(text)
-    assert len(shown) <= health.EXCERPT + 3
+    shown = health.format_response_excerpt(text)
+    assert len(shown) <= health.EXCERPT_LENGTH + 3
     assert shown.isprintable()
 
 
 @given(st.integers(100, 599))
 def test_statuses(status):
-    assert health.status_is_good("", status) is (200 <= status < 300)
-    assert health.status_is_good(f"{status // 100}xx", status)
-    assert health.status_is_good(str(status), status)
-    assert not health.status_is_good("204" if status != 204 else "200", status)
+    assert health.is_expected_status("", status) is (200 <= status < 300)
+    assert health.is_expected_status(f"{status // 100}xx", status)
+    assert health.is_expected_status(str(status), status)
+    assert not health.is_expected_status("204" if status != 204 else "200", status)

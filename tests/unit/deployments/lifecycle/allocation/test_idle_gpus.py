@@ -8,8 +8,14 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.idle import Idle, Step, Told, idle, step
-from deployments.lifecycle.allocation.services.idle import idle_gpus
+from deployments.lifecycle.allocation.rules.idle import (
+    GpuIdleness,
+    IdleGpuAction,
+    IdleGpuNotice,
+    choose_idle_action,
+    measure_gpu_idleness,
+)
+from deployments.lifecycle.allocation.services.idle import check_idle_gpus
 from deployments.models import Allocation, AllocationSample, DeploymentEvent
 from node.models import Node
 from tests.unit.deployments import world
@@ -34,29 +40,29 @@ def looks(*loads: float | None) -> list[tuple[datetime, list[dict[str, float | N
 )
 def test_since_when_a_gpu_is_idle(loads: tuple[float | None, ...], since: int | None, used: bool) -> None:
     expected = None if since is None else NOW + MINUTE * since
-    assert idle(looks(*loads), below_percent=2, gap_s=120) == Idle(expected, used)
+    assert measure_gpu_idleness(looks(*loads), below_percent=2, gap_s=120) == GpuIdleness(expected, used)
 
 
 def test_nobody_knows_what_happened_in_a_gap() -> None:
     first, second, third = looks(0, 0, 0)
     late = (third[0] + 10 * MINUTE, third[1])
-    assert idle([first, second, late], below_percent=2, gap_s=120).since == late[0]
+    assert measure_gpu_idleness([first, second, late], below_percent=2, gap_s=120).since == late[0]
 
 
 def test_each_end_has_a_notice_that_named_it() -> None:
-    def due(told: Told | None, idle_minutes: int = 90, hours: float = 2) -> Step:
-        found = Idle(NOW - MINUTE * idle_minutes, used=idle_minutes < 60)
-        return step(found, told, NOW, idle_s=3_600, end_after_h=hours)
+    def due(told: IdleGpuNotice | None, idle_minutes: int = 90, hours: float = 2) -> IdleGpuAction:
+        found = GpuIdleness(NOW - MINUTE * idle_minutes, used=idle_minutes < 60)
+        return choose_idle_action(found, told, NOW, idle_s=3_600, end_after_h=hours)
 
     early, late = NOW - 30 * MINUTE, NOW - 121 * MINUTE
-    assert due(None, 30) is Step.NOTHING
-    assert due(None) is Step.WARN
-    assert due(Told(early, end_after_h=2)) is Step.NOTHING
-    assert due(Told(late, end_after_h=2)) is Step.END
-    assert due(Told(late), hours=0) is Step.NOTHING
-    assert due(Told(late)) is Step.WARN, "the owner has changed the rule since"
-    assert due(Told(early, end_after_h=2), 30) is Step.IN_USE
-    assert due(Told(early, in_use=True)) is Step.WARN
+    assert due(None, 30) is IdleGpuAction.NOTHING
+    assert due(None) is IdleGpuAction.WARN
+    assert due(IdleGpuNotice(early, end_after_h=2)) is IdleGpuAction.NOTHING
+    assert due(IdleGpuNotice(late, end_after_h=2)) is IdleGpuAction.END
+    assert due(IdleGpuNotice(late), hours=0) is IdleGpuAction.NOTHING
+    assert due(IdleGpuNotice(late)) is IdleGpuAction.WARN, "the owner has changed the rule since"
+    assert due(IdleGpuNotice(early, end_after_h=2), 30) is IdleGpuAction.IN_USE
+    assert due(IdleGpuNotice(early, in_use=True)) is IdleGpuAction.WARN
 
 
 def samples(row: Allocation, now: datetime, load: float) -> None:
@@ -87,27 +93,27 @@ def test_a_notice_then_the_owners_rule_unless_it_is_used_again() -> None:
         )
 
     samples(row, now, 80.0)
-    assert (idle_gpus(node, now), notices()) == ([], [])
+    assert (check_idle_gpus(node, now), notices()) == ([], [])
     samples(row, now, 0.0)
-    assert idle_gpus(node, now) == idle_gpus(node, now) == []
+    assert check_idle_gpus(node, now) == check_idle_gpus(node, now) == []
     (first,) = notices()
     assert "here.a holds GPU 0 and has not used it for 1 h" in first and "./dms stop" in first
 
     Node.objects.filter(pk=node.pk).update(preferences={"idle_gpus": 2.0})
-    assert idle_gpus(node, now) == []
+    assert check_idle_gpus(node, now) == []
     assert "lets it end in 2 h unless it computes by then" in notices()[-1]
     later = now + timedelta(hours=2, minutes=1)
     samples(row, later, 50.0)
-    assert idle_gpus(node, later) == []
+    assert check_idle_gpus(node, later) == []
     assert notices()[-1] == "here.a uses its GPUs again"
 
     samples(row, later, 0.0)
-    assert idle_gpus(node, later) == []
+    assert check_idle_gpus(node, later) == []
     assert len(notices()) == 4
     # The notice was written now, so two hours later it is over.
     end = timezone.now() + timedelta(hours=2, minutes=1)
     samples(row, end, 0.0)
-    ((executor, execution_id, why),) = idle_gpus(node, end)
+    ((executor, execution_id, why),) = check_idle_gpus(node, end)
     assert (executor, execution_id) == ("process", row.execution_id)
     assert why == "it left its GPUs idle, and the notice of 2 h is over"
 
@@ -115,6 +121,6 @@ def test_a_notice_then_the_owners_rule_unless_it_is_used_again() -> None:
     Node.objects.filter(pk=node.pk).update(site="did:key:zother")
     DeploymentEvent.objects.filter(kind="notice").delete()
     host = world.make_node()
-    assert idle_gpus(host, end) == idle_gpus(host, end, remote=True) == []
+    assert check_idle_gpus(host, end) == check_idle_gpus(host, end, remote=True) == []
     (only,) = notices()
     assert "./dms stop" in only

@@ -9,8 +9,12 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.health import check_of
-from deployments.lifecycle.allocation.services.health import checked_on, health_note, specs_of
+from deployments.lifecycle.allocation.rules.health import resolve_health_check
+from deployments.lifecycle.allocation.services.health import (
+    list_monitored_attempts,
+    load_health_check_specs,
+    record_health_result,
+)
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.spec.ensemble.model import HealthcheckSpec
@@ -32,8 +36,8 @@ CHECK = {"type": "command", "exec": ["true"], "interval": 5, "on_unhealthy": "ke
 )
 def test_which_check_counts(own: dict[str, Any] | None, expected: dict[str, Any] | None) -> None:
     check = HealthcheckSpec.load(expected) if expected else None
-    assert check_of(own, CHECK) == check
-    assert check_of(own, None) == (check if own and own["type"] == "tcp" else None)
+    assert resolve_health_check(own, CHECK) == check
+    assert resolve_health_check(own, None) == (check if own and own["type"] == "tcp" else None)
 
 
 def begun(**tree: Any) -> Deployment:
@@ -52,8 +56,8 @@ def start(deployment: Deployment, name: str, check: dict[str, Any] | None = None
 def tell(deployment: Deployment, name: str, state: str) -> str:
     """Report the health of an allocation and return the status of its deployment."""
     row = deployment.allocations.get(name=name)
-    (checked,) = [one for one in checked_on(row.node_id) if one.allocation_id == row.pk]
-    assert health_note(checked, state=state, failures=3, detail="exit code 1")
+    (checked,) = [one for one in list_monitored_attempts(row.node_id) if one.allocation_id == row.pk]
+    assert record_health_result(checked, state=state, failures=3, detail="exit code 1")
     return deployment_advance(deployment.pk)
 
 
@@ -62,7 +66,10 @@ def test_dependents_and_running_wait_for_the_check_of_an_image() -> None:
     deployment = begun(db=world.allocation("service"), web=world.allocation("service", depends_on=["db"]))
     start(deployment, "db", CHECK)
     row = deployment.allocations.get(name="db")
-    assert (row.health, specs_of([row.pk])) == ("starting", {row.pk: HealthcheckSpec.load(CHECK)})
+    assert (row.health, load_health_check_specs([row.pk])) == (
+        "starting",
+        {row.pk: HealthcheckSpec.load(CHECK)},
+    )
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     # Unhealthy is not the end of it, but what depends on it goes on waiting.
     assert tell(deployment, "db", "unhealthy") == states.PROVISIONING

@@ -10,15 +10,15 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.engine.wishes import deployment_start
-from deployments.lifecycle.allocation.services.kept import kept_of
+from deployments.engine.desired_state import start_ended_deployment
+from deployments.lifecycle.allocation.services.kept_containers import map_kept_containers
 from deployments.models import Allocation, Deployment
-from deployments.placement.quota.services import quota_set, used_by
-from deployments.removal import deployments_delete
+from deployments.operations.cleanup.removal import delete_ended_deployments
+from deployments.placement.quota.services import set_quota, sum_quota_usage
 from deployments.rules import states
-from deployments.services.stop import stop_ask
-from deployments.storage.files.services import files_in_use
-from deployments.storage.image.selectors import users_of
+from deployments.services.stop import request_deployment_stop
+from deployments.storage.files.services import list_file_digests_in_use
+from deployments.storage.image.selectors import collect_image_references
 from node.machine.rules.hardware import GpuUse
 from node.machine.rules.resources import Gpu, Resources
 from node.machine.services.capacity import CapacityChecker
@@ -74,7 +74,7 @@ def leaves(row: Allocation, size_bytes: int) -> None:
 
 
 def stop(deployment: Deployment) -> None:
-    stop_ask(deployment, "enough")
+    request_deployment_stop(deployment, "enough")
     deployment_advance(deployment.pk)
     leaves(deployment.allocations.get(), 3 * GIB)
     assert deployment_advance(deployment.pk) == states.COMPLETED
@@ -94,12 +94,12 @@ def test_kept_files_are_not_free_for_others_until_their_deployment_is_deleted(
     (reason,) = CapacityChecker(node, {}).list_shortages([Resources(disk_bytes=3 * GIB)])
     assert "kept containers hold 3 GiB" in reason.message
     assert "delete stopped deployments" in reason.hint
-    deployments_delete([stopped.pk], actor="")
+    delete_ended_deployments([stopped.pk], actor="")
     assert ledger(node).free.disk_bytes == 5 * GIB
 
 
 def test_kept_files_count_for_their_owners_quota(node: Node, owner: Identity, stopped: Deployment) -> None:
-    quota_set(None, {"disk_bytes": 4 * GIB})
+    set_quota(None, {"disk_bytes": 4 * GIB})
     with pytest.raises(Refusal, match=r"3 GiB used \(3 GiB of it in kept containers\)"):
         world.submit(node, owner, tree("other", size="2GiB"))
     assert world.submit(node, world.make_owner("bob"), tree("other", size="2GiB"))
@@ -108,15 +108,15 @@ def test_kept_files_count_for_their_owners_quota(node: Node, owner: Identity, st
 def test_a_start_is_not_refused_for_its_own_files_and_counts_them_once(
     node: Node, owner: Identity, stopped: Deployment
 ) -> None:
-    quota_set(owner, {"disk_bytes": 4 * GIB})
-    deployment_start(stopped.pk, actor="", name="alice", now=timezone.now())
-    assert (ledger(node).free.disk_bytes, used_by([owner])[owner.pk].disk_bytes) == (GIB, 4 * GIB)
+    set_quota(owner, {"disk_bytes": 4 * GIB})
+    start_ended_deployment(stopped.pk, actor="", name="alice", now=timezone.now())
+    assert (ledger(node).free.disk_bytes, sum_quota_usage([owner])[owner.pk].disk_bytes) == (GIB, 4 * GIB)
 
 
 def test_one_stopped_service_counts_for_the_node_and_once_for_its_owner(node: Node, owner: Identity) -> None:
     deployment = running(node, owner, tree("db", "web", size="2GiB"))
     leaves(deployment.allocations.get(name="db"), GIB)
-    assert (ledger(node).free.disk_bytes, used_by([owner])[owner.pk].disk_bytes) == (2 * GIB, 4 * GIB)
+    assert (ledger(node).free.disk_bytes, sum_quota_usage([owner])[owner.pk].disk_bytes) == (2 * GIB, 4 * GIB)
 
 
 def test_a_stopped_service_counts_for_the_quota_beyond_what_its_deployment_reserves(
@@ -124,19 +124,19 @@ def test_a_stopped_service_counts_for_the_quota_beyond_what_its_deployment_reser
 ) -> None:
     deployment = running(node, owner, tree("db", "web", size="1MiB"))
     leaves(deployment.allocations.get(name="db"), GIB)
-    assert used_by([owner])[owner.pk].disk_bytes == GIB
+    assert sum_quota_usage([owner])[owner.pk].disk_bytes == GIB
 
 
 def test_files_on_a_node_that_has_left_count_for_no_quota(owner: Identity, stopped: Deployment) -> None:
     Node.objects.update(left_at=timezone.now())
-    assert used_by([owner])[owner.pk].disk_bytes == 0
+    assert sum_quota_usage([owner])[owner.pk].disk_bytes == 0
 
 
 def test_the_image_of_a_kept_container_is_in_use(node: Node, owner: Identity, stopped: Deployment) -> None:
     image = Image.objects.create(node=node, owner=owner, image_id="sha256:1", names=["db:1"], brought=True)
-    assert users_of([image], owner)[image.pk].allocations == [stopped.allocations.get().pk]
-    deployments_delete([stopped.pk], actor="")
-    assert not users_of([image], owner)[image.pk]
+    assert collect_image_references([image], owner)[image.pk].allocations == [stopped.allocations.get().pk]
+    delete_ended_deployments([stopped.pk], actor="")
+    assert not collect_image_references([image], owner)[image.pk]
 
 
 def test_the_files_that_a_stopped_service_needs_for_its_start_stay(node: Node, owner: Identity) -> None:
@@ -144,21 +144,21 @@ def test_the_files_that_a_stopped_service_needs_for_its_start_stay(node: Node, o
     file = {"path": "/seed", "url": "https://example.org/seed", "checksum": f"sha256:{digest}"}
     ensemble["allocations"]["db"]["execution"]["files"] = [file]
     deployment = running(node, owner, ensemble)
-    needed = files_in_use()
+    needed = list_file_digests_in_use()
     stop(deployment)
-    assert files_in_use() == needed != set()
-    deployments_delete([deployment.pk], actor="")
-    assert files_in_use() == set()
+    assert list_file_digests_in_use() == needed != set()
+    delete_ended_deployments([deployment.pk], actor="")
+    assert list_file_digests_in_use() == set()
 
 
 def test_container_stays_after_disk_limit_and_starts_only_if_its_files_fit(stopped):
     Allocation.objects.update(reason="disk_limit")
-    assert kept_of([stopped.pk])[stopped.pk]
+    assert map_kept_containers([stopped.pk])[stopped.pk]
     KeptContainer.objects.update(size_bytes=4 * GIB + 1)
     with pytest.raises(Refusal, match="of files, and may have 4"):
-        deployment_start(stopped.pk, actor="", name="alice", now=timezone.now())
+        start_ended_deployment(stopped.pk, actor="", name="alice", now=timezone.now())
     KeptContainer.objects.update(size_bytes=GIB)
-    deployment_start(stopped.pk, actor="", name="alice", now=timezone.now())
+    start_ended_deployment(stopped.pk, actor="", name="alice", now=timezone.now())
     assert stopped.allocations.get().status == "pending"
 
 
@@ -171,14 +171,14 @@ def test_a_job_keeps_its_container_while_its_orchestrator_can_start_it(
 ) -> None:
     Peer.objects.create(did=SITE, version=version)
     Deployment.objects.update(site=SITE, status=status)
-    assert bool(kept_of([stopped.pk])[stopped.pk]) == stays
+    assert bool(map_kept_containers([stopped.pk])[stopped.pk]) == stays
 
 
 def test_a_site_keeps_nothing_after_the_end_of_its_agreement(stopped: Deployment) -> None:
     Peer.objects.create(did=SITE, version="0.3.0")
     Deployment.objects.update(site=SITE)
     record_agreement_end(SITE)
-    assert kept_of([stopped.pk])[stopped.pk] == []
+    assert map_kept_containers([stopped.pk])[stopped.pk] == []
 
 
 def test_a_start_gets_the_gpu_that_it_had_or_else_another(owner: Identity, monkeypatch) -> None:
@@ -188,7 +188,7 @@ def test_a_start_gets_the_gpu_that_it_had_or_else_another(owner: Identity, monke
     ensemble["allocations"]["db"]["resources"]["gpus"] = [{"vendor": "NVIDIA"}]
 
     def gpu_after_start(deployment: Deployment) -> str:
-        deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+        start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
         deployment_advance(deployment.pk)
         return deployment.allocations.get().resources.gpus[0].uuid
 

@@ -12,45 +12,50 @@ import pytest
 
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.rules import readiness
-from deployments.lifecycle.allocation.rules.names import Member, Naming, layout_of, naming_of
+from deployments.lifecycle.allocation.rules.names import (
+    InstanceNames,
+    LayoutInstance,
+    build_instance_names,
+    compute_name_layout,
+)
 from deployments.lifecycle.allocation.services import health
-from deployments.lifecycle.allocation.services.names import ARRANGE
-from deployments.lifecycle.allocation.services.waking import SYNC
+from deployments.lifecycle.allocation.services.names import ARRANGE_TASK
+from deployments.lifecycle.allocation.services.wakeups import SYNC_TASK
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.model import AllocationSpec, UpdateSpec
 from deployments.spec.ensemble.workload.model import Workload
 from node import wake
 from tests.unit.deployments import updating, world
 
-PLAIN, BALANCED = Naming("web", ("web",)), Naming("", (), balanced=True, of_balancer=("web",))
+PLAIN, BALANCED = InstanceNames("web", ("web",)), InstanceNames("", (), balanced=True, of_balancer=("web",))
 
 
-def member(key: str, naming: Naming = PLAIN, **facts: Any) -> Member:
-    return Member(id=key, service="web", naming=naming, **facts)
+def member(key: str, naming: InstanceNames = PLAIN, **facts: Any) -> LayoutInstance:
+    return LayoutInstance(id=key, service="web", naming=naming, **facts)
 
 
 def spec(name: str, params: dict[str, Any] | None = None, **more: Any) -> AllocationSpec:
-    workload = Workload.of(params, "docker")
+    workload = Workload.from_params(params, "docker")
     return AllocationSpec(name=name, type="service", executor="docker", workload=workload, **more)
 
 
 def test_the_balancer_gets_the_common_names_and_a_copy_keeps_its_own():
     shared = {"network_aliases": ["api"]}
-    assert naming_of(spec("web", shared), "www") == Naming("web", ("www", "api"))
-    assert naming_of(spec("web-2", shared, copy_of="web"), "web-2") == Naming(
+    assert build_instance_names(spec("web", shared), "www") == InstanceNames("web", ("www", "api"))
+    assert build_instance_names(spec("web-2", shared, copy_of="web"), "web-2") == InstanceNames(
         "web-2", ("web-2",), True, ("web", "api")
     )
     first = spec("web", shared, update=UpdateSpec(order="start-first"))
-    assert naming_of(first, "www") == Naming("", (), True, ("www", "api"))
-    assert naming_of(spec("web", {"network_mode": "host"}), "web") is None
+    assert build_instance_names(first, "www") == InstanceNames("", (), True, ("www", "api"))
+    assert build_instance_names(spec("web", {"network_mode": "host"}), "web") is None
 
 
 def test_a_successor_has_no_names_until_it_is_ready_or_alone():
     starting = member("new", current=False, ready=False)
-    assert set(layout_of([member("old"), starting]).named) == {"old"}
-    assert set(layout_of([member("old"), member("new", current=False)]).named) == {"old", "new"}
-    assert set(layout_of([starting]).named) == {"new"}
-    assert layout_of([member("old"), starting]).balancers == ()
+    assert set(compute_name_layout([member("old"), starting]).named) == {"old"}
+    assert set(compute_name_layout([member("old"), member("new", current=False)]).named) == {"old", "new"}
+    assert set(compute_name_layout([starting]).named) == {"new"}
+    assert compute_name_layout([member("old"), starting]).balancers == ()
 
 
 @pytest.mark.parametrize(
@@ -67,7 +72,9 @@ def test_a_successor_has_no_names_until_it_is_ready_or_alone():
     ],
 )
 def test_a_balancer_leads_to_the_best_instances_that_run(old, new, targets):
-    (balancer,) = layout_of([member("old", BALANCED, **old), member("new", BALANCED, **new)]).balancers
+    (balancer,) = compute_name_layout(
+        [member("old", BALANCED, **old), member("new", BALANCED, **new)]
+    ).balancers
     assert balancer.targets == targets
 
 
@@ -78,13 +85,13 @@ def test_a_balancer_changes_its_ports_only_when_the_successor_takes_over():
         member("old", BALANCED, ports=before, current=False, leaving=True),
         member("new", BALANCED, ports=after),
     ]
-    assert [layout_of(members).balancers[0].ports for members in (beside, over)] == [before, after]
+    assert [compute_name_layout(members).balancers[0].ports for members in (beside, over)] == [before, after]
 
 
 @pytest.mark.parametrize(
     ("now_open", "public", "exposed", "open_before", "public_before", "awaited"),
     [
-        ("", "", "80/tcp", readiness.UNKNOWN, "", readiness.ANY),
+        ("", "", "80/tcp", readiness.UNKNOWN, "", readiness.ANY_PORT),
         ("", "", "", readiness.UNKNOWN, "", ""),
         ("", "80/tcp", "", "", "", "port 80/tcp"),
         ("53/tcp", "53/udp", "", "53/udp", "53/udp", "port 53/udp"),
@@ -92,14 +99,14 @@ def test_a_balancer_changes_its_ports_only_when_the_successor_takes_over():
         ("", "", "80/tcp 443/tcp", "80/tcp", "", "port 80/tcp"),
         ("80/tcp", "", "80/tcp 443/tcp", "80/tcp", "", ""),
         ("", "", "80/tcp", "", "", ""),
-        ("", "", "", "8000/tcp", "", readiness.ANY),
+        ("", "", "", "8000/tcp", "", readiness.ANY_PORT),
         ("9000/tcp", "", "", "8000/tcp", "", ""),
     ],
 )
 def test_only_ports_that_are_meant_to_be_open_are_awaited(
     now_open, public, exposed, open_before, public_before, awaited
 ):
-    found = readiness.awaited(
+    found = readiness.describe_awaited_port(
         now_open.split(),
         public=public.split(),
         exposed=exposed.split(),
@@ -116,7 +123,7 @@ def test_the_kernels_tables_show_the_ports_that_are_not_on_the_loopback():
             link = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
             link.bind((address, 0))
             ports.append(f"{link.getsockname()[1]}/udp")
-        found = readiness.open_ports(Path("/proc/net/udp").read_text())
+        found = readiness.parse_open_ports(Path("/proc/net/udp").read_text())
     assert [port in found for port in ports] == [True, False]
 
 
@@ -134,7 +141,9 @@ def test_open_ports_are_found_among_any_other_sockets():
             for n, (address, port, state) in enumerate(rows)
         ]
         wanted = {f"{port}/tcp" for address, port, state in rows if state == "0A" and addresses[address]}
-        assert readiness.open_ports("\n".join(["  sl  local_address rem_address   st", *lines])) == wanted
+        assert (
+            readiness.parse_open_ports("\n".join(["  sl  local_address rem_address   st", *lines])) == wanted
+        )
 
 
 @pytest.mark.django_db
@@ -153,11 +162,13 @@ def test_the_node_is_woken_when_a_successor_gets_healthy_and_when_it_loses_that(
     updating.played(deployment)
     successor = deployment.instances.filter(current=False)
     successor.update(up_at=None)
-    (checked,) = (one for one in health.checked_on(node.pk) if one.allocation_id == successor.get().pk)
+    (checked,) = (
+        one for one in health.list_monitored_attempts(node.pk) if one.allocation_id == successor.get().pk
+    )
     sent: list[str] = []
     monkeypatch.setattr(wake, "enqueue_now", lambda task, *_, **__: sent.append(task))
     for state in ("healthy", "unhealthy"):
         with django_capture_on_commit_callbacks(execute=True):
-            health.health_note(checked, state=state, failures=0, detail="")
-    assert [task for task in sent if task in (SYNC, ARRANGE)] == [SYNC, ARRANGE]
+            health.record_health_result(checked, state=state, failures=0, detail="")
+    assert [task for task in sent if task in (SYNC_TASK, ARRANGE_TASK)] == [SYNC_TASK, ARRANGE_TASK]
     assert successor.get().up_at is None  # until its node has given it its names

@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.lifecycle.allocation.rules import recovery
-from deployments.lifecycle.allocation.services.health import checked_on, health_note
-from deployments.lifecycle.allocation.services.waking import SYNC
+from deployments.lifecycle.allocation.services.health import list_monitored_attempts, record_health_result
+from deployments.lifecycle.allocation.services.wakeups import SYNC_TASK
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.spec.ensemble.model import AllocationSpec, Ensemble, NodeSpec, RestartSpec, SupervisorSpec
@@ -47,22 +47,26 @@ def of(
 
 
 def decide(
-    ensemble: Ensemble, name: str = "b", past: tuple[recovery.Restart, ...] = (), cause: str = "oom_killed"
-) -> recovery.Decision:
-    return recovery.decide(ensemble, name, cause, order=NAMES, past=past, now=NOW)
+    ensemble: Ensemble,
+    name: str = "b",
+    past: tuple[recovery.PastRestart, ...] = (),
+    cause: str = "oom_killed",
+) -> recovery.RestartDecision:
+    return recovery.decide_restart(ensemble, name, cause, order=NAMES, past=past, now=NOW)
 
 
 def test_redeploying_is_the_last_scope_with_restarts_of_its_own() -> None:
     ensemble = replace(of("one_for_one"), escalation_strategy="redeploy")
-    own = tuple(recovery.Restart(NOW - timedelta(seconds=30 - turn), 0) for turn in range(2))
+    own = tuple(recovery.PastRestart(NOW - timedelta(seconds=30 - turn), 0) for turn in range(2))
     assert decide(ensemble).names == ("b",)
     whole = decide(ensemble, past=own)
     assert (whole.names, whole.scope, whole.spent) == (NAMES, 1, False)
     # After that its own restarts count anew, and redeploying has an end, too.
-    again = decide(ensemble, past=(*own, recovery.Restart(NOW - timedelta(seconds=5), 1)))
+    again = decide(ensemble, past=(*own, recovery.PastRestart(NOW - timedelta(seconds=5), 1)))
     assert (again.names, again.scope) == (("b",), 0)
     ends = [
-        recovery.Restart(NOW - timedelta(seconds=20 - turn), scope) for turn, scope in enumerate((1, 1, 0, 0))
+        recovery.PastRestart(NOW - timedelta(seconds=20 - turn), scope)
+        for turn, scope in enumerate((1, 1, 0, 0))
     ]
     assert decide(ensemble, past=tuple(ends)).spent
     assert decide(replace(of("stay_down"), escalation_strategy="redeploy")).names == ()
@@ -96,15 +100,16 @@ def test_the_innermost_group_decides_and_the_one_around_it_when_it_is_spent(
     inner = SupervisorSpec(strategy, ("a", "b"))
     ensemble = of(supervisor=SupervisorSpec("RestForOne", ("c", "d"), (inner,)))
     assert decide(ensemble).names == names
-    twice = (recovery.Restart(NOW, 0), recovery.Restart(NOW, 0))
+    twice = (recovery.PastRestart(NOW, 0), recovery.PastRestart(NOW, 0))
     wider = decide(ensemble, past=twice)
     assert (wider.names, wider.scope) == (NAMES, 1)
-    after = (*twice, recovery.Restart(NOW + timedelta(seconds=1), 1))
+    after = (*twice, recovery.PastRestart(NOW + timedelta(seconds=1), 1))
     assert decide(ensemble, past=after).scope == 0
     spent = tuple(
-        recovery.Restart(NOW + timedelta(seconds=at), scope) for at, scope in ((1, 1), (2, 1), (3, 0), (4, 0))
+        recovery.PastRestart(NOW + timedelta(seconds=at), scope)
+        for at, scope in ((1, 1), (2, 1), (3, 0), (4, 0))
     )
-    assert decide(ensemble, past=spent) == recovery.Decision(spent=True)
+    assert decide(ensemble, past=spent) == recovery.RestartDecision(spent=True)
 
 
 def test_what_cannot_help_is_not_tried() -> None:
@@ -114,16 +119,16 @@ def test_what_cannot_help_is_not_tried() -> None:
 def test_a_task_is_tried_as_often_as_it_asks() -> None:
     spec = AllocationSpec(name="t", type="task", retry=1)
     ensemble = Ensemble(allocations={"t": spec})
-    first = recovery.decide(ensemble, "t", "exit_code", order=("t",), past=(), now=NOW)
+    first = recovery.decide_restart(ensemble, "t", "exit_code", order=("t",), past=(), now=NOW)
     assert first.names == ("t",)
-    past = (recovery.Restart(NOW - timedelta(days=1), 0),)
-    last = recovery.decide(ensemble, "t", "exit_code", order=("t",), past=past, now=NOW)
-    assert last == recovery.Decision(spent=True)
+    past = (recovery.PastRestart(NOW - timedelta(days=1), 0),)
+    last = recovery.decide_restart(ensemble, "t", "exit_code", order=("t",), past=past, now=NOW)
+    assert last == recovery.RestartDecision(spent=True)
 
 
 @given(st.lists(st.floats(0, 600), max_size=12), st.sampled_from(["one_for_one", "one_for_all"]))
 def test_never_more_than_so_many_within_the_time(ages: list[float], policy: str) -> None:
-    past = tuple(recovery.Restart(NOW - timedelta(seconds=age), 0) for age in ages)
+    past = tuple(recovery.PastRestart(NOW - timedelta(seconds=age), 0) for age in ages)
     recent = sum(1 for age in ages if age < 60)
     found = decide(of(policy), past=past)
     assert bool(found.names) == (recent < 2)
@@ -306,7 +311,7 @@ def test_a_restart_is_begun_when_its_pause_is_over(monkeypatch: pytest.MonkeyPat
     sent.clear()
     InlineRunner(web.node_id, lambda assignment: assignment.key == web.pk).sync()
     ((task, after_s),) = sent
-    assert task == SYNC
+    assert task == SYNC_TASK
     assert after_s == pytest.approx(NUMBERS.allocation_backoff_s, abs=0.2)
 
 
@@ -328,9 +333,11 @@ def test_a_group_goes_on_without_waiting_for_the_sweep(monkeypatch: pytest.Monke
     sent.clear()
     world.started(db.get())
     assert not claimed(web.get())
-    checked = next(row for row in checked_on(web.get().node_id) if row.allocation_id == db.get().pk)
+    checked = next(
+        row for row in list_monitored_attempts(web.get().node_id) if row.allocation_id == db.get().pk
+    )
     sent.clear()
-    health_note(checked, state="healthy", failures=0, detail="exit code 0")
+    record_health_result(checked, state="healthy", failures=0, detail="exit code 0")
     assert woken in sent
     assert claimed(web.get())
 

@@ -11,11 +11,11 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.services.health import checked_on, health_note
-from deployments.lifecycle.allocation.services.uptime import allocations_up
+from deployments.lifecycle.allocation.services.health import list_monitored_attempts, record_health_result
+from deployments.lifecycle.allocation.services.uptime import mark_allocations_up
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.stop import stop_ask
+from deployments.services.stop import request_deployment_stop
 from tests.support.reports import due
 from tests.unit.deployments import world
 
@@ -50,7 +50,7 @@ def pass_by(deployment: Deployment, seconds: float) -> bool:
     """Let what runs have run for longer, and its worker look."""
     row = deployment.allocations.get(name="web")
     Allocation.objects.filter(pk=row.pk).update(started_at=timezone.now() - timedelta(seconds=seconds))
-    found = allocations_up(deployment.pk, row.node_id, timezone.now(), [row.execution_id])
+    found = mark_allocations_up(deployment.pk, row.node_id, timezone.now(), [row.execution_id])
     deployment_advance(deployment.pk)
     return found
 
@@ -93,11 +93,11 @@ def test_with_a_health_check_it_is_up_once_that_says_so() -> None:
     assert deployment.status == states.PROVISIONING
     assert world.ended(deployment.allocations.get(), "exit_code", 3)
     restart(deployment)
-    (checked,) = checked_on(deployment.allocations.get().node_id)
-    health_note(checked, state="healthy", failures=0, detail="well")
+    (checked,) = list_monitored_attempts(deployment.allocations.get().node_id)
+    record_health_result(checked, state="healthy", failures=0, detail="well")
     assert deployment_advance(deployment.pk) == states.RUNNING
-    (checked,) = checked_on(deployment.allocations.get().node_id)
-    health_note(checked, state="unhealthy", failures=3, detail="not well")
+    (checked,) = list_monitored_attempts(deployment.allocations.get().node_id)
+    record_health_result(checked, state="unhealthy", failures=3, detail="not well")
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert again(deployment).reason == "here.web is unhealthy"
 
@@ -130,7 +130,7 @@ def test_what_is_stopped_while_it_waits_to_be_started_again_is_not_said_to_resta
     deployment = begun(web=service())
     assert world.ended(deployment.allocations.get(), "exit_code", 3)
     assert deployment.allocations.get().restart_why
-    stop_ask(deployment, "shut down")
+    request_deployment_stop(deployment, "shut down")
     deployment_advance(deployment.pk)
     assert world.ended(deployment.allocations.get(), "stopped")
     deployment_advance(deployment.pk)

@@ -9,13 +9,13 @@ import pytest
 import yaml
 from django.conf import settings
 
-from deployments.lifecycle.chain.releasing import waiter_follow
 from deployments.models import Deployment
-from deployments.placement.quota.services import quota_set
+from deployments.operations.chain_release import advance_waiting_work
+from deployments.placement.quota.services import set_quota
 from tests.support.packed import packed
 from tests.unit.deployments import world
-from tests.unit.deployments.lifecycle.change.conftest import scene, service
-from tests.unit.deployments.lifecycle.schedule.conftest import _travelling, clock, nightly
+from tests.unit.deployments.operations.change.conftest import scene, service
+from tests.unit.deployments.operations.schedule.conftest import _travelling, clock, nightly
 from workers.storage.files.store import Store
 
 pytestmark = pytest.mark.slow
@@ -39,7 +39,7 @@ def submit(scene, name, tree, *after):
 
 def follow(scene, key):
     scene.key = key
-    waiter_follow(key, lambda allocation: False, lambda owner, sources: packed(store(scene), "made"))
+    advance_waiting_work(key, lambda allocation: False, lambda owner, sources: packed(store(scene), "made"))
     scene.work()
 
 
@@ -48,7 +48,7 @@ def running(scene):
 
 
 def has_results(scene):
-    return [(file.path, store(scene).has(file.bundle)) for file in running(scene).workload.files] == [
+    return [(file.path, store(scene).has_bundle(file.bundle)) for file in running(scene).workload.files] == [
         ("/in", True)
     ]
 
@@ -96,7 +96,7 @@ def test_an_update_says_that_the_results_are_gone(waited):
 
 
 def test_the_quota_counts_the_fewest_copies_of_what_has_waited(scene):
-    quota_set(scene.alice, {"cpu_centicores": 50})
+    set_quota(scene.alice, {"cpu_centicores": 50})
     follow(scene, submit(scene, "prepare", PREPARE))
     by_load = web(more={"autoscale": {"max": 4, "requests": 2}})
     follow(scene, submit(scene, "web", by_load, {"Name": "prepare"}))

@@ -7,17 +7,17 @@ import shutil
 import pytest
 from django.utils import timezone
 
-from deployments.lifecycle.array.feeding import array_feed
-from deployments.lifecycle.chain.releasing import waiter_follow
-from deployments.lifecycle.chain.selectors import waiters_due
+from deployments.lifecycle.chain.selectors import list_due_waiters
 from deployments.models import Allocation, Array, Deployment
+from deployments.operations.array.feeder import advance_array
+from deployments.operations.chain_release import advance_waiting_work
 from deployments.rules.states import UNFINISHED
-from deployments.spec.ensemble.workload.files import File
-from deployments.spec.formats.results import Left
-from deployments.storage.files.services import results_note
+from deployments.spec.ensemble.workload.files import FileSpec
+from deployments.spec.formats.results import AttemptResults
+from deployments.storage.files.services import record_results
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.chain.test_afterwards import RESULTS, store, submit, web
-from tests.unit.deployments.lifecycle.change.conftest import scene, service
+from tests.unit.deployments.operations.change.conftest import scene, service
 from workers.executors.docker.rules.container import files_archive
 from workers.storage.files.gathering import gather
 from workers.streams.log import storage
@@ -32,8 +32,8 @@ def make_job(image="job:1", **params):
 
 
 def advance(scene, key, gather=gather):
-    if key in waiters_due():
-        waiter_follow(key, lambda allocation: False, gather)
+    if key in list_due_waiters():
+        advance_waiting_work(key, lambda allocation: False, gather)
     scene.key = key
     scene.work()
     return scene.row
@@ -44,8 +44,8 @@ def finish(scene, key, content, *left_out):
     allocation = advance(scene, key).allocations.get()
     folder = storage.attempt_folder(allocation, allocation.attempt)
     folder.mkdir(parents=True)
-    (folder / storage.RESULTS).write_bytes(files_archive([File(path="/out", content=content)]))
-    results_note(allocation, Left(len(content), ("/out",), left_out, sifted=True))
+    (folder / storage.RESULTS).write_bytes(files_archive([FileSpec(path="/out", content=content)]))
+    record_results(allocation, AttemptResults(len(content), ("/out",), left_out, sifted=True))
     return key
 
 
@@ -76,11 +76,11 @@ def run_chain(scene, dependent=None):
 
 def run_array(scene):
     array = Array.objects.get()
-    waiter_follow(array.pk, lambda allocation: False, gather)
-    array_feed(array.pk, lambda allocation: False, timezone.now())
+    advance_waiting_work(array.pk, lambda allocation: False, gather)
+    advance_array(array.pk, lambda allocation: False, timezone.now())
     for task in Deployment.objects.filter(series=array.series, status__in=UNFINISHED):
         finish(scene, task.pk, task.name)
-    array_feed(array.pk, lambda allocation: False, timezone.now())
+    advance_array(array.pk, lambda allocation: False, timezone.now())
     return Array.objects.get()
 
 

@@ -13,17 +13,17 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
-from deployments.given import completed, read_given
-from deployments.lifecycle.allocation.services.uptime import allocations_up
-from deployments.lifecycle.change.services import change_apply, change_of
-from deployments.lifecycle.content.services import Counts, Revised, revised
-from deployments.lifecycle.version.selectors import wanted_in
+from deployments.lifecycle.allocation.services.uptime import mark_allocations_up
+from deployments.lifecycle.content.services import ChangeTriggers, RevisedEnsemble, assign_revisions
+from deployments.lifecycle.version.selectors import load_version_allocations
 from deployments.models import Allocation, Deployment
-from deployments.rules.versions import outline
+from deployments.operations.change.services import apply_version_change, build_version_change
+from deployments.rules.versions import build_desired_allocations
 from deployments.spec.ensemble.model import Ensemble
-from deployments.storage.files.services import store_of
-from deployments.storage.secret.given import values_to_start
-from deployments.storage.secret.services import secret_set
+from deployments.storage.files.services import get_upload_store
+from deployments.storage.secret.issued_values import issue_instance_secrets
+from deployments.storage.secret.services import store_secret
+from deployments.submission.submitted_file import apply_site_defaults, parse_submitted_file
 from node.models import Node
 from tests.support.reports import allocation_prepared
 from tests.unit.deployments import world
@@ -77,11 +77,11 @@ class Project:
             path.write_text(text)
 
     def secret(self, name: str, value: str) -> None:
-        secret_set(name, value.encode(), owner=self.owner, team=None, by=self.owner)
+        store_secret(name, value.encode(), owner=self.owner, team=None, by=self.owner)
 
     def text(self, release: Path | None = None) -> str:
         """Upload the files and return the ensemble, both as this release does or the one in the folder `release`."""
-        store = store_of(self.owner)
+        store = get_upload_store(self.owner)
         if release is None:
             program: dict[str, Any] = {"__name__": "pack"}
             exec(PACK, program)  # noqa: S102
@@ -92,9 +92,9 @@ class Project:
             environment = os.environ | {"PYTHONPATH": str(release)}
             text = subprocess.check_output(command, cwd=release, env=environment, text=True)
             store.add_all([path.read_bytes() for path in chunks.iterdir()])
-        for spec in read_given(text).parsed.required().allocations.values():
+        for spec in parse_submitted_file(text).parsed.require_ensemble().allocations.values():
             for digest in spec.workload.bundles:
-                store.complete(digest)
+                store.commit_bundle(digest)
         return text
 
     def deploy(self, release: Path | None = None) -> None:
@@ -117,32 +117,32 @@ class Project:
             allocation_prepared(row)
             return True
         for row in rows.filter(status="pending").exclude(execution_id=""):
-            values_to_start(row)
+            issue_instance_secrets(row)
             return world.started(row)
         later, running = (
             timezone.now() + timedelta(minutes=1),
             list(rows.values_list("execution_id", flat=True)),
         )
-        return bool(allocations_up(self.key, self.node.pk, later, running))
+        return bool(mark_allocations_up(self.key, self.node.pk, later, running))
 
     def ensemble(self) -> Ensemble:
-        return read_given(self.text()).parsed.required()
+        return parse_submitted_file(self.text()).parsed.require_ensemble()
 
-    def revised(self, counts: Counts = Counts.SECRETS) -> Revised:
-        return revised(self.deployment, completed(self.owner, self.ensemble())[0], counts)
+    def revised(self, counts: ChangeTriggers = ChangeTriggers.SECRETS) -> RevisedEnsemble:
+        return assign_revisions(self.deployment, apply_site_defaults(self.owner, self.ensemble())[0], counts)
 
-    def replaced(self, counts: Counts = Counts.SECRETS) -> set[str]:
+    def replaced(self, counts: ChangeTriggers = ChangeTriggers.SECRETS) -> set[str]:
         """Return the allocations that applying the folder would replace."""
-        before = wanted_in(self.deployment.version_id)
-        after = outline(self.revised(counts).ensemble)
+        before = load_version_allocations(self.deployment.version_id)
+        after = build_desired_allocations(self.revised(counts).ensemble)
         return {name for name, one in after.items() if name not in before or before[name].hash != one.hash}
 
-    def apply(self, counts: Counts = Counts.SECRETS) -> bool:
+    def apply(self, counts: ChangeTriggers = ChangeTriggers.SECRETS) -> bool:
         """Apply the folder, and say whether that has made a version."""
         text = self.text()
-        ensemble = read_given(text).parsed.required()
-        change = change_of(self.deployment, self.owner, ensemble, source=text, counts=counts)
-        return change_apply(change, now=timezone.now()) is not None
+        ensemble = parse_submitted_file(text).parsed.require_ensemble()
+        change = build_version_change(self.deployment, self.owner, ensemble, source=text, triggers=counts)
+        return apply_version_change(change, now=timezone.now()) is not None
 
     def serving(self, name: str) -> Allocation:
         return self.deployment.allocations.get(name=name)

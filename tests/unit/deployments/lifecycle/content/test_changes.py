@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.content.files import files_changed
-from deployments.lifecycle.content.services import Counts, revised
-from deployments.lifecycle.version.selectors import ensemble_in
+from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.lifecycle.content.files import describe_changed_files
+from deployments.lifecycle.content.services import ChangeTriggers, assign_revisions
+from deployments.lifecycle.version.selectors import load_version_ensemble
 from deployments.models import Allocation, AllocationSecrets, Version
-from deployments.outside import OUTSIDE
-from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.storage.files.services import store_of
-from deployments.storage.secret.given import values_renew
+from deployments.storage.files.services import get_upload_store
+from deployments.storage.secret.issued_values import refresh_instance_secrets
 from tests.support.releases import V0_2, source_of
 from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 from tests.unit.deployments.lifecycle.content.project import Project
@@ -75,19 +75,19 @@ def test_the_difference_of_two_folders_names_their_files(project: Project) -> No
     before = config()
     (project.folder / "config" / "web.conf").unlink()
     project.write(config__more__a_conf="a")
-    assert files_changed(project.owner, before, config()) == "2 files: 'more/a.conf', 'web.conf'"
+    assert describe_changed_files(project.owner, before, config()) == "2 files: 'more/a.conf', 'web.conf'"
 
 
 def test_files_that_the_site_has_lost_are_not_taken_over(project: Project) -> None:
-    shutil.rmtree(store_of(project.owner).root)
+    shutil.rmtree(get_upload_store(project.owner).root)
     os.utime(project.folder / "site" / "index.html", (1, 1))
     params = project.revised().ensemble.allocations["web"].workload.document()
-    assert all(map(store_of(project.owner).has, Workload.of(params).bundles))
+    assert all(map(get_upload_store(project.owner).has_bundle, Workload.from_params(params).bundles))
 
 
 def test_a_new_value_of_a_secret_replaces_its_services_once(project: Project) -> None:
     project.secret("DB_PASSWORD", "the second password")
-    assert project.replaced(Counts.NOTHING) == set()
+    assert project.replaced(ChangeTriggers.NOTHING) == set()
     assert project.replaced() == {"db"}
     assert project.revised().causes == {"db": ["the secret DB_PASSWORD has a new value"]}
     assert project.apply()
@@ -103,7 +103,7 @@ def test_a_value_that_the_service_has_already_changes_nothing(project: Project) 
         project.secret("DB_PASSWORD", value)
     assert not project.apply()
     project.secret("DB_PASSWORD", "the third password")
-    values_renew(project.serving("db"))
+    refresh_instance_secrets(project.serving("db"))
     assert not project.apply()
 
 
@@ -124,7 +124,7 @@ def test_the_file_of_the_running_version_takes_back_an_update(project: Project) 
     project.write(config__web_conf="threads = 4\n")
     assert project.apply()
     project.write(config__web_conf="threads = 2\n")
-    assert ensemble_document(project.revised().ensemble) == first
+    assert serialize_ensemble(project.revised().ensemble) == first
 
 
 class Registry:
@@ -143,7 +143,7 @@ class Registry:
 
 @pytest.fixture
 def registry(project: Project, monkeypatch: pytest.MonkeyPatch) -> Registry:
-    monkeypatch.setattr(OUTSIDE, "digest", made := Registry())
+    monkeypatch.setattr(WORKER_INTERFACES, "digest", made := Registry())
     for name, tag in (("db", DB), ("worker", WORKER), ("web", PYTHON)):
         Allocation.objects.filter(name=name).update(image=f"sha256:{name} {tag}@{OLD}")
     return made
@@ -153,19 +153,19 @@ def registry(project: Project, monkeypatch: pytest.MonkeyPatch) -> Registry:
 def test_pull_replaces_only_what_has_a_moved_tag(
     project: Project, registry: Registry, tag: str, service: str
 ) -> None:
-    assert not project.apply(Counts.TAGS)
+    assert not project.apply(ChangeTriggers.TAGS)
     registry.tags[tag] = NEW
     assert project.replaced() == set()
-    assert project.replaced(Counts.TAGS) == {service}
-    assert project.revised(Counts.TAGS).causes == {service: [f"the tag {tag} has moved"]}
-    assert project.apply(Counts.TAGS)
+    assert project.replaced(ChangeTriggers.TAGS) == {service}
+    assert project.revised(ChangeTriggers.TAGS).causes == {service: [f"the tag {tag} has moved"]}
+    assert project.apply(ChangeTriggers.TAGS)
     project.settle()
     assert not project.apply()
 
 
 def test_a_later_change_keeps_the_image_that_pull_has_found(project: Project, registry: Registry) -> None:
     registry.tags[DB] = NEW
-    assert project.apply(Counts.TAGS)
+    assert project.apply(ChangeTriggers.TAGS)
     project.write(compose_yaml=COMPOSE.replace("UTC", "CET"))
     assert project.revised().ensemble.allocations["db"].workload.document()["image"] == f"{DB}@{NEW}"
 
@@ -184,27 +184,27 @@ def test_pull_asks_with_the_login_of_the_owner_and_says_what_fails(
     project.secret("login.registry.example.org", "alice:first")
     del registry.tags[WORKER]
     with pytest.raises(Refusal, match=f"allocations.worker: cannot find out whether {WORKER} has moved"):
-        project.apply(Counts.TAGS)
+        project.apply(ChangeTriggers.TAGS)
     assert [one.registry_login.password for one in registry.asked] == ["first"] * 3
 
 
 def test_another_site_cannot_make_this_one_ask_any_host(project: Project, registry: Registry) -> None:
     Allocation.objects.filter(name="web").update(image=f"sha256:web other.example.org/python:3@{OLD}")
-    assert project.replaced(Counts.TAGS) == {"web"}
+    assert project.replaced(ChangeTriggers.TAGS) == {"web"}
     assert {one.image for one in registry.asked} == {DB, WORKER}
 
 
 def test_going_back_replaces_what_ran_another_image_under_the_same_name(
     project: Project, registry: Registry
 ) -> None:
-    first = ensemble_in(project.deployment.version_id)
+    first = load_version_ensemble(project.deployment.version_id)
     for zone in ("CET", "UTC"):
         project.write(compose_yaml=COMPOSE.replace("UTC", zone))
         assert project.apply()
         project.settle()
     for image, causes in (("sha256:db", {}), ("sha256:other", {"db": ["that version ran another image"]})):
         Allocation.objects.filter(pk=project.serving("db").pk).update(image=image)
-        back = revised(project.deployment, first, Counts.EARLIER_IMAGE)
+        back = assign_revisions(project.deployment, first, ChangeTriggers.EARLIER_IMAGE)
         assert (back.causes, back.ensemble == first) == (causes, bool(causes))
 
 

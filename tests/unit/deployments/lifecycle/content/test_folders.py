@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from deployments.placement.bids.rules.request import MOUNT_OPTIONS, _later_features
+from deployments.placement.bids.rules.request import MOUNT_OPTIONS, _iter_later_features
 from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.parts import for_release
-from deployments.spec.translate.compose import translate
+from deployments.spec.ensemble.parts import downgrade_for_release
+from deployments.spec.translate.compose import translate_compose
 from deployments.spec.translate.notes import Translation
 from dmsweb.cli.files.compose import converted
 from dmsweb.cli.files.uploads import Uploads
@@ -45,7 +45,7 @@ def mounted(done: Translation, name: str) -> dict[str, str]:
 
 def needs_new_site(ensemble: Ensemble | None) -> bool:
     assert ensemble
-    return MOUNT_OPTIONS in _later_features(ensemble.nodes["node1"], ensemble.allocations.values())
+    return MOUNT_OPTIONS in _iter_later_features(ensemble.nodes["node1"], ensemble.allocations.values())
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -117,7 +117,7 @@ def test_only_what_an_earlier_site_would_get_wrong_keeps_a_service_from_it(
     ensemble = translated(tmp_path, web=service).ensemble
     assert needs_new_site(ensemble) == needed
     assert ensemble and not any(
-        one.stands_for for one in for_release(ensemble, "0.2.0").allocations["web"].volumes
+        one.stands_for for one in downgrade_for_release(ensemble, "0.2.0").allocations["web"].volumes
     )
 
 
@@ -134,7 +134,9 @@ def test_only_what_an_earlier_site_would_get_wrong_keeps_a_service_from_it(
     ],
 )
 def test_a_wrong_subpath_owner_or_mode_is_an_error(member: str, said: str) -> None:
-    done = translate(f"services: {{web: {{image: app, {member}}}}}\nconfigs: {{c: {{content: text}}}}")
+    done = translate_compose(
+        f"services: {{web: {{image: app, {member}}}}}\nconfigs: {{c: {{content: text}}}}"
+    )
     assert [error.message for error in done.errors] == [said]
 
 
@@ -143,7 +145,7 @@ def test_a_new_reader_leaves_the_writer_and_its_volume(project: Project) -> None
     assert project.replaced() == {"worker"}
     assert project.apply()
     project.settle()
-    assert {one.src for name in ("web", "worker") for one in project.serving(name).declared.volumes} == {
+    assert {one.src for name in ("web", "worker") for one in project.serving(name).parsed_spec.volumes} == {
         "shop_config"
     }
 

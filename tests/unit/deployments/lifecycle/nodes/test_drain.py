@@ -10,9 +10,9 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
-from deployments.engine.freed_resources import resources_freed
+from deployments.engine.freed_resources import handle_freed_resources
 from deployments.models import Deployment
-from deployments.placement.bids.services.bidding import needed
+from deployments.placement.bids.services.bidding import to_ledger_resources
 from deployments.rules import states
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
@@ -58,12 +58,12 @@ def test_a_draining_node_refuses_with_the_reason_and_finishes_when_nothing_runs(
     refused.refresh_from_db()
     assert [reason["check"] for reason in refused.reasons] == ["draining"]
     assert "a new disk" in refused.reason
-    resources_freed(node)
+    handle_freed_resources(node)
     node.refresh_from_db()
     assert node.drained_at is None
     world.ended(task.allocations.get(), "completed")
     assert deployment_advance(task.pk) == states.COMPLETED
-    resources_freed(node)
+    handle_freed_resources(node)
     node.refresh_from_db()
     assert node.drained_at is not None
     kinds = list(NodeEvent.objects.filter(node=node).order_by("id").values_list("kind", flat=True))
@@ -93,17 +93,17 @@ def test_services_are_asked_to_stop_and_tasks_are_not(node, root) -> None:
 
 def test_a_commit_that_was_bid_for_before_is_refused_under_the_lock(node, root) -> None:
     drain(node, root)
-    item = LedgerItem("a", needed(_spec()))
+    item = LedgerItem("a", to_ledger_resources(_spec()))
     with pytest.raises(Refusal) as refused:
         commit(node, deployment_id="d", owner=root, items=[item], expires_at=node.draining_at)
     assert refused.value.reasons[0].check == "draining"
 
 
 def _spec() -> Any:
-    from deployments.spec.ensemble import parse_document
+    from deployments.spec.ensemble import parse_ensemble_document
 
     tree = world.ensemble({"one": world.allocation()})
-    return parse_document({"V1": tree}).required().allocations["one"].resources
+    return parse_ensemble_document({"V1": tree}).require_ensemble().allocations["one"].resources
 
 
 def test_only_who_holds_the_capability_drains(node) -> None:

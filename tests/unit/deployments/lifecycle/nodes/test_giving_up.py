@@ -13,11 +13,11 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
-from deployments.engine.wishes import deployment_start
-from deployments.lifecycle.nodes.services.loss import node_beat, note_lost_nodes
+from deployments.engine.desired_state import start_ended_deployment
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat, record_lost_nodes
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.stop import stop_ask
+from deployments.services.stop import request_deployment_stop
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.machine.services.drain import clear_node_draining, mark_node_draining
@@ -42,7 +42,7 @@ def two(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node]:
     """The host, and a further machine that has been seen just now; both are onboarded."""
     host, further = world.make_node(), world.make_node()
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
-    node_beat(further, timezone.now(), starting=True)
+    handle_node_heartbeat(further, timezone.now(), starting=True)
     return host, further
 
 
@@ -71,7 +71,7 @@ def end(host: Node, root: Identity, **payload: Any) -> dict[str, Any]:
 
 def vanish(node: Node) -> None:
     Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() - LATE)
-    assert [lost.pk for lost in note_lost_nodes(timezone.now())] == [node.pk]
+    assert [lost.pk for lost in record_lost_nodes(timezone.now())] == [node.pk]
 
 
 def test_what_runs_on_a_lost_node_is_not_failed_and_is_told(two: tuple[Node, Node]) -> None:
@@ -81,7 +81,7 @@ def test_what_runs_on_a_lost_node_is_not_failed_and_is_told(two: tuple[Node, Nod
     row = Allocation.objects.select_related("node").get(deployment=deployment)
     assert (row.status, row.standing) == ("running", "node lost")
     assert deployment_advance(deployment.pk) == states.RUNNING
-    node_beat(further, timezone.now())
+    handle_node_heartbeat(further, timezone.now())
     assert Allocation.objects.select_related("node").get(pk=row.pk).standing == "running"
     told = list(deployment.events.filter(kind="notice").values_list("text", flat=True))
     assert [text.partition(": ")[2].partition(":")[0] for text in told] == [
@@ -148,12 +148,12 @@ def test_stopped_project_starts_elsewhere_once_its_machine_is_given_up(two, root
     host, further = two
     mark_node_draining(host, reason="", actor="", now=timezone.now())
     deployment = deploy(host)
-    stop_ask(deployment, "enough")
+    request_deployment_stop(deployment, "enough")
     played(deployment)
     clear_node_draining(host, actor="")
     vanish(further)
     end(host, root, Node=further.name)
-    deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
     played(deployment)
     assert [instance.node for instance in deployment.instances.order_by("round")] == [further, host]
     assert deployment.status == states.RUNNING

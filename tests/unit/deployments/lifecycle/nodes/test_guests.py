@@ -10,9 +10,9 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.assignments import Ending
-from deployments.lifecycle.allocation.services.reports import allocation_ended
-from deployments.lifecycle.nodes.services.notice import notices_give
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
+from deployments.lifecycle.allocation.services.reports import record_allocation_end
+from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
 from deployments.models import Deployment
 from deployments.rules import states
 from node.capability.rules.preferences import (
@@ -90,16 +90,16 @@ def test_guests_get_notice_then_stop_and_go_on_elsewhere(node: Node) -> None:
     alice, bob = world.make_owner("alice"), world.make_owner("bob")
     own, guest = running(node, alice), running(node, bob)
     now = timezone.now()
-    assert notices_give(node, now) == set()
+    assert sync_eviction_notices(node, now) == set()
     hours(node, now - timedelta(hours=2), now + timedelta(minutes=10), own=[alice.did])
     for _ in range(2):
-        assert notices_give(node, now) == {guest.pk}
+        assert sync_eviction_notices(node, now) == {guest.pk}
     (notice,) = guest.events.filter(kind="notice")
     assert "is for its owners from" in notice.text
     hours(node, now - timedelta(hours=2), now - timedelta(minutes=2), own=[alice.did])
-    assert notices_give(node, now) == {guest.pk}
+    assert sync_eviction_notices(node, now) == {guest.pk}
     assert (deployment_advance(guest.pk), deployment_advance(own.pk)) == (states.UPDATING, states.RUNNING)
-    assert notices_give(node, now) == set()
+    assert sync_eviction_notices(node, now) == set()
     row = guest.allocations.get()
     assert (row.stopping, own.allocations.get().stopping) == (True, False)
     # It has the grace period of every stop. Nothing else happens before it has ended.
@@ -122,6 +122,8 @@ def test_a_task_that_completes_while_it_stops_is_done(node: Node, noticed_before
     world.make_node()
     hours(node, now - timedelta(hours=2), now - timedelta(minutes=2))
     deployment_advance(guest.pk)
-    allocation_ended(row if noticed_before else guest.allocations.get(), Ending("completed", exit_code=0))
+    record_allocation_end(
+        row if noticed_before else guest.allocations.get(), ExecutionEnd("completed", exit_code=0)
+    )
     assert deployment_advance(guest.pk) == states.COMPLETED
     assert guest.instances.get().status == "completed"

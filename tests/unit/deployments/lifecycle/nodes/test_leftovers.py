@@ -9,7 +9,7 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.reconciliation import leftovers_mend
+from deployments.lifecycle.nodes.services.reconciliation import repair_ledger
 from deployments.models import Allocation, Deployment
 from node.models import Node, NodeEvent, PortReservation, Reservation
 from tests.unit.deployments import world
@@ -41,7 +41,7 @@ def test_all_is_well_and_nothing_is_touched() -> None:
     node = world.make_node()
     running(node)
     aged()
-    assert leftovers_mend(node, timezone.now()) == []
+    assert repair_ledger(node, timezone.now()) == []
     assert Reservation.objects.count() == 1
     assert not NodeEvent.objects.exists()
 
@@ -53,14 +53,14 @@ def test_lines_and_ports_of_nobody_are_freed_once_they_are_old() -> None:
     PortReservation.objects.create(node=other, port=20_000, allocation_id=foreign.pk)
     Deployment.objects.all().update(status="Completed")
     Allocation.objects.all().update(status="terminated")
-    assert leftovers_mend(node, timezone.now()) == []
+    assert repair_ledger(node, timezone.now()) == []
     aged()
-    said = leftovers_mend(node, timezone.now())
+    said = repair_ledger(node, timezone.now())
     assert said == [f"{row.pk} has ended or is gone: its resources are freed"]
     assert [line.allocation_id for line in Reservation.objects.all()] == [foreign.pk]
     assert [port.allocation_id for port in PortReservation.objects.all()] == [foreign.pk]
     assert list(NodeEvent.objects.filter(node=node).values_list("text", flat=True)) == said
-    assert leftovers_mend(node, timezone.now()) == []
+    assert repair_ledger(node, timezone.now()) == []
 
 
 def test_what_runs_without_a_line_is_counted_again() -> None:
@@ -69,10 +69,10 @@ def test_what_runs_without_a_line_is_counted_again() -> None:
     before = Reservation.objects.values("cpu_centicores", "ram_bytes", "disk_bytes", "state", "owner").get()
     aged()
     Reservation.objects.all().delete()
-    assert len(leftovers_mend(node, timezone.now())) == 1
+    assert len(repair_ledger(node, timezone.now())) == 1
     assert (
         Reservation.objects.values("cpu_centicores", "ram_bytes", "disk_bytes", "state", "owner").get()
         == before
     )
     assert Reservation.objects.get().allocation_id == row.pk
-    assert leftovers_mend(node, timezone.now()) == []
+    assert repair_ledger(node, timezone.now()) == []

@@ -8,14 +8,14 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.engine.wishes import allocation_stop_ask, deployment_start
-from deployments.lifecycle.allocation.services.kept import containers_kept
-from deployments.lifecycle.move.services import deployment_move
-from deployments.lifecycle.nodes.services.notice import notices_give
-from deployments.lifecycle.sleep.rules import SLEEP_SINCE
-from deployments.remote.services.wanted import message_due
-from deployments.services.stop import stop_ask
-from deployments.waiting import unplaced
+from deployments.engine.desired_state import request_allocation_stop, start_ended_deployment
+from deployments.lifecycle.allocation.services.kept_containers import list_kept_containers
+from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
+from deployments.lifecycle.version.pending_work import iter_unplaced_allocations
+from deployments.operations.move.services import move_deployment
+from deployments.remote.services.part_requests import find_due_part_message
+from deployments.rules.sleep import SLEEP_SINCE
+from deployments.services.stop import request_deployment_stop
 from node.machine.services.drain import clear_node_draining, mark_node_draining
 from node.models import Onboarding, Peer, Reservation
 from node.outside import OUTSIDE
@@ -53,7 +53,7 @@ def take_back(node, *, notice=timedelta()):
         node, reason="", actor="", now=now, move=True, until=None if notice is None else now + notice
     )
     node.refresh_from_db()
-    notices_give(node, now)
+    sync_eviction_notices(node, now)
 
 
 def ask_again(deployment):
@@ -86,7 +86,11 @@ def test_workspace_waits_with_its_sidecar_although_another_machine_is_free(node)
     assert (deployment.status, list_states(deployment)) == ("Updating", ["paused", "paused"])
     assert "waits for its machine" in deployment.reason
     assert deployment.events.filter(text__contains="keeps the containers' files").count() == 1
-    assert (containers_kept().count(), Reservation.objects.count(), len(list(unplaced()))) == (1, 0, 2)
+    assert (
+        list_kept_containers().count(),
+        Reservation.objects.count(),
+        len(list(iter_unplaced_allocations())),
+    ) == (1, 0, 2)
 
     clear_node_draining(node, actor="")
     ask_again(deployment)
@@ -98,7 +102,7 @@ def test_paused_work_waits_while_the_owner_fills_the_machine(node, paused):
     own = deploy(node, tree(game=service(cores=2)))
     ask_again(paused)
     assert list_states(paused) == ["paused"]
-    stop_ask(own, "done")
+    request_deployment_stop(own, "done")
     played(own)
     ask_again(paused)
     assert list_states(paused) == ["running"]
@@ -124,7 +128,7 @@ def test_paused_work_does_not_hold_up_what_may_leave(node):
 def test_paused_work_leaves_when_a_person_gives_up_its_files(node, paused, cause):
     other = world.make_node()
     if cause == "move":
-        deployment_move(paused, paused.owner, "", (), now=timezone.now(), deadline_s=None)
+        move_deployment(paused, paused.owner, "", (), now=timezone.now(), deadline_s=None)
     else:
         Onboarding.objects.filter(node=node).delete()
     ask_again(paused)
@@ -150,13 +154,13 @@ def test_version_without_a_place_does_not_cost_the_files(node, paused):
 @pytest.mark.parametrize("whole", [True, False])
 def test_stop_ends_the_wait(node, paused, whole):
     if whole:
-        stop_ask(paused, "enough")
+        request_deployment_stop(paused, "enough")
     else:
-        allocation_stop_ask(paused.allocations.get(), actor="", name="alice")
+        request_allocation_stop(paused.allocations.get(), actor="", name="alice")
     clear_node_draining(node, actor="")
     ask_again(paused)
     assert (paused.status, list_states(paused)) == ("Completed", ["terminated"])
-    deployment_start(paused.pk, actor="", name="alice", now=timezone.now())
+    start_ended_deployment(paused.pk, actor="", name="alice", now=timezone.now())
     played(paused)
     assert list_states(paused) == ["running"]
 
@@ -170,7 +174,7 @@ def test_job_that_a_provider_gives_back_continues_there(here, there):
     played_site.reports(there, deployment)
     deployment_advance(deployment.pk)
     assert list_states(deployment) == ["paused"]
-    assert message_due(deployment.parts.get(), timezone.now()).payload["Asleep"]
+    assert find_due_part_message(deployment.parts.get(), timezone.now()).payload["Asleep"]
 
     played_site.steps(deployment)
     there.status, there.states, there.lapsed = "Running", {"one": "running"}, False

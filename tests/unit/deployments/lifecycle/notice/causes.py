@@ -11,10 +11,10 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.rules.assignments import Ending
-from deployments.lifecycle.allocation.services.lifecycle import with_all
-from deployments.lifecycle.allocation.services.reports import allocation_ended
-from deployments.lifecycle.notice.lines import line_tell, lines_due
+from deployments.lifecycle.allocation.rules.assignments import ExecutionEnd
+from deployments.lifecycle.allocation.services.lifecycle import select_allocation_relations
+from deployments.lifecycle.allocation.services.reports import record_allocation_end
+from deployments.lifecycle.notice.events import list_events_to_notify, notify_of_timeline_event
 from deployments.models import Deployment, DeploymentEvent
 from deployments.rules.failures import Cause
 from node.notice.models import Notice
@@ -47,8 +47,8 @@ def completes(row: Deployment) -> None:
 def crashes(row: Deployment, name: str = "one", times: int = 1) -> None:
     """Let an allocation fail in words that quote a secret, and start again if it may."""
     for _ in range(times):
-        allocation = with_all(row.instances.filter(name=name).order_by("round")).last()
-        assert allocation_ended(allocation, Ending(Cause.EXIT_CODE, f"bad password {SECRET}", 3))
+        allocation = select_allocation_relations(row.instances.filter(name=name).order_by("round")).last()
+        assert record_allocation_end(allocation, ExecutionEnd(Cause.EXIT_CODE, f"bad password {SECRET}", 3))
         updating.played(row)
 
 
@@ -72,8 +72,8 @@ def passes(**time: float) -> None:
 def news() -> list[Notice]:
     """Return the notices that the lines so far make, once they have waited."""
     known = list(Notice.objects.values_list("pk", flat=True))
-    for line in lines_due(timezone.now() + timedelta(seconds=NUMBERS.notice_unseen_s)):
-        line_tell(line)
+    for line in list_events_to_notify(timezone.now() + timedelta(seconds=NUMBERS.notice_unseen_s)):
+        notify_of_timeline_event(line)
     return list(Notice.objects.exclude(pk__in=known).order_by("pk"))
 
 

@@ -12,10 +12,10 @@ from django.utils import timezone
 
 from capabilities import services
 from capabilities.models import Identity
-from deployments.billing.cost.services.budgets import budgets_warn
+from deployments.billing.cost.services.budgets import send_budget_warnings
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.notice import notices_give
-from deployments.lifecycle.notice.limits import times_tell
+from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
+from deployments.lifecycle.notice.limits import notify_of_runtime_limits
 from dmsweb.accounts.mail import OWN
 from dmsweb.accounts.models import User
 from dmsweb.backup import tasks as backups
@@ -61,14 +61,14 @@ def trouble_with_work(site: House) -> None:
     completes(first)
     deployment_advance(waiting.pk, has_room=True)
     updating.played(waiting)
-    times_tell(timezone.now() + timedelta(hours=9))
+    notify_of_runtime_limits(timezone.now() + timedelta(hours=9))
     crashes(running(site, one()))
     crashes(running(site, one("service", **ALWAYS)), times=9)
     shared = causes.badly_updated(site)
     ask(site.person, "/dms/node/deployment/share", ID=shared.pk, With="root", Level="see")
     ask(site.root, "/dms/node/drain", Move=True)
     site.node.refresh_from_db()
-    assert shared.pk in notices_give(site.node, timezone.now())
+    assert shared.pk in sync_eviction_notices(site.node, timezone.now())
     updating.played(shared)
     causes.news()
 
@@ -110,7 +110,7 @@ def news_of_money(site: House) -> None:
     lab.signs(lab.claim())
     charged(lab.did, before, 0, given=False, owner=site.person, per_s=0).save()
     ask(site.root, "/dms/node/cost/budget/set", For="person", Amount="1 EUR")
-    budgets_warn(timezone.now())
+    send_budget_warnings(timezone.now())
 
 
 def listen(site: House, hooks: Webhooks) -> dict[str, str]:

@@ -9,13 +9,13 @@ from django.test import Client
 from django.utils import timezone
 
 from capabilities.models import Organisation, Role, Team, TeamMembership
-from deployments.access.sharing.services import share
-from deployments.access.sharing.teams import team_set
-from deployments.lifecycle.notice.health import unhealthy_tell
-from deployments.lifecycle.notice.limits import quotas_tell, times_tell
-from deployments.lifecycle.notice.rules import time_left_s
-from deployments.lifecycle.notice.watching import look_note
-from deployments.placement.quota.services import quota_set
+from deployments.access.sharing.services import share_deployment
+from deployments.access.sharing.teams import set_deployment_team
+from deployments.lifecycle.notice.health import notify_of_unhealthy_services
+from deployments.lifecycle.notice.last_seen import record_owner_view
+from deployments.lifecycle.notice.limits import notify_of_quota_use, notify_of_runtime_limits
+from deployments.lifecycle.notice.rules import find_time_left_if_low_s
+from deployments.placement.quota.services import set_quota
 from deployments.rules.sharing import Level
 from node.notice.models import Notice
 from tests.unit.deployments.lifecycle.notice.causes import completes, one, running, said
@@ -37,30 +37,32 @@ def test_time_is_nearly_used_in_its_last_fifth_and_at_most_a_day_before_its_end(
     limit_h: float, ran_h: float, left_h: float | None
 ) -> None:
     began = datetime(2026, 1, 1, tzinfo=UTC)
-    assert time_left_s(began, limit_h * 3600, began + timedelta(hours=ran_h)) == (left_h and left_h * 3600)
+    assert find_time_left_if_low_s(began, limit_h * 3600, began + timedelta(hours=ran_h)) == (
+        left_h and left_h * 3600
+    )
 
 
 @pytest.mark.parametrize("subject", ["It", "one"])
 def test_the_end_of_a_running_time_is_announced_once(site: House, subject: str) -> None:
     running(site, one() | {"max_runtime": "10h"} if subject == "It" else one(max_runtime="10h"))
-    times_tell(timezone.now() + timedelta(hours=7))
+    notify_of_runtime_limits(timezone.now() + timedelta(hours=7))
     assert all_said() == []
     for hours in (8.5, 9):
-        times_tell(timezone.now() + timedelta(hours=hours))
+        notify_of_runtime_limits(timezone.now() + timedelta(hours=hours))
     assert all_said() == [
         f"nearly_used: job has nearly used its time. {subject} is stopped in 1 h 29 min, when it has run for 10 h."
     ]
 
 
 def test_a_full_quota_of_disk_is_told_again_after_it_was_freed(site: House) -> None:
-    quota_set(None, {"disk_bytes": GIB, "gpus": 0})
+    set_quota(None, {"disk_bytes": GIB, "gpus": 0})
     for expected in (1, 2):
         row = running(site, one())
         for _ in range(2):
-            quotas_tell(timezone.now())
+            notify_of_quota_use(timezone.now())
         assert Notice.objects.filter(to=site.person).count() == Notice.objects.count() == expected
         completes(row)
-        quotas_tell(timezone.now())
+        notify_of_quota_use(timezone.now())
     assert all_said()[0].startswith("nearly_used: Your quota of disk is nearly used. You use 1 GiB of 1 GiB.")
     client = Client()
     client.force_login(site.person.user)
@@ -68,28 +70,28 @@ def test_a_full_quota_of_disk_is_told_again_after_it_was_freed(site: House) -> N
 
 
 def test_a_job_that_takes_all_cores_each_night_is_one_notice_in_a_week(site: House) -> None:
-    quota_set(site.person, {"cpu_centicores": 50})
+    set_quota(site.person, {"cpu_centicores": 50})
     for day, expected in ((0, 1), (1, 1), (8, 1), (9, 2)):
         row = running(site, one())
-        quotas_tell(timezone.now() + timedelta(days=day))
+        notify_of_quota_use(timezone.now() + timedelta(days=day))
         assert Notice.objects.count() == expected
         completes(row)
-        quotas_tell(timezone.now() + timedelta(days=day))
+        notify_of_quota_use(timezone.now() + timedelta(days=day))
 
 
 def test_a_run_that_is_watched_may_take_the_whole_quota_quietly(site: House) -> None:
-    quota_set(site.person, {"deployments": 1})
-    look_note(site.person, running(site, one()))
-    quotas_tell(timezone.now())
+    set_quota(site.person, {"deployments": 1})
+    record_owner_view(site.person, running(site, one()))
+    notify_of_quota_use(timezone.now())
     assert all_said() == []
-    quotas_tell(timezone.now() + timedelta(minutes=1))
+    notify_of_quota_use(timezone.now() + timedelta(minutes=1))
     assert len(all_said()) == 1
 
 
 def test_sharing_again_and_again_is_one_notice(site: House) -> None:
     row = running(site, one())
     for level in (Level.SEE, None, Level.USE):
-        share(row, "root", level, actor=site.person, path="/dms/node/deployment/share")
+        share_deployment(row, "root", level, actor=site.person, path="/dms/node/deployment/share")
     assert Notice.objects.get().to == site.root
     assert all_said() == ["shared: person has shared job with you. You may see it: state, log and figures."]
 
@@ -98,7 +100,7 @@ def test_the_members_of_a_team_are_told_but_not_the_one_who_shares(site: House) 
     team = Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="vision")
     for member in (site.person, site.root):
         TeamMembership.objects.create(team=team, identity=member, role=Role.objects.get(name="deployer"))
-    team_set(running(site, one()), team, actor=site.person)
+    set_deployment_team(running(site, one()), team, actor=site.person)
     assert Notice.objects.get().to == site.root
     assert all_said()[0].endswith("It is shared with the team lab/vision.")
 
@@ -118,6 +120,6 @@ def test_a_service_that_stays_unhealthy_for_a_minute_is_told_once_each_time(site
     counts = []
     for seconds, healthy in [*looks, (300, False)]:
         row.allocations.update(health="healthy" if healthy else "unhealthy")
-        unhealthy_tell(now + timedelta(seconds=seconds))
+        notify_of_unhealthy_services(now + timedelta(seconds=seconds))
         counts.append(Notice.objects.filter(title="job stays unhealthy").count())
     assert counts == [0, 0, 0, 0, 1, 1, 1, 1, 2]

@@ -13,12 +13,12 @@ from django.utils import timezone
 
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
-from deployments.engine.wishes import allocation_start_ask, allocation_stop_ask
-from deployments.lifecycle.allocation.services.idle import idle_gpus
-from deployments.lifecycle.nodes.services.notice import notices_give
-from deployments.lifecycle.notice import lines
+from deployments.engine.desired_state import request_allocation_start, request_allocation_stop
+from deployments.lifecycle.allocation.services.idle import check_idle_gpus
+from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
+from deployments.lifecycle.notice import events
 from deployments.models import Deployment, DeploymentEvent
-from deployments.services.stop import overdue_stop, stop_ask
+from deployments.services.stop import request_deployment_stop, stop_overdue_deployments
 from node.actors.invocation import invoke
 from node.capability.rules.preferences import IDLE_GPUS
 from node.models import Node, Notice
@@ -52,13 +52,13 @@ def browser(site: House, who: str = "person") -> Client:
 
 def test_an_end_is_told_once_after_a_wait_and_leads_to_its_page(site: House) -> None:
     completes(running(site, one()))
-    assert lines.lines_due(timezone.now() - timedelta(seconds=1)) == []
-    (line,) = lines.lines_due(timezone.now() + timedelta(minutes=1))
+    assert events.list_events_to_notify(timezone.now() - timedelta(seconds=1)) == []
+    (line,) = events.list_events_to_notify(timezone.now() + timedelta(minutes=1))
     (notice,) = causes.news()
     assert (notice.to, notice.kind, notice.title) == (site.person, "ended", "job has completed")
     assert browser(site).get(notice.path, follow=True).status_code == 200
     Notice.objects.all().delete()
-    lines.line_tell(line)
+    events.notify_of_timeline_event(line)
     assert not Notice.objects.exists()
 
 
@@ -74,7 +74,7 @@ def test_a_worker_that_dies_while_it_tells_loses_nothing(
 ) -> None:
     crashes(running(site, one()))
     with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):  # noqa: PT012
-        patch.setattr(lines, "notify_person", lambda *_, **__: 1 / 0)
+        patch.setattr(events, "notify_person", lambda *_, **__: 1 / 0)
         told()
     assert told() == [FAILED]
 
@@ -118,7 +118,7 @@ def test_a_stop_is_told_unless_the_owner_asked_for_it(site: House, who: str, who
     if whole:
         invoke(identity=asker, path="/dms/node/deployment/shutdown", payload={"ID": row.pk}, source="web")
     else:
-        allocation_stop_ask(row.allocations.get(), actor=asker.did, name=who)
+        request_allocation_stop(row.allocations.get(), actor=asker.did, name=who)
     updating.played(row)
     cause = "shutdown asked for by root" if whole else "root asked to stop here.one"
     assert row.completed_at is not None
@@ -132,12 +132,12 @@ def test_the_end_of_its_time_is_told_also_after_an_earlier_stop_by_the_owner(
     site: House, kind: str, title: str
 ) -> None:
     row = running(site, one(kind) | {"max_runtime": "1h"})
-    stop_ask(row, "enough", actor=site.person.did)
+    request_deployment_stop(row, "enough", actor=site.person.did)
     updating.played(row)
     invoke(identity=site.person, path="/dms/node/deployment/start", payload={"ID": row.pk}, source="web")
     updating.played(row)
     assert told() == []
-    overdue_stop(site.node, timezone.now() + timedelta(hours=2))
+    stop_overdue_deployments(site.node, timezone.now() + timedelta(hours=2))
     updating.played(row)
     assert told() == [f"{title}. Cause: it has run for 3600 s, its max_runtime."]
 
@@ -182,7 +182,7 @@ def test_a_service_that_stays_down_is_told_again_after_somebody_has_started_it(s
     assert told() == [
         "failed: job has failed in part. one failed: exit code 3. It stays down, and the rest goes on."
     ]
-    allocation_start_ask(row.allocations.get(name="one"), actor=site.person.did, name="person")
+    request_allocation_start(row.allocations.get(name="one"), actor=site.person.did, name="person")
     updating.played(row)
     crashes(row)
     assert kinds() == ["failed"]
@@ -218,8 +218,8 @@ def test_leaving_the_queue_is_told_when_it_gets_a_place(site: House, cancelled: 
     row = running(site, one(), queue=True)
     assert row.queued_at is not None
     if cancelled:
-        stop_ask(row, "cancelled", actor=site.person.did)
-    stop_ask(first, "enough", actor=site.root.did)
+        request_deployment_stop(row, "cancelled", actor=site.person.did)
+    request_deployment_stop(first, "enough", actor=site.root.did)
     updating.played(first)
     deployment_advance(row.pk, has_room=True)
     updating.played(row)
@@ -232,7 +232,7 @@ def test_all_tries_to_leave_a_drained_node_are_one_notice(site: House, drain: di
     invoke(identity=site.root, path="/dms/node/drain", payload=drain, source="web", node=site.node)
     site.node.refresh_from_db()
     for _ in range(3):
-        notices_give(site.node, timezone.now())
+        sync_eviction_notices(site.node, timezone.now())
         updating.played(row)
         row.updates.update(changed_at=timezone.now() - timedelta(hours=1))
     assert row.events.filter(news="evicted").count() > 1
@@ -254,7 +254,7 @@ def test_idle_gpus_are_told_if_the_node_ends_their_holder(site: House, hours: in
     allocation = running(site, one()).allocations.get()
     Node.objects.update(preferences={IDLE_GPUS: hours})
     samples(allocation, timezone.now(), 0)
-    idle_gpus(site.node, timezone.now(), remote=False)
+    check_idle_gpus(site.node, timezone.now(), remote=False)
     text = "one does not use its GPUs. It ends in 2 h unless it computes by then."
     assert told() == [f"nearly_used: job is about to lose its GPUs. {text}"] * bool(hours)
 
@@ -262,7 +262,7 @@ def test_idle_gpus_are_told_if_the_node_ends_their_holder(site: House, hours: in
 @pytest.mark.sqlite
 def test_the_sweep_does_not_read_the_lines_that_were_told() -> None:
     with CaptureQueriesContext(connection) as queries:
-        lines.lines_due(timezone.now())
+        events.list_events_to_notify(timezone.now())
     with connection.cursor() as cursor:
         plan = cursor.execute(f"EXPLAIN QUERY PLAN {queries[0]['sql']}").fetchall()
     assert "deployment_events_untold" in str(plan)

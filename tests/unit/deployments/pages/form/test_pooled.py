@@ -11,8 +11,8 @@ from django.test import Client
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment
-from deployments.pages.form import asking
-from deployments.pages.form.draft import named
+from deployments.pages.form import recent_bids
+from deployments.pages.form.draft import find_site_template
 from deployments.pages.form.rules import Fit
 from dmsweb.accounts.services import user_create
 from node.models import Peer
@@ -38,7 +38,9 @@ def browser(there: Provider) -> Iterator[Client]:
 
 
 def fields(**values: str) -> dict[str, Any]:
-    given = {f"field-{name}": value for name, value in (named("container").samples | values).items()}
+    given = {
+        f"field-{name}": value for name, value in (find_site_template("container").samples | values).items()
+    }
     return {"mode": "form", "template": "container", **given}
 
 
@@ -65,7 +67,7 @@ def test_typing_asks_again_only_for_other_amounts_and_only_so_often(browser, the
     first = len(there.told)
     browser.post(SUMMARY, fields(name="other", image="other:1", command="true"))
     assert there.told == ["request"] * first
-    monkeypatch.setattr(asking, "REQUESTS_MAX", first + 1)
+    monkeypatch.setattr(recent_bids, "REQUESTS_MAX", first + 1)
     assert not browser.post(SUMMARY, fields(cores="2")).context["pending"]
     last = browser.post(SUMMARY, fields(cores="3")).context
     assert (last["pending"], last["summary"].fit, len(there.told)) == (True, Fit.ASKING, first + 1)

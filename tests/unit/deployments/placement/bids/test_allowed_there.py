@@ -10,8 +10,8 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
-from deployments.placement.bids.rules.request import Requested
-from deployments.remote.services.received_requests import request_answer
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.remote.services.received_requests import respond_to_bid_request
 from deployments.rules import states
 from node.models import Allowance
 from node.outside import OUTSIDE
@@ -57,7 +57,9 @@ def test_another_site_is_told_what_is_not_allowed_here(tree: Any, name: str) -> 
     for number, allowed in enumerate(([], [name]), 1):
         for item in allowed:
             Allowance.objects.create(node=node, allowance=item)
-        request_answer(other, Requested.of(ensemble).document("ab" * 32, number), timezone.now())
+        respond_to_bid_request(
+            other, RequestedEnsemble.from_ensemble(ensemble).document("ab" * 32, number), timezone.now()
+        )
     refused, offered = Bid.objects.order_by("pk")
     assert [reason["check"] for reason in refused.reasons] == [f"confinement.{name}"]
     assert offered.verdict == Bid.Verdict.OFFERED

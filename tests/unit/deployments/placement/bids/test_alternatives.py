@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
-from deployments.placement.plan.services import plan
+from deployments.placement.plan.services import plan_placement
 from deployments.rules import states
 from node.machine.services.hardware import record_usage_sample
 from node.models import Node, Onboarding
@@ -52,7 +52,7 @@ def test_nodes_that_fit_alone_but_not_together_are_spread_over_machines(node: No
     for item in tree["allocations"].values():
         item["resources"] = {"cpu": {"cores": 1.5}, "ram": {"size": "1GiB"}, "disk": {"size": "1GiB"}}
     tree["nodes"] = {"a": {"allocations": ["one"]}, "b": {"allocations": ["two"]}}
-    planned = plan(owner=owner, node=node, ensemble=tree)
+    planned = plan_placement(owner=owner, node=node, ensemble=tree)
     assert planned.placeable
     assert {item["peer"] for item in planned.placements} == {node.name, other.name}
     made = world.submit(node, owner, tree)
@@ -107,7 +107,7 @@ def test_two_nodes_with_gpus_go_to_two_machines_with_one_gpu_each(
     other = other_machine(2)
     give_one_gpu_each(monkeypatch, node, other)
     tree = gpu_nodes("a", "b")
-    planned = plan(owner=owner, node=node, ensemble=tree)
+    planned = plan_placement(owner=owner, node=node, ensemble=tree)
     assert {item["peer"] for item in planned.placements} == {node.name, other.name}, planned.reasons
     made = world.submit(node, owner, tree)
     assert deployment_advance(made.pk) == states.PROVISIONING

@@ -13,10 +13,10 @@ from django.utils import timezone
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from deployments.lifecycle.nodes.services.reconciliation import leftovers_mend
-from deployments.placement.bids.rules.request import Requested
+from deployments.lifecycle.nodes.services.reconciliation import repair_ledger
+from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.services.locks import PREFIX
-from deployments.remote.services.received_requests import request_answer
+from deployments.remote.services.received_requests import respond_to_bid_request
 from node.machine.services.ledger import delete_expired_reservations, ledger
 from node.models import Node, PortReservation, Reservation
 from node.outside import OUTSIDE
@@ -67,8 +67,8 @@ def large(node: Node) -> dict[str, Any]:
 
 def asked(node: Node, other: Identity, ensemble_id: str, nonce: int = 1, **more: Any) -> dict[str, Any]:
     ensemble, _ = parse_or_refuse(large(node))
-    document = Requested.of(ensemble).document(ensemble_id, nonce)
-    (answer,) = request_answer(other, document, timezone.now(), **more)
+    document = RequestedEnsemble.from_ensemble(ensemble).document(ensemble_id, nonce)
+    (answer,) = respond_to_bid_request(other, document, timezone.now(), **more)
     return answer
 
 
@@ -96,9 +96,9 @@ def test_what_is_kept_for_a_bid_is_nobody_s_leftover(node: Node, other: Identity
     asked(node, other, FIRST)
     for rows in (Reservation.objects, PortReservation.objects):
         rows.update(created_at=now - timedelta(seconds=200))
-    assert leftovers_mend(node, now) == []
+    assert repair_ledger(node, now) == []
     assert Reservation.objects.exists() and PortReservation.objects.exists()
-    assert len(leftovers_mend(node, now + timedelta(seconds=301))) == 1
+    assert len(repair_ledger(node, now + timedelta(seconds=301))) == 1
     assert not Reservation.objects.exists() and not PortReservation.objects.exists()
 
 
@@ -167,4 +167,6 @@ def answers(
         ports = [{"public": port, "private": 80, "allocation": its}]
         tree["nodes"][name] = {"allocations": [its], "ports": ports}
     ensemble, _ = parse_or_refuse(tree)
-    return request_answer(other, Requested.of(ensemble).document(ensemble_id, 1), timezone.now())
+    return respond_to_bid_request(
+        other, RequestedEnsemble.from_ensemble(ensemble).document(ensemble_id, 1), timezone.now()
+    )

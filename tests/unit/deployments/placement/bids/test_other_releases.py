@@ -7,17 +7,17 @@ from django.utils import timezone
 
 from capabilities.key.rules.did import encode_did_key
 from capabilities.key.rules.keys import PrivateKey
-from deployments.placement.bids.rules.request import Requested, RequestedNode
+from deployments.placement.bids.rules.request import RequestedEnsemble, RequestedNode
 from deployments.placement.bids.services import rounds
 from node.models import Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.world import parse_or_refuse
 
 
-def requested(**execution: object) -> Requested:
+def requested(**execution: object) -> RequestedEnsemble:
     allocation = world.allocation("service")
     allocation["execution"] |= execution
-    return Requested.of(parse_or_refuse(world.ensemble({"one": allocation}))[0])
+    return RequestedEnsemble.from_ensemble(parse_or_refuse(world.ensemble({"one": allocation}))[0])
 
 
 def site(version: str, *, greeted: bool = True) -> Peer:
@@ -33,8 +33,8 @@ def test_a_site_is_asked_only_for_what_its_release_knows(monkeypatch: pytest.Mon
     monkeypatch.setattr(rounds, "has_portable_delegation", lambda *_: True)
     old, present, new = site(""), site("0.2.0"), site("", greeted=False)
     every = {old.did, present.did, new.did}
-    assert set(rounds.sites_to_ask(requested())[0]) == every
-    asked, silent = rounds.sites_to_ask(requested(pull_policy="always"))
+    assert set(rounds.select_sites_for_bids(requested())[0]) == every
+    asked, silent = rounds.select_sites_for_bids(requested(pull_policy="always"))
     # A site that has not answered a hello yet may run any release: it refuses what it does not know.
     assert set(asked) == every - {old.did}
     assert silent == {old.did: "it runs an earlier release, and pull_policy needs release 0.2.0"}

@@ -6,7 +6,7 @@ import pytest
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
-from deployments.placement.plan.services import plan
+from deployments.placement.plan.services import plan_placement
 from tests.unit.deployments.world import allocation, ensemble, make_node, make_owner, submit
 
 pytestmark = pytest.mark.django_db
@@ -23,7 +23,9 @@ def test_an_unwanted_deployment_says_every_reason() -> None:
     node.save()
     tree = ensemble({"one": allocation()}, metadata={"price": "0.5 EUR"})
     expected = {f"preferences.{name}" for name in ("executors", "owner_share", "min_price", "owners")}
-    assert {line["check"] for line in plan(owner=owner, node=node, ensemble=tree).reasons} == expected
+    assert {
+        line["check"] for line in plan_placement(owner=owner, node=node, ensemble=tree).reasons
+    } == expected
     deployment = submit(node, owner, tree)
     deployment_advance(deployment.pk)
     (bid,) = Bid.objects.filter(request__deployment=deployment, request__round=1)
@@ -42,4 +44,4 @@ def test_what_is_wanted_is_placed() -> None:
     }
     node.save()
     tree = ensemble({"one": allocation()}, metadata={"price": "1.00 EUR"})
-    assert plan(owner=owner, node=node, ensemble=tree).placeable
+    assert plan_placement(owner=owner, node=node, ensemble=tree).placeable

@@ -10,9 +10,9 @@ from django.utils import timezone
 from deployments.engine.advance import deployment_advance
 from deployments.entry.api.allocations import AllocationSerializer
 from deployments.models import Allocation, Bid
-from deployments.placement.bids.rules.request import Requested, RequestedNode
+from deployments.placement.bids.rules.request import RequestedEnsemble, RequestedNode
 from deployments.placement.bids.services.bidding import offers
-from deployments.spec.ensemble import parse_document
+from deployments.spec.ensemble import parse_ensemble_document
 from node.machine.rules.engines import EngineTraits
 from node.models import Node
 from tests.support.reports import allocation_started
@@ -22,10 +22,10 @@ APP = {"type": "docker", "image": "app"}
 STORE = {"type": "local", "src": "store", "mount_destination": "/a"}
 
 
-def requested(platform: str) -> Requested:
+def requested(platform: str) -> RequestedEnsemble:
     execution: dict[str, Any] = {"type": "docker", "image": "app", "platform": platform}
     tree = world.ensemble({"web": world.allocation("service", executor="docker", execution=execution)})
-    return Requested.of(parse_document(tree).required())
+    return RequestedEnsemble.from_ensemble(parse_ensemble_document(tree).require_ensemble())
 
 
 @pytest.mark.django_db
@@ -73,9 +73,12 @@ def test_a_node_declines_what_its_engine_cannot_do(
     node = world.make_node()
     node.executors = {"docker": {"available": True, "cannot": list(EngineTraits(podman=podman).limitations)}}
     tree = world.ensemble({"web": world.allocation("service", executor="docker", execution=APP) | members})
-    own, owner = Requested.of(parse_document(tree).required()), world.make_owner()
+    own, owner = (
+        RequestedEnsemble.from_ensemble(parse_ensemble_document(tree).require_ensemble()),
+        world.make_owner(),
+    )
     assert [place for _, place in own.nodes[0].abilities] == [f"allocations.web.{path}"]
-    for asked in (own, Requested.parse(own.document("id", 1))):
+    for asked in (own, RequestedEnsemble.parse(own.document("id", 1))):
         (reasons,) = offers(node, asked, None, owner=owner).values()
         assert [(one["check"], hint in one["hint"]) for one in reasons] == [("engine", True)] * podman
 
@@ -88,7 +91,7 @@ def test_a_guest_can_demand_kvm(works: bool) -> None:
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
     execution = {"type": "vm", "image": "/a/disk", "kvm": True}
     ensemble = world.ensemble({"a": world.allocation(executor="vm", execution=execution)})
-    asked = Requested.of(parse_document(ensemble).required())
+    asked = RequestedEnsemble.from_ensemble(parse_ensemble_document(ensemble).require_ensemble())
     assert RequestedNode.parse(asked.nodes[0].document()).platforms[0][0] == "kvm"
     owner = world.make_owner()
     (reasons,) = offers(node, asked, None, owner=owner).values()
@@ -107,7 +110,7 @@ def test_a_guest_can_demand_uefi(there: bool) -> None:
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
     execution = {"type": "vm", "image": "/a/disk", "uefi": True}
     ensemble = world.ensemble({"a": world.allocation(executor="vm", execution=execution)})
-    asked = Requested.of(parse_document(ensemble).required())
+    asked = RequestedEnsemble.from_ensemble(parse_ensemble_document(ensemble).require_ensemble())
     assert "uefi" in asked.nodes[0].later_features  # sites of release 0.2 would boot it with a BIOS
     (reasons,) = offers(node, asked, None, owner=world.make_owner()).values()
     assert ["apt install ovmf" in reason["hint"] for reason in reasons] == ([] if there else [True])
@@ -123,7 +126,7 @@ def test_a_guest_without_docker_has_no_ports() -> None:
     )
     for ports, checks in (([], []), ([{"public": 0, "private": 22, "allocation": "a"}], ["port"])):
         tree["nodes"]["here"]["ports"] = ports
-        asked = Requested.of(parse_document(tree).required())
+        asked = RequestedEnsemble.from_ensemble(parse_ensemble_document(tree).require_ensemble())
         (reasons,) = offers(node, asked, None, owner=world.make_owner()).values()
         assert [reason["check"] for reason in reasons] == checks
 

@@ -12,22 +12,27 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments import gate
 from deployments.engine.advance import deployment_advance
-from deployments.given import read_given
 from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
-from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.services import rounds
-from deployments.placement.bids.services.predecessors import claimant_of, verified_predecessors
-from deployments.placement.plan.services import plan
-from deployments.placement.price.services import limit_set
+from deployments.placement.bids.services.predecessors import build_deployment_claimant, verify_predecessors
+from deployments.placement.plan.services import plan_placement
+from deployments.placement.price.services import set_price_limit
 from deployments.placement.queue.services import queue
-from deployments.placement.queue.services.endings import endings
-from deployments.placement.queue.services.holdings import holdings_on
-from deployments.placement.quota.services import demand_in, enforce, quota_set, used_by
+from deployments.placement.queue.services.endings import forecast_releases
+from deployments.placement.queue.services.holdings import load_holdings
+from deployments.placement.quota.services import (
+    load_deployment_demand,
+    require_quota,
+    set_quota,
+    sum_quota_usage,
+)
 from deployments.remote.messages import BidRequestMessage
-from deployments.remote.services.received_requests import request_answer
-from deployments.storage.volume.places import places_of
+from deployments.remote.services.received_requests import respond_to_bid_request
+from deployments.storage.volume.homes import locate_volume_homes
+from deployments.submission import gate
+from deployments.submission.submitted_file import parse_submitted_file
 from node.machine.services import ledger
 from node.models import Node, Peer, Reservation, Volume
 from node.outside import OUTSIDE
@@ -90,20 +95,24 @@ def test_a_successor_is_placed_on_a_full_node_with_the_same_ports(node: Node, ow
 
 
 def test_a_plan_counts_the_room_of_what_it_would_replace(node: Node, owner: Identity) -> None:
-    quota_set(owner, {"deployments": 1})
+    set_quota(owner, {"deployments": 1})
     running(node, owner, tree(2, 20_000))
-    assert not plan(owner=owner, node=node, ensemble=tree(2, 20_000)).placeable
-    assert plan(owner=owner, node=node, ensemble=tree(2, 20_000), replace_same=True).placeable
-    assert not plan(owner=owner, node=node, ensemble=tree(2), name="other", replace_same=True).placeable
+    assert not plan_placement(owner=owner, node=node, ensemble=tree(2, 20_000)).placeable
+    assert plan_placement(owner=owner, node=node, ensemble=tree(2, 20_000), replace_same=True).placeable
+    assert not plan_placement(
+        owner=owner, node=node, ensemble=tree(2), name="other", replace_same=True
+    ).placeable
 
 
 def test_a_replacement_has_a_price_although_the_node_is_full(node: Node, owner: Identity) -> None:
     running(node, owner, tree(2))
-    limit_set(owner, {"amount": "1", "currency": "EUR"})
-    work = gate.Work(owner=owner, node=node, ensemble=read_given(tree(2)).parsed.required())
+    set_price_limit(owner, {"amount": "1", "currency": "EUR"})
+    work = gate.AdmissionRequest(
+        owner=owner, node=node, ensemble=parse_submitted_file(tree(2)).parsed.require_ensemble()
+    )
     with pytest.raises(Refusal, match="nobody knows the price"):
-        gate.ask(work, agreed=False)
-    gate.ask(replace(work, replaces=True), agreed=False)
+        gate.require_owner_approval(work, agreed=False)
+    gate.require_owner_approval(replace(work, replaces=True), agreed=False)
 
 
 def test_the_newest_sample_says_what_a_predecessor_uses(node: Node, owner: Identity) -> None:
@@ -113,20 +122,22 @@ def test_the_newest_sample_says_what_a_predecessor_uses(node: Node, owner: Ident
         at = timezone.now() - timedelta(seconds=ago_s)
         AllocationSample.objects.create(allocation=row, attempt=row.attempt, at=at, ram_used_bytes=used)
     new = deployed(node, owner, tree(1), old)
-    assert {key: use.ram_bytes for key, use in claimant_of(new).predecessors.in_use.items()} == {row.pk: 7}
+    assert {
+        key: use.ram_bytes for key, use in build_deployment_claimant(new).predecessors.in_use.items()
+    } == {row.pk: 7}
 
 
 def test_the_quota_counts_the_larger_of_predecessor_and_successor(node: Node, owner: Identity) -> None:
     old = running(node, owner, tree(1))
     new = world.submit(node, owner, tree(1.5))
     Deployment.objects.filter(pk=new.pk).update(predecessors=[old.pk])
-    quota_set(owner, {"cpu_centicores": 150, "deployments": 1})
+    set_quota(owner, {"cpu_centicores": 150, "deployments": 1})
     deployment_advance(new.pk)
     assert new.allocations.exists()
-    used = used_by([owner])[owner.pk]
+    used = sum_quota_usage([owner])[owner.pk]
     assert (used.deployments, used.cpu_centicores) == (1, 150)
     with transaction.atomic(), pytest.raises(Refusal, match="quota"):
-        enforce(owner, demand_in(new))
+        require_quota(owner, load_deployment_demand(new))
 
 
 def test_a_successor_does_not_wait_behind_others_for_the_room_of_its_predecessor(
@@ -143,16 +154,16 @@ def test_a_queued_successor_has_its_turn_when_the_rest_is_free(node: Node, owner
     old = running(node, owner, tree(1, 20_000))
     other = running(node, owner, tree(1), name="other")
     new = deployed(node, owner, tree(2, 20_000), old, queue=True)
-    assert queue.next_ones(node, None).fitting == ()
+    assert queue.select_next_in_queue(node, None).fitting == ()
     ledger.release_reservations([other.allocations.get().pk])
-    assert queue.next_ones(node, None).fitting == (new.pk,)
+    assert queue.select_next_in_queue(node, None).fitting == (new.pk,)
 
 
 def test_the_queue_expects_only_what_the_successor_leaves(node: Node, owner: Identity) -> None:
     old = running(node, owner, tree(2, 20_000, 20_001), max_runtime_s=60)
     deployed(node, owner, tree(1.5, 20_000), old)
     now = timezone.now()
-    [ending] = endings(holdings_on([node], now), now)[node.pk]
+    [ending] = forecast_releases(load_holdings([node], now), now)[node.pk]
     assert (ending.amount.cpu_centicores, ending.ports) == (50, {20_001})
 
 
@@ -161,8 +172,8 @@ def test_a_successor_goes_to_the_unnamed_volumes_of_its_predecessor(node: Node, 
     place = {"deployment_name": old.name, "allocation_name": "web", "destination": "/data"}
     Volume.objects.create(node=node, owner=owner, name="data", deployment_key=old.pk, **place)
     config = world.parse_or_refuse(tree(1))[0]
-    assert places_of(owner, config, old.name, NEW)["here"].home is None
-    assert places_of(owner, config, old.name, NEW, [old.pk])["here"].home == node
+    assert locate_volume_homes(owner, config, old.name, NEW)["here"].home is None
+    assert locate_volume_homes(owner, config, old.name, NEW, [old.pk])["here"].home == node
 
 
 def site(name: str) -> Identity:
@@ -170,8 +181,12 @@ def site(name: str) -> Identity:
 
 
 def gets_bid(asker: Identity, key: str, **members: Any) -> bool:
-    document = Requested.of(world.parse_or_refuse(tree(2, 20_000))[0]).document(key, 1) | members
-    [answer] = request_answer(asker, BidRequestMessage.model_validate(document).wire(), timezone.now())
+    document = (
+        RequestedEnsemble.from_ensemble(world.parse_or_refuse(tree(2, 20_000))[0]).document(key, 1) | members
+    )
+    [answer] = respond_to_bid_request(
+        asker, BidRequestMessage.model_validate(document).wire(), timezone.now()
+    )
     return "V1" in answer
 
 
@@ -191,8 +206,8 @@ def test_a_provider_lends_only_to_the_same_site_and_person(node: Node, preferenc
     assert gets_bid(asker, NEW, Predecessors=[OLD, NEW, "ef" * 32], Person=ALICE)
     assert Reservation.objects.filter(deployment_id=NEW).exists() == bool(preferences)
     request = BidRequest.objects.get(ensemble_id=NEW)
-    assert verified_predecessors(request, ALICE) == [OLD]
-    assert verified_predecessors(request, BOB) == []
+    assert verify_predecessors(request, ALICE) == [OLD]
+    assert verify_predecessors(request, BOB) == []
 
 
 def test_a_job_from_before_people_were_named_is_lent_to_its_site(node: Node) -> None:
@@ -211,7 +226,7 @@ def test_only_a_site_that_runs_predecessors_and_knows_the_member_is_told(
     request, peer = BidRequest.objects.get(deployment=new), Peer.objects.get()
     peer.version = "0.3.0"
     told = {"Predecessors": [old.pk], "Person": derive_person_key(here.root.did, peer.did)}
-    assert rounds.request_for(request, peer) == request.request | told
+    assert rounds.build_site_bid_request(request, peer) == request.request | told
     assert not told.keys() & request.request.keys()  # which is what gossip publishes
     peer.version = "0.2.0"
-    assert rounds.request_for(request, peer) == request.request
+    assert rounds.build_site_bid_request(request, peer) == request.request

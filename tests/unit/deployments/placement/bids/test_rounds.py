@@ -13,13 +13,13 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Anchor
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.allocation.services.lifecycle import allocations_write_off
+from deployments.lifecycle.allocation.services.lifecycle import write_off_allocations
 from deployments.models import Allocation, BidRequest, Deployment, Part
 from deployments.placement.bids.services import rounds
 from deployments.placement.matching import Links
 from deployments.placement.services import edges
-from deployments.placement.services.edges import edges_measure
-from deployments.remote.services.provider_messages import bids_arrived
+from deployments.placement.services.edges import measure_round_edges
+from deployments.remote.services.provider_messages import receive_site_bids
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.models import Node, Onboarding, Peer
@@ -100,11 +100,11 @@ def test_a_site_whose_bid_could_not_be_stored_is_asked_again(here, there, monkey
 
     deployment = submitted(here)
     with monkeypatch.context() as patched:
-        patched.setattr(rounds, "round_answered", locked)
+        patched.setattr(rounds, "record_site_bids", locked)
         sites.collect(BidRequest.objects.get().pk)
     assert again(deployment).status == states.PREPARING
     deployment_advance(deployment.pk)
-    assert rounds.late_before(BidRequest.objects.latest("pk")) == [there.other.did]
+    assert rounds.list_previously_late_sites(BidRequest.objects.latest("pk")) == [there.other.did]
 
 
 def test_a_round_of_what_is_wanted_no_more_asks_nobody(here: House, there: Provider) -> None:
@@ -145,7 +145,7 @@ def test_an_edge_that_nobody_has_measured_is_not_kept(
     deployment = submitted(here, **apart(here, there, asked))
     request = BidRequest.objects.get()
     bids = [bid for bid in there.bids(request.request) if bid["V1"]["NodeID"] == "m"]
-    assert bids_arrived(there.other.did, deployment.pk, 1, {"Bids": bids}, timezone.now()) == ""
+    assert receive_site_bids(there.other.did, deployment.pk, 1, {"Bids": bids}, timezone.now()) == ""
     past(NUMBERS.round_uncollected_s, begun=True)
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.PREPARING
@@ -168,9 +168,9 @@ def test_who_lets_others_wait_for_a_bid_takes_no_time_from_measuring(here: House
     submitted(here, **apart(here, there, {"rtt": 50}))
     request = BidRequest.objects.get()
     bids = [bid for bid in there.bids(request.request) if bid["V1"]["NodeID"] == "m"]
-    rounds.round_answered(request, Peer.objects.get(), {"Bids": bids})
+    rounds.record_site_bids(request, Peer.objects.get(), {"Bids": bids})
     request.closes_at = timezone.now()
-    edges_measure(request)
+    measure_round_edges(request)
     (link,) = BidRequest.objects.get().links
     assert (link["error"], link["rtt_ms"] is None) == ("", False)
 
@@ -187,7 +187,7 @@ def test_the_way_to_what_runs_elsewhere_is_measured_for_what_only_this_site_may_
     world.started(Allocation.objects.get(name="one"))
     assert deployment_advance(deployment.pk) == states.RUNNING
     # As if its machine had been lost.
-    allocations_write_off(deployment.allocations.filter(name="one"), Cause.NODE_LOST, "lost", timezone.now())
+    write_off_allocations(deployment.allocations.filter(name="one"), Cause.NODE_LOST, "lost", timezone.now())
     deployment_advance(deployment.pk)
     bids_in(deployment)
     assert [link["error"] for link in BidRequest.objects.latest("pk").links] == [""]
@@ -203,7 +203,7 @@ def test_of_many_sites_the_ways_between_the_cheapest_are_measured(asked: dict[st
     }
     ensemble, _ = parse_or_refuse(tree)
     nodes = [Node(site=f"did:key:z{number}", name=str(number)) for number in range(100)]
-    tied, wide = edges.likely(ensemble, {"n": nodes, "m": nodes}, Links())
+    tied, wide = edges.select_candidate_pairs(ensemble, {"n": nodes, "m": nodes}, Links())
     most = NUMBERS.edge_widths_max if "bw" in asked else NUMBERS.edge_ways_max
     assert most / 2 < len(tied) <= most
     assert len(wide) == (len(tied) if "bw" in asked else 0)

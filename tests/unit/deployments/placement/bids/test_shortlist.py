@@ -10,9 +10,9 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid, Deployment
-from deployments.placement.bids.rules.request import Requested
-from deployments.placement.bids.services.shortlist import bids_enough
-from deployments.spec.ensemble.parse import parse
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.placement.bids.services.shortlist import compute_bid_limit
+from deployments.spec.ensemble.parse import parse_ensemble
 from node.models import Node, Onboarding
 from tests.unit.deployments import world
 
@@ -62,5 +62,5 @@ def test_without_a_place_every_node_has_said_why(nodes: list[Node]) -> None:
 def test_all_nodes_are_asked_for_an_ensemble_node_whose_neighbours_have_their_places(nodes):
     tree = world.ensemble({name: world.allocation("service") for name in ("one", "two")})
     tree["nodes"] = {name: {"allocations": [name]} for name in ("one", "two")}
-    ensemble = parse(json.dumps(tree)).ensemble
-    assert bids_enough(Requested.of(ensemble, ["two"]), nodes) is None
+    ensemble = parse_ensemble(json.dumps(tree)).ensemble
+    assert compute_bid_limit(RequestedEnsemble.from_ensemble(ensemble, ["two"]), nodes) is None

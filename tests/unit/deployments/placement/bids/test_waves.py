@@ -17,8 +17,8 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from deployments.models import Bid, BidRequest
 from deployments.placement.bids.rules import sampling
-from deployments.placement.bids.rules.request import Requested
-from deployments.placement.bids.rules.sampling import Wave, begin
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.placement.bids.rules.sampling import Wave, start_tally
 from deployments.placement.bids.services import rounds
 from deployments.placement.bids.services import sampling as waves
 from node.actors import actor
@@ -46,7 +46,7 @@ def request_row() -> BidRequest:
         deployment=deployment,
         ensemble_id=deployment.pk,
         round=1,
-        request=Requested.of(ensemble).document(deployment.pk, 1),
+        request=RequestedEnsemble.from_ensemble(ensemble).document(deployment.pk, 1),
         # Longer than any test needs: a machine that stands still for a while must not end the round.
         closes_at=now + timedelta(minutes=2),
     )
@@ -80,7 +80,7 @@ def test_of_three_hundred_sites_few_are_asked(
     peers = [site() for _ in range(300)]
     # Spread evenly, as many lots are; and each wave has the time for its answers.
     lots = {peer.did: number * 0.618034 % 1 for number, peer in enumerate(peers)}
-    monkeypatch.setattr(sampling, "lot", lambda _, did: lots[did])
+    monkeypatch.setattr(sampling, "compute_lot", lambda _, did: lots[did])
     monkeypatch.setattr(waves, "NUMBERS", replace(NUMBERS, sample_wave_s=60.0))
     bidding = {peer.did for number, peer in enumerate(peers) if number % able == 0}
     asked: list[str] = []
@@ -126,8 +126,8 @@ class Network:
             bid(self.request, site())
 
     def drawn(self) -> list[int]:
-        key = waves.key_of_request(self.request)
-        return [sum(wave.asks(key, member) for member in self.members) for wave in self.waves]
+        key = waves.format_request_lot_key(self.request)
+        return [sum(wave.includes_provider(key, member) for member in self.members) for wave in self.waves]
 
 
 @pytest.mark.django_db(transaction=True)
@@ -170,7 +170,7 @@ def test_where_nobody_can_bid_some_are_asked_why_and_the_rest_of_the_window_is_n
         close_old_connections()
 
     bids_ask(request_row, peers, asks)
-    assert rounds.time_left_s(request_row) > 60
+    assert rounds.compute_round_remaining_s(request_row) > 60
     assert Bid.objects.filter(verdict=Bid.Verdict.REFUSED).count() >= NUMBERS.bid_unicast_max
 
 
@@ -190,7 +190,9 @@ def test_a_site_that_runs_a_predecessor_is_asked_directly_before_any_gossip(
     asked = []
 
     def asks(request: BidRequest, peer: Peer) -> None:
-        asked.append((peer, len(network.waves), "Predecessors" in rounds.request_for(request, peer)))
+        asked.append(
+            (peer, len(network.waves), "Predecessors" in rounds.build_site_bid_request(request, peer))
+        )
         close_old_connections()
 
     monkeypatch.setattr(waves, "NUMBERS", replace(NUMBERS, sample_wave_s=60.0))
@@ -208,14 +210,14 @@ def test_bids_that_nobody_asked_for_count_only_after_gossip_and_of_whom_was_know
     Peer.objects.filter(pk=early.pk).update(since=request_row.created_at)
     early.refresh_from_db()
     late.refresh_from_db()
-    assert waves.unentitled(request_row, early) == "this site was not asked"
+    assert waves.explain_unsolicited_bid(request_row, early) == "this site was not asked"
     request_row.gossip = Wave(0, 0.0, 1.0).document()
-    assert waves.unentitled(request_row, early) == ""
-    assert "after the request was sent" in waves.unentitled(request_row, late)
+    assert waves.explain_unsolicited_bid(request_row, early) == ""
+    assert "after the request was sent" in waves.explain_unsolicited_bid(request_row, late)
     request_row.gossip = Wave(0, 0.0, 1e-9).document()
-    assert "it was not asked" in waves.unentitled(request_row, early)
+    assert "it was not asked" in waves.explain_unsolicited_bid(request_row, early)
     early.blocked_at = timezone.now()
-    assert waves.unentitled(request_row, early) == "this site is blocked"
+    assert waves.explain_unsolicited_bid(request_row, early) == "this site is blocked"
 
 
 @pytest.mark.django_db
@@ -227,11 +229,11 @@ def test_who_was_drawn_and_is_silent_is_named_and_who_came_is_not(request_row: B
     }
     request_row.save()
     bid(request_row, came)
-    waves.silent(request_row, [drawn.did])
+    waves.record_sampled_sites(request_row, [drawn.did])
     request_row.refresh_from_db()
     assert request_row.asked == sorted([drawn.did, came.did])
     assert request_row.unanswered == {other.did: "the ensemble excludes it", drawn.did: "it has not answered"}
-    assert waves.tallied(begin(5, 10), request_row).good == 1
+    assert waves.recount_tally(start_tally(5, 10), request_row).good == 1
     assert not waves.lacks_bids(request_row)
 
 
@@ -242,14 +244,14 @@ def test_a_bid_for_what_is_pinned_to_another_or_excludes_the_bidder_does_not_cou
     peer = site()
     answer: Any = {"V1": {}}
     said = type("Answer", (), {"ensemble_node": "here", "peer": "12D3KooWother"})()
-    monkeypatch.setattr(rounds, "answer_read", lambda *_, **__: said)
+    monkeypatch.setattr(rounds, "parse_bid_response", lambda *_, **__: said)
     request_row.request["Request"][0]["V1"]["Peer"] = "12D3KooWpinned"
-    rounds.round_answered(request_row, peer, {"Bids": [answer]})
+    rounds.record_site_bids(request_row, peer, {"Bids": [answer]})
     request_row.refresh_from_db()
     assert "pinned to another peer" in request_row.unanswered[peer.did]
     request_row.request["Request"][0]["V1"]["Peer"] = ""
     request_row.request["PeerExclusion"] = [said.peer]
-    rounds.round_answered(request_row, peer, {"Bids": [answer]})
+    rounds.record_site_bids(request_row, peer, {"Bids": [answer]})
     request_row.refresh_from_db()
     assert "excludes it" in request_row.unanswered[peer.did]
     assert not Bid.objects.filter(node__site=peer.did).exists()

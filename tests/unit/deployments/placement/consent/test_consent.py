@@ -11,8 +11,12 @@ from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid, BidRequest, Deployment, OwnMachinesRule
 from deployments.placement.bids.services import rounds
-from deployments.placement.consent.rules import STAYS, Machines
-from deployments.placement.consent.selectors import allowed_sites_for, awaited_by, offered_to
+from deployments.placement.consent.rules import OWN_ONLY_MESSAGE, Machines
+from deployments.placement.consent.selectors import (
+    list_sites_awaiting_consent,
+    list_unaccepted_bidders,
+    resolve_allowed_sites,
+)
 from deployments.placement.queue.services import queue
 from deployments.rules import states
 from node.actors.invocation import invoke
@@ -98,26 +102,26 @@ def test_queued_work_waits_until_its_person_accepts(here: House, there: Provider
     deployment = world.submit(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
     assert placed(deployment.pk).queued_at is not None
     assert "has not accepted that site" in again(deployment).reason
-    assert awaited_by(deployment) == offered_to(here.root) == question(there)
+    assert list_sites_awaiting_consent(deployment) == list_unaccepted_bidders(here.root) == question(there)
     assert "commit" not in there.told
     ask(here, "consent/accept", Site=there.other.did)
     assert placed(deployment.pk).status == states.RUNNING
-    assert awaited_by(again(deployment)) == offered_to(here.root) == []
+    assert list_sites_awaiting_consent(again(deployment)) == list_unaccepted_bidders(here.root) == []
 
 
 def test_accepting_a_site_ends_the_pause_once_and_keeps_the_bids(here: House, there: Provider) -> None:
     deployment = world.submit(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
     first = placed(deployment.pk).bid_requests.get()
     bids = set(first.bids.all())
-    assert bids and queue.ask_again(first.created_at) == []
+    assert bids and queue.list_due_for_rebid(first.created_at) == []
     assert placed(deployment.pk).attempt == first.round
     third = Peer.objects.create(did=world.make_owner().did, name="third", via="hello")
     ask(here, "consent/accept", Site="third")
     third.delete()
     assert set(Bid.objects.all()) == bids
-    assert awaited_by(again(deployment)) == question(there)
+    assert list_sites_awaiting_consent(again(deployment)) == question(there)
     # The sweep finds it, too, in case the call to the orchestrator is lost.
-    assert queue.ask_again(first.created_at) == [deployment.pk]
+    assert queue.list_due_for_rebid(first.created_at) == [deployment.pk]
     assert [placed(deployment.pk).attempt for _ in range(2)] == [first.round + 1] * 2
 
 
@@ -125,11 +129,11 @@ def test_a_bid_is_not_committed_after_its_site_was_taken_back(here: House, there
     ask(here, "consent/accept", Site=there.other.did)
     key = ask(here, "new", Ensemble=tree())["EnsembleID"]
     deployment_advance(key)
-    request = rounds.round_begin(BidRequest.objects.get().pk, Deployment.objects.get().deadline_at)
+    request = rounds.start_round_window(BidRequest.objects.get().pk, Deployment.objects.get().deadline_at)
     assert request is not None
     bids_of(request, Peer.objects.get())
     assert request.bids.filter(verdict="offered").exists()
-    rounds.round_close(request, request.created_at)
+    rounds.close_round(request, request.created_at)
     ask(here, "consent/accept", Site=there.other.did, Accept=False)
     assert not placed(key).instances.exists()
     assert "commit" not in there.told
@@ -153,8 +157,8 @@ def test_own_machines_only_asks_no_other_site(here: House, there: Provider, whos
 
 def test_the_words_of_a_silent_site_do_not_pass_for_own_machines_only(here: House, there: Provider) -> None:
     deployment_advance(ask(here, "new", "rest", Ensemble=tree())["EnsembleID"])
-    rounds.round_silent(BidRequest.objects.get(), there.other.did, STAYS)
-    checks = {one["check"] for one in rounds.reasons_of(BidRequest.objects.get())}
+    rounds.record_unanswered_site(BidRequest.objects.get(), there.other.did, OWN_ONLY_MESSAGE)
+    checks = {one["check"] for one in rounds.list_round_reasons(BidRequest.objects.get())}
     assert checks & {"answer", "own_machines_only"} == {"answer"}
 
 
@@ -168,8 +172,8 @@ def test_the_secret_of_a_team_keeps_work_on_own_machines(here: House) -> None:
     execution = {"type": "docker", "image": "x:1", "environment": ["KEY=${secret:key}"]}
     secret = world.ensemble({"one": world.allocation(executor="docker", execution=execution)})
     using, plain = (world.parse_or_refuse(one)[0] for one in (secret, tree()))
-    assert "lab/x" in allowed_sites_for(here.root, Machines.ANY, None, using).own_only
-    assert not allowed_sites_for(here.root, Machines.ANY, None, plain).own_only
+    assert "lab/x" in resolve_allowed_sites(here.root, Machines.ANY, None, using).own_only
+    assert not resolve_allowed_sites(here.root, Machines.ANY, None, plain).own_only
 
 
 def test_an_update_that_fits_only_elsewhere_asks_and_does_not_slip(here: House, there: Provider) -> None:
@@ -205,7 +209,7 @@ def test_a_standby_does_not_go_to_an_owner_who_is_not_accepted(here: House, ther
     deployment = placed(running_here(here, redundancy=1).pk)
     assert deployment.bid_requests.exclude(standby="").exists()
     assert "commit" not in there.told
-    assert awaited_by(deployment) == question(there)
+    assert list_sites_awaiting_consent(deployment) == question(there)
 
 
 def test_ended_work_does_not_return_to_a_site_that_was_taken_back(here: House, there: Provider) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest
-from deployments.placement.graph.selectors import providers_graph
+from deployments.placement.graph.selectors import build_providers_graph
 from node.actors.invocation import invoke
 from node.graph.rules import Edge, Graph, Vertex
 from node.models import Peer
@@ -41,7 +41,7 @@ def test_a_measurement_back_keeps_the_bandwidth_of_the_way_there() -> None:
         {"source": "b", "target": "a", "rtt_ms": 6},
         {"source": "a", "target": "c", "rtt_ms": None, "error": "refused"},
     ]
-    edges = providers_graph([], {}, links).edges
+    edges = build_providers_graph([], {}, links).edges
     assert {pair: (edge.rtt_ms, edge.bw_kbps, edge.error) for pair, edge in edges.items()} == {
         ("b", "a"): (6, 900, ""),
         ("a", "c"): (None, None, "refused"),

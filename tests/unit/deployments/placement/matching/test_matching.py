@@ -16,27 +16,27 @@ from capabilities.config.numbers import NUMBERS
 from deployments.placement.matching import (
     TERMS,
     WEIGHTS,
+    CostedOffer,
     Link,
     Links,
     NodeDemand,
     NodeTraits,
-    Offer,
     Placement,
-    Problem,
-    conflicts,
-    cost_of,
-    explain,
-    place,
-    weights_of,
+    PlacementProblem,
+    compute_cost_terms,
+    explain_bids,
+    list_conflicting_constraints,
+    resolve_weights,
+    solve_placement,
 )
-from deployments.placement.matching.links import LIGHT_KM_MS, distance_km
+from deployments.placement.matching.links import LIGHT_KM_MS, compute_distance_km
 from deployments.placement.services.choice import explain_conflict
 from deployments.spec.ensemble.model import EdgeSpec
 
 BERLIN, TOKYO, SYDNEY = (52.52, 13.41), (35.68, 139.69), (-33.87, 151.21)
 
 
-def keeps_all(problem: Problem, providers: dict[str, str]) -> bool:
+def keeps_all(problem: PlacementProblem, providers: dict[str, str]) -> bool:
     """Say by the plain meaning of the words whether a placement keeps every constraint."""
     offered = {(offer.ensemble_node, offer.provider) for offer in problem.offers}
     if any(item not in offered for item in providers.items()):
@@ -58,7 +58,7 @@ def keeps_all(problem: Problem, providers: dict[str, str]) -> bool:
     return True
 
 
-def brute_force(problem: Problem) -> float | None:
+def brute_force(problem: PlacementProblem) -> float | None:
     """Return the least cost by looking at every placement there is; None when none keeps everything."""
     names = [want.name for want in problem.nodes]
     lists = [[offer for offer in problem.offers if offer.ensemble_node == name] for name in names]
@@ -70,7 +70,7 @@ def brute_force(problem: Problem) -> float | None:
     return min(costs, default=None)
 
 
-def least(problem: Problem) -> float | None:
+def least(problem: PlacementProblem) -> float | None:
     """As `brute_force`, for edges and capacities of cpu alone: a branch ends at the first node that does not go."""
     names = [want.name for want in problem.nodes]
     demand = {want.name: want.demand["cpu"] for want in problem.nodes}
@@ -102,14 +102,14 @@ def least(problem: Problem) -> float | None:
 
 
 @st.composite
-def problems(draw: st.DrawFn, nodes: int = 4, bidders: int = 5) -> Problem:
+def problems(draw: st.DrawFn, nodes: int = 4, bidders: int = 5) -> PlacementProblem:
     names = [f"n{index}" for index in range(draw(st.integers(1, nodes)))]
     who = [f"p{index}" for index in range(draw(st.integers(1, bidders)))]
     wants = [
         NodeDemand(name, {"cpu": draw(st.integers(0, 4)), "ram": draw(st.integers(0, 4))}) for name in names
     ]
     offers = [
-        Offer(name, peer, draw(st.integers(0, 20)) / 4)
+        CostedOffer(name, peer, draw(st.integers(0, 20)) / 4)
         for name in names
         for peer in who
         if draw(st.integers(0, 3))
@@ -130,19 +130,19 @@ def problems(draw: st.DrawFn, nodes: int = 4, bidders: int = 5) -> Problem:
         for peer in who
         if draw(st.booleans())
     }
-    return Problem(wants, offers, edges, Links(measured), capacity, draw(st.booleans()))
+    return PlacementProblem(wants, offers, edges, Links(measured), capacity, draw(st.booleans()))
 
 
 @given(problems())
-def test_what_is_found_is_the_least_that_looking_at_everything_finds(problem: Problem) -> None:
-    best, found = brute_force(problem), place(problem)
+def test_what_is_found_is_the_least_that_looking_at_everything_finds(problem: PlacementProblem) -> None:
+    best, found = brute_force(problem), solve_placement(problem)
     assert found.optimal
     if best is None:
-        assert not found.complete
+        assert not found.is_complete
         offered = {offer.ensemble_node for offer in problem.offers}
         assert found.conflict == all(want.name in offered for want in problem.nodes)
     else:
-        assert found.complete
+        assert found.is_complete
         assert keeps_all(problem, dict(found.providers))
         assert found.cost == pytest.approx(best)
 
@@ -153,33 +153,33 @@ def test_six_nodes_and_eight_bids_each_are_proven(number: int, spread: bool) -> 
     chance = random.Random(number)
     names, who = [f"n{i}" for i in range(6)], [f"p{i}" for i in range(8)]
     measured = {pair: Link(chance.choice([1, 10, 60])) for pair in itertools.combinations(who, 2)}
-    problem = Problem(
+    problem = PlacementProblem(
         [NodeDemand(name, {"cpu": chance.randint(1, 3)}) for name in names],
-        [Offer(name, peer, round(chance.random(), 3)) for name in names for peer in who],
+        [CostedOffer(name, peer, round(chance.random(), 3)) for name in names for peer in who],
         [EdgeSpec(one, other, 20) for one, other in itertools.pairwise(names)],
         Links(measured),
         {peer: {"cpu": chance.randint(2, 7)} for peer in who},
         spread,
     )
-    best, found = least(problem), place(problem)
+    best, found = least(problem), solve_placement(problem)
     assert found.optimal
-    assert found.complete == (best is not None)
+    assert found.is_complete == (best is not None)
     if best is not None:
         assert found.cost == pytest.approx(best)
         assert keeps_all(problem, dict(found.providers))
 
 
 @given(problems(), st.randoms(use_true_random=False))
-def test_the_order_of_bids_does_not_matter(problem: Problem, chance: random.Random) -> None:
+def test_the_order_of_bids_does_not_matter(problem: PlacementProblem, chance: random.Random) -> None:
     mixed = list(problem.offers)
     chance.shuffle(mixed)
-    assert place(replace(problem, offers=mixed)) == place(problem)
+    assert solve_placement(replace(problem, offers=mixed)) == solve_placement(problem)
 
 
 @given(problems(), st.integers(0, 60))
-def test_however_few_steps_it_takes_what_is_answered_is_right(problem: Problem, steps: int) -> None:
-    best, found = brute_force(problem), place(problem, exact_steps=steps, seed=steps)
-    if found.complete:
+def test_however_few_steps_it_takes_what_is_answered_is_right(problem: PlacementProblem, steps: int) -> None:
+    best, found = brute_force(problem), solve_placement(problem, exact_steps=steps, seed=steps)
+    if found.is_complete:
         assert keeps_all(problem, dict(found.providers))
         assert best is not None
         assert found.cost >= best - 1e-6
@@ -189,10 +189,10 @@ def test_however_few_steps_it_takes_what_is_answered_is_right(problem: Problem, 
 
 
 @given(problems())
-def test_every_bid_hears_why_and_one_for_each_node_wins(problem: Problem) -> None:
-    found = place(problem)
-    told = explain(problem, found)
-    if not found.complete:
+def test_every_bid_hears_why_and_one_for_each_node_wins(problem: PlacementProblem) -> None:
+    found = solve_placement(problem)
+    told = explain_bids(problem, found)
+    if not found.is_complete:
         assert told == []
         return
     assert [why.offer for why in told] == list(problem.offers)
@@ -211,10 +211,10 @@ def test_every_bid_hears_why_and_one_for_each_node_wins(problem: Problem) -> Non
 
 
 @given(problems())
-def test_bids_that_do_not_go_together_are_told_what_stands_in_the_way(problem: Problem) -> None:
-    if not place(problem).conflict:
+def test_bids_that_do_not_go_together_are_told_what_stands_in_the_way(problem: PlacementProblem) -> None:
+    if not solve_placement(problem).conflict:
         return
-    told = conflicts(problem)
+    told = list_conflicting_constraints(problem)
     assert told
     for reason in told:
         if reason.check == "spread":
@@ -226,109 +226,126 @@ def test_bids_that_do_not_go_together_are_told_what_stands_in_the_way(problem: P
 
 
 def test_nobody_is_left_out_silently() -> None:
-    found = place(Problem([NodeDemand("a"), NodeDemand("b")], [Offer("a", "p")]))
-    assert (found.missing, dict(found.providers), found.complete) == (("b",), {"a": "p"}, False)
-    assert place(Problem([], [])) == Placement(steps=place(Problem([], [])).steps)
+    found = solve_placement(PlacementProblem([NodeDemand("a"), NodeDemand("b")], [CostedOffer("a", "p")]))
+    assert (found.missing, dict(found.providers), found.is_complete) == (("b",), {"a": "p"}, False)
+    assert solve_placement(PlacementProblem([], [])) == Placement(
+        steps=solve_placement(PlacementProblem([], [])).steps
+    )
 
 
 def test_a_provider_may_win_several_unless_they_are_to_spread() -> None:
-    offers = [Offer("a", "p", 1), Offer("b", "p", 1), Offer("a", "q", 2), Offer("b", "q", 2)]
+    offers = [
+        CostedOffer("a", "p", 1),
+        CostedOffer("b", "p", 1),
+        CostedOffer("a", "q", 2),
+        CostedOffer("b", "q", 2),
+    ]
     wants = [NodeDemand("a", {"cpu": 2}), NodeDemand("b", {"cpu": 2})]
-    together = Problem(wants, offers)
-    assert dict(place(together).providers) == {"a": "p", "b": "p"}
-    assert place(replace(together, spread=True)).cost == 3
+    together = PlacementProblem(wants, offers)
+    assert dict(solve_placement(together).providers) == {"a": "p", "b": "p"}
+    assert solve_placement(replace(together, spread=True)).cost == 3
     tight = replace(together, capacity={"p": {"cpu": 3}})
-    assert place(tight).cost == 3
-    lost = next(why for why in explain(tight, place(tight)) if not why.won and why.offer.provider == "p")
+    assert solve_placement(tight).cost == 3
+    lost = next(
+        why
+        for why in explain_bids(tight, solve_placement(tight))
+        if not why.won and why.offer.provider == "p"
+    )
     assert (lost.reason.check, lost.reason.needed, lost.reason.available) == ("capacity", "4 cpu", "3 cpu")
 
 
 def test_what_is_too_much_for_all_together_is_told_in_words() -> None:
     demand = {"cpu_centicores": 150, "ram_bytes": 1 << 30}
-    problem = Problem(
+    problem = PlacementProblem(
         [NodeDemand("a", demand), NodeDemand("b", demand)],
-        [Offer("a", "p", 1), Offer("b", "p", 1)],
+        [CostedOffer("a", "p", 1), CostedOffer("b", "p", 1)],
         capacity={"p": {"cpu_centicores": 200, "ram_bytes": 4 << 30}},
     )
-    assert place(problem).conflict
-    (reason,) = conflicts(problem)
+    assert solve_placement(problem).conflict
+    (reason,) = list_conflicting_constraints(problem)
     assert (reason.check, reason.needed, reason.available) == (
         "capacity", "3 cores of CPU, 2 GiB of memory", "2 cores of CPU, 4 GiB of memory, on 1 provider",
     )  # fmt: skip
     # Of what only one of them can have, the other hears in the same words.
-    two = replace(problem, offers=[*problem.offers, Offer("b", "q", 2)])
-    (lost,) = [why for why in explain(two, place(two)) if not why.won]
+    two = replace(problem, offers=[*problem.offers, CostedOffer("b", "q", 2)])
+    (lost,) = [why for why in explain_bids(two, solve_placement(two)) if not why.won]
     assert (lost.reason.needed, lost.reason.available) == ("3 cores", "2 cores")
 
 
 def test_light_is_the_first_to_judge_an_edge() -> None:
     links = Links(places={"berlin": BERLIN, "tokyo": TOKYO, "sydney": SYDNEY})
-    assert links.least_rtt_ms("berlin", "tokyo") == pytest.approx(2 * 8_918 / LIGHT_KM_MS, rel=0.01)
-    offers = [Offer("a", "berlin", 1), Offer("b", "tokyo", 0), Offer("b", "berlin", 5)]
-    problem = Problem([NodeDemand("a"), NodeDemand("b")], offers, [EdgeSpec("a", "b", 50)], links)
-    found = place(problem)
+    assert links.compute_min_rtt_ms("berlin", "tokyo") == pytest.approx(2 * 8_918 / LIGHT_KM_MS, rel=0.01)
+    offers = [CostedOffer("a", "berlin", 1), CostedOffer("b", "tokyo", 0), CostedOffer("b", "berlin", 5)]
+    problem = PlacementProblem([NodeDemand("a"), NodeDemand("b")], offers, [EdgeSpec("a", "b", 50)], links)
+    found = solve_placement(problem)
     assert dict(found.providers) == {"a": "berlin", "b": "berlin"}
-    lost = next(why for why in explain(problem, found) if why.offer.provider == "tokyo")
+    lost = next(why for why in explain_bids(problem, found) if why.offer.provider == "tokyo")
     assert "light takes 59" in lost.reason.available
     far = replace(problem, edges=[EdgeSpec("a", "b", 80)])
-    assert place(far).unmeasured == (("berlin", "tokyo"),)
+    assert solve_placement(far).unmeasured == (("berlin", "tokyo"),)
     measured = replace(far, links=replace(links, measured={("tokyo", "berlin"): Link(rtt_ms=240)}))
-    assert dict(place(measured).providers) == {"a": "berlin", "b": "berlin"}
+    assert dict(solve_placement(measured).providers) == {"a": "berlin", "b": "berlin"}
 
 
 @given(
     st.tuples(st.floats(-90, 90), st.floats(-180, 180)), st.tuples(st.floats(-90, 90), st.floats(-180, 180))
 )
 def test_distances_are_those_of_a_ball(one: tuple[float, float], other: tuple[float, float]) -> None:
-    assert distance_km(one, other) == pytest.approx(distance_km(other, one))
-    assert 0 <= distance_km(one, other) <= 20_016
-    assert distance_km(one, one) == 0
+    assert compute_distance_km(one, other) == pytest.approx(compute_distance_km(other, one))
+    assert 0 <= compute_distance_km(one, other) <= 20_016
+    assert compute_distance_km(one, one) == 0
 
 
 def test_the_clock_ends_a_search_that_goes_on() -> None:
     names, who = [f"n{i}" for i in range(12)], [f"p{i}" for i in range(40)]
     chance = random.Random(1)
-    problem = Problem(
+    problem = PlacementProblem(
         [NodeDemand(name, {"cpu": 1}) for name in names],
         # Everybody wants the same providers: which of them gets the best one takes long to prove.
-        [Offer(name, peer, index + chance.random()) for name in names for index, peer in enumerate(who)],
+        [
+            CostedOffer(name, peer, index + chance.random())
+            for name in names
+            for index, peer in enumerate(who)
+        ],
         spread=True,
     )
     now = itertools.count()
-    found = place(problem, clock=lambda: float(next(now)), until=3)
+    found = solve_placement(problem, clock=lambda: float(next(now)), until=3)
     assert not found.optimal
-    assert found.complete
+    assert found.is_complete
     assert keeps_all(problem, dict(found.providers))
 
 
 def test_without_time_no_constraint_is_blamed_and_that_is_said() -> None:
-    offers = [Offer("a", "p"), Offer("b", "p")]
-    problem = Problem([NodeDemand("a"), NodeDemand("b")], offers, spread=True)
-    assert [reason.check for reason in conflicts(problem)] == ["spread"]
-    assert [reason.check for reason in conflicts(problem, clock=lambda: 1.0, until=0.0)] == ["together"]
+    offers = [CostedOffer("a", "p"), CostedOffer("b", "p")]
+    problem = PlacementProblem([NodeDemand("a"), NodeDemand("b")], offers, spread=True)
+    assert [reason.check for reason in list_conflicting_constraints(problem)] == ["spread"]
+    assert [
+        reason.check for reason in list_conflicting_constraints(problem, clock=lambda: 1.0, until=0.0)
+    ] == ["together"]
     _, (told,) = explain_conflict(problem, Placement(missing=("a", "b"), optimal=False), [])
     assert f"within {NUMBERS.match_time_s:g} s" in told["message"]
 
 
 def test_between_sites_that_could_measure_only_what_was_measured_keeps_an_edge() -> None:
     links = Links({("a", "b"): Link(rtt_ms=5)}, sites={"a": "x", "b": "y", "c": "y"})
-    assert [links.keeps("a", other, 10, 0) for other in "abc"] == [True, True, False]
-    assert [links.keeps("b", other, 10, 100) for other in "abc"] == [False, True, True]
+    assert [links.satisfies_edge("a", other, 10, 0) for other in "abc"] == [True, True, False]
+    assert [links.satisfies_edge("b", other, 10, 100) for other in "abc"] == [False, True, True]
 
 
 def test_what_is_known_of_a_bid_is_what_it_costs() -> None:
     good = NodeTraits(Decimal(1), 1, 0.1, 4, 1, 0.1, 1)
     bad = NodeTraits(Decimal(2), 200, 0.9, 0.5, 0.5, 0.9, 0.1, data_lacking=1)
-    cheap, dear = cost_of(good, Decimal(2)), cost_of(bad, Decimal(2))
+    cheap, dear = compute_cost_terms(good, Decimal(2)), compute_cost_terms(bad, Decimal(2))
     assert set(cheap) == set(dear) == set(TERMS) == set(WEIGHTS)
     assert all(cheap[name] < dear[name] for name in TERMS)
-    assert sum(cost_of(NodeTraits(), Decimal(0)).values()) < sum(dear.values())
-    assert sum(cost_of(bad, Decimal(2), dict.fromkeys(WEIGHTS, 0.0)).values()) == 0
+    assert sum(compute_cost_terms(NodeTraits(), Decimal(0)).values()) < sum(dear.values())
+    assert sum(compute_cost_terms(bad, Decimal(2), dict.fromkeys(WEIGHTS, 0.0)).values()) == 0
 
 
 def test_weights_are_chosen_and_mistakes_in_them_named() -> None:
-    assert weights_of({}) == (dict(WEIGHTS), [])
-    chosen, faults = weights_of({"price": 9, "speed": "0", "luck": 1, "load": "much", "rtt": -1})
+    assert resolve_weights({}) == (dict(WEIGHTS), [])
+    chosen, faults = resolve_weights({"price": 9, "speed": "0", "luck": 1, "load": "much", "rtt": -1})
     assert (chosen["price"], chosen["speed"], chosen["load"]) == (9.0, 0.0, WEIGHTS["load"])
     assert [fault.path for fault in faults] == ["weights.luck", "weights.load", "weights.rtt"]
 
@@ -339,9 +356,9 @@ def test_weights_are_chosen_and_mistakes_in_them_named() -> None:
 def test_nodes_that_should_be_apart_share_providers_evenly(copies: int, shares: list[int]) -> None:
     names = [f"web-{number}" for number in range(copies)]
     offers = [
-        Offer(name, who, cost) for name in names for who, cost in (("a", 0.0), ("b", 50.0), ("c", 99.0))
+        CostedOffer(name, who, cost) for name in names for who, cost in (("a", 0.0), ("b", 50.0), ("c", 99.0))
     ]
-    placement = place(Problem([NodeDemand(name) for name in names], offers, apart=[names]))
+    placement = solve_placement(PlacementProblem([NodeDemand(name) for name in names], offers, apart=[names]))
     counted = Counter(placement.providers.values())
     assert [counted[who] for who in sorted(counted)] == shares
     assert placement.cost == 50 * counted["b"] + 99 * counted["c"]

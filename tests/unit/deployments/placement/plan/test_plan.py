@@ -18,12 +18,12 @@ from capabilities.selectors import CONTEXT
 from capabilities.services import ensure_user_identity
 from deployments.engine import advance
 from deployments.engine.advance import deployment_advance
-from deployments.engine.preview import launch_of
+from deployments.engine.preview import preview_launch
 from deployments.models import Allocation, Deployment
-from deployments.placement.plan.services import plan
-from deployments.placement.quota.services import quota_set
+from deployments.placement.plan.services import plan_placement
+from deployments.placement.quota.services import set_quota
 from deployments.rules import states
-from deployments.rules.reasons import MEMBERS
+from deployments.rules.reasons import REASON_FIELDS
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding, Peer, PortReservation, Reservation, UsageSample
@@ -116,7 +116,7 @@ def test_every_reason_has_its_numbers_and_a_hint(node, alice) -> None:
     assert not answer["would_queue"]
     assert {item["check"] for item in answer["reasons"]} == {"cpu", "ram", "ports", "executor", "location"}
     for reason in answer["reasons"]:
-        assert set(reason) == set(MEMBERS)
+        assert set(reason) == set(REASON_FIELDS)
         assert reason["subject"] == "here"
         assert reason["peer"] == node.name
         assert all(reason[name] for name in ("needed", "available", "hint")), reason
@@ -188,11 +188,11 @@ def test_plan_and_reality_agree(held, asked, split: bool, drained: bool, queue: 
         where["allocations"].append(f"a{number}")
         where["ports"].append({"public": port, "private": 80, "allocation": f"a{number}"})
     try:
-        answer = plan(owner=owner, node=node, ensemble=tree, queue_wanted=queue)
+        answer = plan_placement(owner=owner, node=node, ensemble=tree, queue_wanted=queue)
     except Refusal as refusal:
         assert refusal.code == "invalid_ensemble"
         return
-    last = launch_of(answer.trial, timezone.now())[-1]
+    last = preview_launch(answer.trial, timezone.now())[-1]
     deployment = world.submit(node, owner, tree, queue=queue)
     reached = deployment_advance(deployment.pk)
     deployment.refresh_from_db()
@@ -226,13 +226,13 @@ def test_the_actions_are_those_that_the_engine_then_applies(node, alice, monkeyp
         "start here.db",
         "start here.web",
     ]
-    new, applied, real = world.submit(node, alice, tree, replace_same=True), [], advance.apply
+    new, applied, real = world.submit(node, alice, tree, replace_same=True), [], advance.apply_plans
 
     def watched(plans, now):
         applied.extend(plans[new].actions if new in plans else ())
         real(plans, now)
 
-    monkeypatch.setattr(advance, "apply", watched)
+    monkeypatch.setattr(advance, "apply_plans", watched)
     run_to_rest(new, old)
     assert answer["actions"] == [
         {"action": one.verb, "subject": one.subject, "reason": one.reason} for one in applied
@@ -268,7 +268,7 @@ def test_a_version_that_does_not_fit_fails_or_waits_and_stops_nothing(node, alic
 
 
 def test_a_quota_ends_the_plan_before_any_bid(node, alice) -> None:
-    quota_set(alice, {"cpu_centicores": 10})
+    set_quota(alice, {"cpu_centicores": 10})
     (only,) = ask(node, alice, world.ensemble({"web": sized(1)}))["actions"]
     assert (only["action"], "quota of cores" in only["reason"]) == ("fail", True)
 
@@ -290,9 +290,9 @@ def test_a_replacement_on_a_site_of_an_earlier_release_is_stop_first(
         token=token.document(),
         expires_at=timezone.now() + timedelta(hours=1),
     )
-    trial = plan(owner=alice, node=node, ensemble=tree, replace_same=True, own_site=True).trial
+    trial = plan_placement(owner=alice, node=node, ensemble=tree, replace_same=True, own_site=True).trial
     elsewhere = replace(trial, providers={"here": Node(site=peer.did, name="there")})
-    reasons = {one.action: one.reason for one in launch_of(elsewhere, timezone.now())}
+    reasons = {one.action: one.reason for one in preview_launch(elsewhere, timezone.now())}
     assert list(reasons)[2:5] == ["prepare", "stop the former version", "switch over to"]
     assert ("stop-first" in reasons["stop the former version"]) == stop_first
 

@@ -14,21 +14,27 @@ from bench.lab import WEIGHTS, Lab
 from capabilities.models import Identity, Organisation, Team
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, QueueGroup, UsageHour
-from deployments.placement.queue.rules.backfill import Outlook, Waiting, look
+from deployments.placement.queue.rules.backfill import CapacityForecast, QueuedDemand, schedule_queue
 from deployments.placement.queue.rules.fairness import (
     HALF_LIFE_S,
-    Asking,
-    Group,
-    Held,
-    faded,
-    in_turn,
-    used_of_entitlement,
-    why,
+    FairShareGroup,
+    FairShareRequest,
+    HeldResources,
+    compute_entitlement_use,
+    decay_usage,
+    describe_entitlement_use,
+    order_by_fair_share,
 )
-from deployments.placement.queue.services.fairness import capacity, held_now, order_of, use_count, weight_set
-from deployments.placement.queue.services.queue import places, standing
+from deployments.placement.queue.services.fairness import (
+    accumulate_group_usage,
+    compute_current_shares,
+    compute_queue_order,
+    set_queue_weight,
+    sum_site_capacity,
+)
+from deployments.placement.queue.services.queue import compute_queue_positions, compute_queue_ranks
 from deployments.rules.demand import Demand, FreeCapacity
-from deployments.rules.hours import hour_of
+from deployments.rules.hours import truncate_to_hour
 from node.machine.rules.ledger import UNKNOWN_HEADROOM, build_ledger_view
 from node.machine.rules.resources import Resources
 from node.models import Node
@@ -39,30 +45,32 @@ from tests.unit.deployments import world
 pytestmark = pytest.mark.slow
 
 
-def asking(*groups: str, part: float = 0.1) -> list[Asking]:
-    return [Asking(f"{group}{number}", group, group, part) for number, group in enumerate(groups)]
+def asking(*groups: str, part: float = 0.1) -> list[FairShareRequest]:
+    return [FairShareRequest(f"{group}{number}", group, group, part) for number, group in enumerate(groups)]
 
 
 def test_one_group_keeps_the_order_of_arrival() -> None:
-    assert in_turn(asking("a", "a", "a"), {"a": Group("a", 99.0)}) == ["a0", "a1", "a2"]
-    assert in_turn([], {}) == []
+    assert order_by_fair_share(asking("a", "a", "a"), {"a": FairShareGroup("a", 99.0)}) == ["a0", "a1", "a2"]
+    assert order_by_fair_share([], {}) == []
 
 
 def test_groups_with_equal_use_take_turns() -> None:
-    assert in_turn(asking("a", "a", "a", "b", "b"), {}) == ["a0", "b3", "a1", "b4", "a2"]
+    assert order_by_fair_share(asking("a", "a", "a", "b", "b"), {}) == ["a0", "b3", "a1", "b4", "a2"]
 
 
 def test_people_of_a_team_take_turns() -> None:
-    queue = [Asking(f"{person}{number}", "lab", person, 0.1) for number, person in enumerate("aaab")]
-    assert in_turn(queue, {}) == ["a0", "b3", "a1", "a2"]
-    assert in_turn(queue, {}, {"lab": {"a": 0.15}}) == ["b3", "a0", "a1", "a2"]
+    queue = [
+        FairShareRequest(f"{person}{number}", "lab", person, 0.1) for number, person in enumerate("aaab")
+    ]
+    assert order_by_fair_share(queue, {}) == ["a0", "b3", "a1", "a2"]
+    assert order_by_fair_share(queue, {}, {"lab": {"a": 0.15}}) == ["b3", "a0", "a1", "a2"]
 
 
 def test_who_has_used_less_for_its_weight_goes_first() -> None:
-    groups = {"a": Group("a", 3.0), "b": Group("b", 1.0)}
-    assert in_turn(asking("a", "b", "b"), groups) == ["b1", "b2", "a0"]
-    groups = {"a": Group("a", 3.0, weight=4.0), "b": Group("b", 1.0)}
-    assert in_turn(asking("b", "a", "a"), groups) == ["a1", "a2", "b0"]
+    groups = {"a": FairShareGroup("a", 3.0), "b": FairShareGroup("b", 1.0)}
+    assert order_by_fair_share(asking("a", "b", "b"), groups) == ["b1", "b2", "a0"]
+    groups = {"a": FairShareGroup("a", 3.0, weight=4.0), "b": FairShareGroup("b", 1.0)}
+    assert order_by_fair_share(asking("b", "a", "a"), groups) == ["a1", "a2", "b0"]
 
 
 @given(
@@ -71,8 +79,10 @@ def test_who_has_used_less_for_its_weight_goes_first() -> None:
 )
 @settings(max_examples=examples(100), deadline=None)
 def test_everybody_has_one_place_and_no_group_overtakes_itself(queue: Any, used: list[float]) -> None:
-    asked = [Asking(str(number), group, group, part) for number, (group, part) in enumerate(queue)]
-    order = in_turn(asked, {group: Group(group, hours) for group, hours in zip("abc", used, strict=True)})
+    asked = [FairShareRequest(str(number), group, group, part) for number, (group, part) in enumerate(queue)]
+    order = order_by_fair_share(
+        asked, {group: FairShareGroup(group, hours) for group, hours in zip("abc", used, strict=True)}
+    )
     assert sorted(order) == sorted(one.key for one in asked)
     for group in "abc":
         own = [one.key for one in asked if one.group == group]
@@ -80,10 +90,10 @@ def test_everybody_has_one_place_and_no_group_overtakes_itself(queue: Any, used:
 
 
 def test_use_counts_half_after_a_week_and_the_scarcest_resource_decides() -> None:
-    assert faded(8.0, 2 * HALF_LIFE_S) == 2.0
-    whole = Held(cpu=1_600, ram=64, gpus=2)
-    assert Held(cpu=100, ram=8, gpus=1).part_of(whole) == 0.5
-    assert Held(cpu=800).part_of(Held()) == 0.0
+    assert decay_usage(8.0, 2 * HALF_LIFE_S) == 2.0
+    whole = HeldResources(cpu=1_600, ram=64, gpus=2)
+    assert HeldResources(cpu=100, ram=8, gpus=1).compute_dominant_share(whole) == 0.5
+    assert HeldResources(cpu=800).compute_dominant_share(HeldResources()) == 0.0
 
 
 @pytest.mark.parametrize(
@@ -97,28 +107,30 @@ def test_use_counts_half_after_a_week_and_the_scarcest_resource_decides() -> Non
     ],
 )
 def test_each_place_says_why(used: float, text: str) -> None:
-    assert why(Group("lab"), used) == text
+    assert describe_entitlement_use(FairShareGroup("lab"), used) == text
 
 
 def test_weights_count_against_each_other() -> None:
-    found = used_of_entitlement({"a": Group("a", 3.0), "b": Group("b", 1.0, weight=3.0)})
+    found = compute_entitlement_use(
+        {"a": FairShareGroup("a", 3.0), "b": FairShareGroup("b", 1.0, weight=3.0)}
+    )
     assert found == {"a": 3.0, "b": pytest.approx(1 / 3)}
 
 
 def test_a_queue_of_several_nodes_starts_each_where_it_is_free_first() -> None:
-    def outlook(free: int) -> Outlook:
-        return Outlook(
+    def outlook(free: int) -> CapacityForecast:
+        return CapacityForecast(
             FreeCapacity(
                 build_ledger_view(Resources(8, 8, 8), [], [Resources(8 - free, 1, 1)]), UNKNOWN_HEADROOM
             )
         )
 
     queue = [
-        Waiting("large", Demand((Resources(6, 1, 1),))),
-        Waiting("small", Demand((Resources(2, 1, 1),))),
-        Waiting("barred", Demand((Resources(1, 1, 1),)), barred=frozenset({0, 1})),
+        QueuedDemand("large", Demand((Resources(6, 1, 1),))),
+        QueuedDemand("small", Demand((Resources(2, 1, 1),))),
+        QueuedDemand("barred", Demand((Resources(1, 1, 1),)), barred=frozenset({0, 1})),
     ]
-    found = look([outlook(2), outlook(6)], queue)
+    found = schedule_queue([outlook(2), outlook(6)], queue)
     assert {key: (number, turn.lacks) for key, (number, turn) in found.items()} == {
         "large": (1, ()),
         "small": (0, ()),
@@ -153,7 +165,7 @@ def sized(cores: float) -> dict[str, Any]:
 
 def used(node: Node, owner: Identity, hours: int, team: Team | None = None, ago_h: int = 2) -> None:
     """Let a group have held both cores for some hours."""
-    last = hour_of(timezone.now()) - timedelta(hours=ago_h)
+    last = truncate_to_hour(timezone.now()) - timedelta(hours=ago_h)
     UsageHour.objects.bulk_create(
         UsageHour(
             hour=last - timedelta(hours=number),
@@ -173,41 +185,45 @@ def test_the_queue_follows_use_and_weights(node: Node) -> None:
     team = Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="vision")
     used(node, alice, 30)
     used(node, bob, 10, team=team)
-    use_count(timezone.now())
+    accumulate_group_usage(timezone.now())
     assert waits(node, world.make_owner("carol")).status == "Provisioning"
     first, second, third = waits(node, alice), waits(node, bob, team=team), waits(node, alice)
-    assert places([first, second, third]) == {second.pk: (1, 3), first.pk: (2, 3), third.pk: (3, 3)}
-    told = standing([first, second, third])
+    assert compute_queue_ranks([first, second, third]) == {
+        second.pk: (1, 3),
+        first.pk: (2, 3),
+        third.pk: (3, 3),
+    }
+    told = compute_queue_positions([first, second, third])
     assert told[first.pk].why.startswith("alice has used 2.")
     assert "lab/vision has used 7" in told[second.pk].why
-    weight_set(alice, 10)
-    assert places([first, second, third])[first.pk] == (1, 3)
+    set_queue_weight(alice, 10)
+    assert compute_queue_ranks([first, second, third])[first.pk] == (1, 3)
 
 
 def test_a_deployment_that_does_not_wait_yet_gets_the_place_of_its_arrival(node: Node) -> None:
     alice = world.make_owner("alice")
     waits(node, alice)
     first, between, last = waits(node, alice), world.submit(node, alice, sized(2)), waits(node, alice)
-    assert order_of(node.pk).keys == (first.pk, last.pk)
-    assert order_of(node.pk, between).keys == (first.pk, between.pk, last.pk)
+    assert compute_queue_order(node.pk).keys == (first.pk, last.pk)
+    assert compute_queue_order(node.pk, between).keys == (first.pk, between.pk, last.pk)
 
 
 def test_equal_deployments_each_count_as_held(node: Node) -> None:
     alice = world.make_owner("alice")
     for _ in range(2):
         deployment_advance(world.submit(node, alice, sized(1)).pk)
-    assert held_now(capacity()) == {(None, alice.pk): {alice.pk: pytest.approx(1.0)}}
+    assert compute_current_shares(sum_site_capacity()) == {(None, alice.pk): {alice.pk: pytest.approx(1.0)}}
 
 
 def test_hours_count_once_and_fade(node: Node) -> None:
     alice = world.make_owner("alice")
     used(node, alice, 10)
     now = timezone.now()
-    use_count(now)
-    use_count(now)
+    accumulate_group_usage(now)
+    accumulate_group_usage(now)
     row = QueueGroup.objects.get()
     assert row.cpu_held_ms == pytest.approx(10 * 2 * 3_600_000, rel=0.05)
     used(node, alice, 1, ago_h=-1)
-    use_count(now + timedelta(days=7))
+    accumulate_group_usage(now + timedelta(days=7))
     row.refresh_from_db()
     assert row.cpu_held_ms == pytest.approx(5.5 * 2 * 3_600_000, rel=0.05)

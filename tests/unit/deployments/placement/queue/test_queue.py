@@ -14,11 +14,11 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.engine.due import under_way
-from deployments.engine.freed_resources import RESOURCES_FREED, resources_freed
+from deployments.engine.freed_resources import RESOURCES_FREED_TASK, handle_freed_resources
+from deployments.engine.sweeps import list_advanceable_deployments
 from deployments.models import BidRequest, Deployment
 from deployments.placement.queue.services import queue
-from deployments.placement.queue.services.queue import places
+from deployments.placement.queue.services.queue import compute_queue_ranks
 from deployments.placement.services import commit
 from deployments.rules import states
 from node.models import Node, Onboarding
@@ -85,25 +85,25 @@ def test_it_waits_with_its_place_and_goes_when_there_is_room(
     third = deploy(node, owner, 0.5, queue=True)
     kept = "the rest is kept for one, which waits for 2 cores"
     assert kept in third.reasons[0]["message"]
-    assert places([third, second, first]) == {second.pk: (1, 2), third.pk: (2, 2)}
-    assert under_way(node, timezone.now()) == []  # the first one starts
+    assert compute_queue_ranks([third, second, first]) == {second.pk: (1, 2), third.pk: (2, 2)}
+    assert list_advanceable_deployments(node, timezone.now()) == []  # the first one starts
     deadline = second.deadline_at
     rounds = BidRequest.objects.count()
-    resources_freed(node)
+    handle_freed_resources(node)
     assert status(second) == "queued"
     assert BidRequest.objects.count() == rounds
     end(node, first)
-    resources_freed(node)
+    handle_freed_resources(node)
     assert (status(second), status(third)) == (states.PROVISIONING, "queued")
     assert second.reason == ""
     assert third.reason.endswith("0 cores free; the rest is kept for one, which comes first")
     assert second.queued_at is None
     assert second.deadline_at - deadline >= timedelta(hours=1)
-    resources_freed(node)
+    handle_freed_resources(node)
     assert status(third) == "queued"
     assert third.reason == "queued: 0.5 cores wanted, 0 cores free"
     end(node, second)
-    resources_freed(node)
+    handle_freed_resources(node)
     assert status(third) == states.PROVISIONING
 
 
@@ -113,14 +113,14 @@ def test_the_reason_stays_fresh_while_it_waits(node, owner) -> None:
     waits_long(waits)
     assert waits.reason == "queued: 2 cores wanted, 0 cores free"
     end(node, first)
-    resources_freed(node)
+    handle_freed_resources(node)
     assert (status(waits), status(behind)) == ("queued", "queued")
     assert waits.reason == "queued: 2 cores wanted, 1 core free"
     assert waits.reasons[0]["available"] == "1 core"
     text = "queued: 0.5 cores wanted, 0 cores free; the rest is kept for one, which waits for 2 cores"
     assert behind.reason == text
     end(node, second)
-    resources_freed(node)
+    handle_freed_resources(node)
     assert (status(waits), waits.reason) == (states.PROVISIONING, "")
 
 
@@ -134,7 +134,7 @@ def test_freed_resources_wake_a_worker_only_while_somebody_waits(node, owner, mo
     assert woken == []
     deploy(node, owner, 2, queue=True)
     end(node, second)
-    assert set(woken) == {RESOURCES_FREED}
+    assert set(woken) == {RESOURCES_FREED_TASK}
 
 
 def test_who_does_not_queue_passes_for_an_hour_and_then_only_for_an_hour(node, owner) -> None:
@@ -153,7 +153,7 @@ def test_who_does_not_queue_passes_for_an_hour_and_then_only_for_an_hour(node, o
     assert "kept for another deployment in the queue, which waits for 1 core" in pushy.reason
     assert pushy.reasons[0]["hint"].startswith("let it end within 1 h (max_runtime) to start now, or wait")
     end(node, first)
-    resources_freed(node)
+    handle_freed_resources(node)
     assert status(waits) == states.PROVISIONING
 
 
@@ -172,7 +172,7 @@ def test_who_ends_in_time_goes_ahead_of_a_start_that_can_be_foreseen(node, owner
 def test_the_impossible_is_refused_at_once(node, owner) -> None:
     deploy(node, owner, 2)
     assert status(deploy(node, owner, 64, queue=True)) == states.FAILED
-    assert not places(list(Deployment.objects.all()))
+    assert not compute_queue_ranks(list(Deployment.objects.all()))
 
 
 def test_what_is_onboarded_may_shrink_below_who_waits(node, owner) -> None:
@@ -180,7 +180,7 @@ def test_what_is_onboarded_may_shrink_below_who_waits(node, owner) -> None:
     waits, behind = deploy(node, owner, 2, queue=True), deploy(node, owner, 1, queue=True)
     end(node, first)
     Onboarding.objects.filter(node=node).update(cpu_centicores=100)
-    resources_freed(node)
+    handle_freed_resources(node)
     assert (status(waits), status(behind)) == (states.FAILED, states.PROVISIONING)
     assert "2 cores" in waits.reason
 
@@ -189,10 +189,10 @@ def test_the_queue_has_its_own_limit_and_the_deadline_stands_still(node, owner) 
     deploy(node, owner, 2)
     waits = deploy(node, owner, 1, queue=True, queue_s=60, deadline_s=5)
     Deployment.objects.filter(pk=waits.pk).update(deadline_at=timezone.now() - timedelta(seconds=1))
-    assert waits.pk not in under_way(node, timezone.now())
+    assert waits.pk not in list_advanceable_deployments(node, timezone.now())
     assert deployment_advance(waits.pk) == states.PREPARING
     Deployment.objects.filter(pk=waits.pk).update(queue_until=timezone.now() - timedelta(seconds=1))
-    assert waits.pk in under_way(node, timezone.now())
+    assert waits.pk in list_advanceable_deployments(node, timezone.now())
     assert deployment_advance(waits.pk) == states.FAILED
     waits.refresh_from_db()
     assert waits.reason.startswith("not placed within its time in the queue")
@@ -206,7 +206,7 @@ def test_a_queued_one_can_be_cancelled(node, owner) -> None:
     deploy(node, owner, 2)
     waits = deploy(node, owner, 1, queue=True)
     Deployment.objects.filter(pk=waits.pk).update(desired="stop")
-    assert waits.pk in under_way(node, timezone.now())
+    assert waits.pk in list_advanceable_deployments(node, timezone.now())
     assert deployment_advance(waits.pk) == states.COMPLETED
     waits.refresh_from_db()
     assert (waits.reason, waits.reasons, waits.queued_at) == ("", [], None)
@@ -217,10 +217,10 @@ def test_a_draining_node_keeps_its_queue(node, owner) -> None:
     waits = deploy(node, owner, 1, queue=True)
     assert status(waits) == "queued"
     assert "accepted no new work" in waits.reason
-    resources_freed(node)
+    handle_freed_resources(node)
     assert status(waits) == "queued"
     Node.objects.filter(pk=node.pk).update(draining_at=None)
-    resources_freed(node)
+    handle_freed_resources(node)
     assert status(waits) == states.PROVISIONING
 
 
@@ -234,14 +234,14 @@ def test_an_engine_that_has_gone_away_is_waited_for_and_keeps_nothing(node, owne
     node.executors["docker"]["available"] = False
     node.save()
     end(node, first)
-    resources_freed(node)
+    handle_freed_resources(node)
     assert (status(waits), status(behind)) == ("queued", states.PROVISIONING)
     refused = world.submit(node, owner, tree, queue=True)
     assert deployment_advance(refused.pk) == states.FAILED
     node.executors["docker"]["available"] = True
     node.save()
     end(node, behind)
-    resources_freed(node)
+    handle_freed_resources(node)
     assert status(waits) == states.PROVISIONING
 
 
@@ -259,7 +259,7 @@ def test_a_refused_commit_asks_again_and_loses_no_place(node, owner, monkeypatch
         raise Refusal("ports_not_available", "somebody was first", status=409)
 
     monkeypatch.setattr("deployments.engine.bidding.commit_placement", refuse)
-    resources_freed(node)
+    handle_freed_resources(node)
     assert (status(second), status(third)) == (states.PROVISIONING, "queued")
     assert second.attempt > 5
 
@@ -271,7 +271,7 @@ def test_many_who_wait_cost_a_fixed_number_of_queries(node, owner) -> None:
         with CaptureQueriesContext(
             connection,
         ) as seen:
-            resources_freed(node)
+            handle_freed_resources(node)
         return len(seen)
 
     for _ in range(2):
@@ -304,10 +304,10 @@ def test_what_comes_in_while_an_engine_restarts_waits_for_it(
         False,
         True,
     )
-    assert waits.pk not in under_way(node, timezone.now())
+    assert waits.pk not in list_advanceable_deployments(node, timezone.now())
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
     node.refresh_from_db()
-    resources_freed(node)
+    handle_freed_resources(node)
     waits.refresh_from_db()
     assert (waits.status, waits.queued_at, waits.queue_until) == (states.PROVISIONING, None, None)
 
@@ -318,7 +318,7 @@ def test_an_engine_that_stays_away_is_not_waited_for_any_longer(node: Node, owne
     lose_engine(node, 3)
     waits = deploy(node, owner, 0.5)
     Deployment.objects.filter(pk=waits.pk).update(queue_until=timezone.now() - timedelta(seconds=1))
-    assert waits.pk in under_way(node, timezone.now())
+    assert waits.pk in list_advanceable_deployments(node, timezone.now())
     deployment_advance(waits.pk)
     waits.refresh_from_db()
     assert (waits.status, "executor process is not available" in waits.reason) == (states.FAILED, True)
@@ -348,11 +348,11 @@ def test_work_waits_for_the_engine_of_the_only_machine_that_can_hold_it(node, ow
     else:
         lose_engine(large, 3)
     waits = deploy(node, owner, 14)
-    resources_freed(node)
+    handle_freed_resources(node)
     assert (status(waits), status(deploy(node, owner, 99))) == ("queued", states.FAILED)
     Node.objects.filter(pk=large.pk).update(executors=large.executors)
     waits.bid_requests.update(created_at=timezone.now() - timedelta(seconds=NUMBERS.queue_ask_again_s))
-    assert queue.ask_again(timezone.now()) == [waits.pk]
+    assert queue.list_due_for_rebid(timezone.now()) == [waits.pk]
     deployment_advance(waits.pk)
     assert (status(waits), waits.allocations.get().node) == (states.PROVISIONING, large)
 
@@ -373,9 +373,9 @@ def test_what_another_machine_can_hold_waits_for_it(node: Node, owner: Identity)
     assert small.allocations.get().node == node
     end(large, held)
     now = timezone.now()
-    assert queue.ask_again(now) == []
+    assert queue.list_due_for_rebid(now) == []
     later = now + timedelta(seconds=NUMBERS.queue_ask_again_s + 1)
-    assert queue.ask_again(later) == [waits.pk]
+    assert queue.list_due_for_rebid(later) == [waits.pk]
     deployment_advance(waits.pk)
     waits.refresh_from_db()
     assert waits.status == states.PREPARING
@@ -397,8 +397,8 @@ def test_one_queue_serves_all_machines(node: Node, owner: Identity) -> None:
     newcomer = deploy(node, world.make_owner("bob"), 3)
     assert status(newcomer) == states.FAILED
     assert any("kept for another deployment in the queue" in one["message"] for one in newcomer.reasons)
-    assert queue.ask_again(timezone.now()) == []  # and its next bid request is not due
-    resources_freed(node)
+    assert queue.list_due_for_rebid(timezone.now()) == []  # and its next bid request is not due
+    handle_freed_resources(node)
     assert status(waits) == states.PROVISIONING
     assert waits.allocations.get().node == large
 
@@ -411,7 +411,7 @@ def test_a_longer_queue_costs_no_more_queries_on_more_machines(node: Node, owner
 
     def queries() -> int:
         with CaptureQueriesContext(connection) as seen:
-            resources_freed(node)
+            handle_freed_resources(node)
         return len(seen)
 
     deploy(node, owner, 2, queue=True)
@@ -424,7 +424,7 @@ def test_a_longer_queue_costs_no_more_queries_on_more_machines(node: Node, owner
 
 
 def test_others_are_asked_the_seldomer_the_longer_one_waits() -> None:
-    pauses = [queue.ask_again_s(timedelta(seconds=waited)) for waited in (0, 100, 600, 86_400)]
+    pauses = [queue.compute_rebid_delay_s(timedelta(seconds=waited)) for waited in (0, 100, 600, 86_400)]
     assert pauses == [15.0, 15.0, 60.0, 120.0]
 
 

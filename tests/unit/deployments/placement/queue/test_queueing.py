@@ -9,8 +9,15 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from deployments.placement.queue.rules.backfill import MOMENTS_MAX, Ending, Outlook, Turn, Waiting, look
-from deployments.rules.demand import Demand, FreeCapacity, impossible
+from deployments.placement.queue.rules.backfill import (
+    MOMENTS_MAX,
+    CapacityForecast,
+    ExpectedRelease,
+    QueuedDemand,
+    QueueTurn,
+    schedule_queue,
+)
+from deployments.rules.demand import Demand, FreeCapacity, exceeds_total_capacity
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.ledger import UNKNOWN_HEADROOM, Headroom, build_ledger_view
 from node.machine.rules.resources import Resources, sum_resource_amounts
@@ -34,18 +41,21 @@ def demand(cpu: int, ram: int = 1, disk: int = 1, **more) -> Demand:
 
 
 def turns(
-    free: FreeCapacity, *queue: tuple[str, Demand], endings: tuple[Ending, ...] = (), waited: float = 0
-) -> dict[str, Turn]:
-    outlook = Outlook(free, endings, patience_s=HOUR)
-    return alone(outlook, [Waiting(key, demand, waited) for key, demand in queue])
+    free: FreeCapacity,
+    *queue: tuple[str, Demand],
+    endings: tuple[ExpectedRelease, ...] = (),
+    waited: float = 0,
+) -> dict[str, QueueTurn]:
+    outlook = CapacityForecast(free, endings, starvation_s=HOUR)
+    return alone(outlook, [QueuedDemand(key, demand, waited) for key, demand in queue])
 
 
-def alone(outlook: Outlook, queue: list[Waiting]) -> dict[str, Turn]:
+def alone(outlook: CapacityForecast, queue: list[QueuedDemand]) -> dict[str, QueueTurn]:
     """Return the turns on a site with one node."""
-    return {key: turn for key, (_, turn) in look([outlook], queue).items()}
+    return {key: turn for key, (_, turn) in schedule_queue([outlook], queue).items()}
 
 
-def starting(found: dict[str, Turn]) -> list[str]:
+def starting(found: dict[str, QueueTurn]) -> list[str]:
     return [key for key, turn in found.items() if turn.starts_at == 0]
 
 
@@ -67,7 +77,9 @@ BATCH = st.builds(
 SERVICE = st.builds(Job, st.integers(0, 9), SIZES, st.integers(1, 20), st.none())
 
 
-def simulate(jobs: list[Job], each: Callable[[int, dict[str, Turn]], None] = lambda *_: None) -> list[int]:
+def simulate(
+    jobs: list[Job], each: Callable[[int, dict[str, QueueTurn]], None] = lambda *_: None
+) -> list[int]:
     """Return when each job starts. `each` sees all moments at which a job arrives or ends: the time and the turns."""
     order = sorted(range(len(jobs)), key=lambda number: (jobs[number].arrives, number))
     started: dict[int, int] = {}
@@ -75,11 +87,13 @@ def simulate(jobs: list[Job], each: Callable[[int, dict[str, Turn]], None] = lam
     while len(started) < len(jobs):
         live = {n: at for n, at in started.items() if now < at + jobs[n].lasts}
         endings = [
-            Ending(at + most, jobs[n].needs) for n, at in live.items() if (most := jobs[n].most) is not None
+            ExpectedRelease(at + most, jobs[n].needs)
+            for n, at in live.items()
+            if (most := jobs[n].most) is not None
         ]
-        outlook = Outlook(room([jobs[n].needs for n in live]), endings, now=now, patience_s=HOUR)
+        outlook = CapacityForecast(room([jobs[n].needs for n in live]), endings, now=now, starvation_s=HOUR)
         queue = [
-            Waiting(str(n), Demand((jobs[n].needs,), lasts_s=jobs[n].most), now - jobs[n].arrives)
+            QueuedDemand(str(n), Demand((jobs[n].needs,), lasts_s=jobs[n].most), now - jobs[n].arrives)
             for n in order
             if jobs[n].arrives <= now and n not in started
         ]
@@ -98,7 +112,7 @@ def simulate(jobs: list[Job], each: Callable[[int, dict[str, Turn]], None] = lam
 def test_nobody_delays_the_start_that_was_foreseen_for_the_first(jobs) -> None:
     foreseen: dict[str, float] = {}
 
-    def each(now: int, found: dict[str, Turn]) -> None:
+    def each(now: int, found: dict[str, QueueTurn]) -> None:
         first = next(iter(found), None)
         if first is not None and (at := found[first].starts_at) is not None:
             assert at <= foreseen.get(first, at)
@@ -156,7 +170,7 @@ def test_a_turn_never_gives_more_than_is_free(queue, used) -> None:
 
 
 def test_it_ends_in_time_or_fits_beside() -> None:
-    endings = (Ending(30, Resources(6, 1, 1)),)
+    endings = (ExpectedRelease(30, Resources(6, 1, 1)),)
     first = ("first", demand(6, ram=2))
     for name, one, goes in (
         ("beside", demand(2), True),
@@ -185,7 +199,7 @@ def test_what_the_first_would_not_use_goes_to_others() -> None:
     queue = [("gpu", wants_gpu), ("small", demand(6)), ("large", demand(1)), ("other gpu", wants_gpu)]
     taken = FreeCapacity(build_ledger_view(total, [], [Resources(gpus=(CARD,))]), UNKNOWN_HEADROOM)
     assert starting(turns(taken, *queue, waited=HOUR)) == ["small"]
-    assert starting(turns(taken, *queue, endings=(Ending(9, Resources(gpus=(CARD,))),))) == ["small"]
+    assert starting(turns(taken, *queue, endings=(ExpectedRelease(9, Resources(gpus=(CARD,))),))) == ["small"]
     assert starting(turns(FreeCapacity(build_ledger_view(total, [], []), UNKNOWN_HEADROOM), *queue)) == [
         "gpu",
         "small",
@@ -199,7 +213,9 @@ def test_ports_and_the_machine_count_too() -> None:
         ("third", demand(1)),
     ]
     assert starting(turns(room([]), *queue)) == ["first", "third"]
-    freed = turns(room([], taken=frozenset({80})), *queue, endings=(Ending(9, Resources(), frozenset({80})),))
+    freed = turns(
+        room([], taken=frozenset({80})), *queue, endings=(ExpectedRelease(9, Resources(), frozenset({80})),)
+    )
     assert (starting(freed), freed["first"].starts_at) == (["third"], 9)
     assert starting(turns(room([], headroom=Headroom(ram_bytes=2)), *queue)) == ["first", "third"]
     few = turns(room([], ports=1), ("two", demand(1, dynamic=2)), ("none", demand(1)))
@@ -207,13 +223,13 @@ def test_ports_and_the_machine_count_too() -> None:
 
 
 def test_who_waits_for_something_else_does_not_close_the_machine() -> None:
-    outlook = Outlook(room([]), patience_s=HOUR)
-    assert outlook.join(Waiting("at night", demand(8)), held=True).starts_at is None
-    assert outlook.join(Waiting("now", demand(8))).starts_at == 0
+    outlook = CapacityForecast(room([]), starvation_s=HOUR)
+    assert outlook.enqueue(QueuedDemand("at night", demand(8)), held=True).starts_at is None
+    assert outlook.enqueue(QueuedDemand("now", demand(8))).starts_at == 0
 
 
 def test_many_ends_are_foreseen_no_later_than_they_are() -> None:
-    endings = tuple(Ending(at, Resources(1)) for at in range(1, 5 * MOMENTS_MAX))
+    endings = tuple(ExpectedRelease(at, Resources(1)) for at in range(1, 5 * MOMENTS_MAX))
     total = Resources(len(endings), 8, 8)
     for cores in (1, 7, len(endings)):
         free = FreeCapacity(build_ledger_view(total, [], [Resources(len(endings))]), UNKNOWN_HEADROOM)
@@ -231,15 +247,15 @@ PARTS = st.lists(
 @given(st.lists(PARTS, max_size=4), st.sampled_from([0.0, HOUR]))
 def test_setting_aside_what_is_kept_leaves_the_room_of_the_queue(many, waited) -> None:
     free = room([Resources(2, 2, 2)], replace(TOTAL, gpus=(CARD,)))
-    outlook = Outlook(free, patience_s=HOUR)
-    alone(outlook, [Waiting(str(n), Demand(tuple(parts)), waited) for n, parts in enumerate(many)])
-    left = outlook.room(None)
-    assert free.without(Demand((free.beyond(left),))).view.free == left.view.free
+    outlook = CapacityForecast(free, starvation_s=HOUR)
+    alone(outlook, [QueuedDemand(str(n), Demand(tuple(parts)), waited) for n, parts in enumerate(many)])
+    left = outlook.compute_capacity(None)
+    assert free.subtract(Demand((free.compute_surplus(left),))).view.free == left.view.free
 
 
 def test_what_can_never_fit_is_told() -> None:
-    assert impossible(build_ledger_view(TOTAL, [], [Resources(8, 8, 8)]), demand(9))
-    assert not impossible(build_ledger_view(TOTAL, [], [Resources(8, 8, 8)]), demand(8))
+    assert exceeds_total_capacity(build_ledger_view(TOTAL, [], [Resources(8, 8, 8)]), demand(9))
+    assert not exceeds_total_capacity(build_ledger_view(TOTAL, [], [Resources(8, 8, 8)]), demand(8))
 
 
 @given(

@@ -13,9 +13,16 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from deployments.placement.plan.services import plan
-from deployments.placement.quota.rules import KINDS, UNLIMITED, Amounts, Limits, broken, read_limits
-from deployments.placement.quota.services import limits_of, quota_set, used_by
+from deployments.placement.plan.services import plan_placement
+from deployments.placement.quota.rules import (
+    KINDS,
+    UNLIMITED,
+    AccountLimits,
+    QuotaAmounts,
+    list_exceeded_limits,
+    parse_quota_limits,
+)
+from deployments.placement.quota.services import load_account_limits, set_quota, sum_quota_usage
 from deployments.rules import states
 from deployments.rules.demand import Demand
 from dmsweb.accounts.services import user_create
@@ -27,16 +34,16 @@ from tests.unit.deployments import world
 from tests.unit.deployments.world import GIB
 
 COUNTS = st.integers(0, 40)
-AMOUNTS = st.builds(Amounts, COUNTS, COUNTS, COUNTS, COUNTS, COUNTS)
+AMOUNTS = st.builds(QuotaAmounts, COUNTS, COUNTS, COUNTS, COUNTS, COUNTS)
 LIMIT = st.none() | st.integers(-1, 40)
-LIMITS = st.builds(Limits, LIMIT, LIMIT, LIMIT, LIMIT, LIMIT, LIMIT)
+LIMITS = st.builds(AccountLimits, LIMIT, LIMIT, LIMIT, LIMIT, LIMIT, LIMIT)
 
 
 @given(LIMITS, LIMITS, AMOUNTS, st.lists(AMOUNTS, max_size=8))
 def test_what_is_let_in_never_breaks_a_limit(own, everybody, used, wishes) -> None:
-    limits = own.over(everybody)
+    limits = own.with_defaults(everybody)
     for wanted in wishes:
-        reasons = broken(limits, used, wanted, None)
+        reasons = list_exceeded_limits(limits, used, wanted, None)
         if not reasons:
             used += wanted
             for kind in KINDS[:-1]:
@@ -48,48 +55,51 @@ def test_what_is_let_in_never_breaks_a_limit(own, everybody, used, wishes) -> No
 
 
 def test_own_limits_lie_over_everybodys() -> None:
-    everybody = Limits(deployments=2, gpus=1)
-    assert Limits(deployments=5).over(everybody) == Limits(deployments=5, gpus=1)
-    assert Limits(gpus=UNLIMITED).over(everybody) == Limits(deployments=2)
-    assert not Limits(deployments=UNLIMITED, gpus=UNLIMITED).over(everybody)
+    everybody = AccountLimits(deployments=2, gpus=1)
+    assert AccountLimits(deployments=5).with_defaults(everybody) == AccountLimits(deployments=5, gpus=1)
+    assert AccountLimits(gpus=UNLIMITED).with_defaults(everybody) == AccountLimits(deployments=2)
+    assert not AccountLimits(deployments=UNLIMITED, gpus=UNLIMITED).with_defaults(everybody)
 
 
 def test_limits_as_people_write_them() -> None:
-    values, reasons = read_limits(
+    values, reasons = parse_quota_limits(
         {"cpu_centicores": "1.5", "ram_bytes": "512MiB", "gpus": "unlimited", "deployments": "default"}
     )
     assert (values, reasons) == (
         {"cpu_centicores": 150, "ram_bytes": GIB // 2, "gpus": UNLIMITED, "deployments": None},
         (),
     )
-    assert [reason.path for reason in read_limits({"gpus": "-1", "deployments": 1.5, "ram_bytes": "x"})[1]] == [
+    assert [reason.path for reason in parse_quota_limits({"gpus": "-1", "deployments": 1.5, "ram_bytes": "x"})[1]] == [
         "deployments", "ram_bytes", "gpus",
     ]  # fmt: skip
 
 
 def test_use_as_people_read_it() -> None:
     kinds = {kind.field: kind for kind in KINDS}
-    assert kinds["deployments"].of(1, 50) == "1 of 50 deployments"
-    assert kinds["cpu_centicores"].of(30, 50) == "0.3 cores of 0.5 cores"
-    assert kinds["gpus"].of(0, None) == "0 GPUs, no limit"
-    assert kinds["ram_bytes"].of(GIB, UNLIMITED) == "1 GiB, no limit"
+    assert kinds["deployments"].format_usage(1, 50) == "1 of 50 deployments"
+    assert kinds["cpu_centicores"].format_usage(30, 50) == "0.3 cores of 0.5 cores"
+    assert kinds["gpus"].format_usage(0, None) == "0 GPUs, no limit"
+    assert kinds["ram_bytes"].format_usage(GIB, UNLIMITED) == "1 GiB, no limit"
 
 
 def test_nobody_is_told_to_stop_others_for_what_exceeds_the_limit_alone() -> None:
-    limits, used = Limits(cpu_centicores=200), Amounts(cpu_centicores=100)
-    hints = [broken(limits, used, Amounts(cpu_centicores=more), None)[0].hint for more in (150, 400)]
+    limits, used = AccountLimits(cpu_centicores=200), QuotaAmounts(cpu_centicores=100)
+    hints = [
+        list_exceeded_limits(limits, used, QuotaAmounts(cpu_centicores=more), None)[0].hint
+        for more in (150, 400)
+    ]
     assert [hint.partition(",")[0] for hint in hints] == ["stop a deployment", "request 2 cores or less"]
 
 
 def test_a_running_time_beyond_the_limit_is_named() -> None:
-    (reason,) = broken(Limits(running_time_s=60), Amounts(), Amounts(1), 61)
+    (reason,) = list_exceeded_limits(AccountLimits(running_time_s=60), QuotaAmounts(), QuotaAmounts(1), 61)
     assert reason.check == "quota.running_time"
-    assert not broken(Limits(running_time_s=60), Amounts(), Amounts(1), 60)
+    assert not list_exceeded_limits(AccountLimits(running_time_s=60), QuotaAmounts(), QuotaAmounts(1), 60)
 
 
 def test_amounts_of_a_demand() -> None:
     demand = Demand((Resources(50, GIB, 2 * GIB), Resources(100, GIB)))
-    assert Amounts.of(demand) == Amounts(1, 150, 2 * GIB, 2 * GIB, 0)
+    assert QuotaAmounts.from_demand(demand) == QuotaAmounts(1, 150, 2 * GIB, 2 * GIB, 0)
 
 
 @pytest.fixture
@@ -109,7 +119,7 @@ def small(cores: float = 0.5) -> dict[str, Any]:
 
 
 def test_the_door_says_which_limit_and_how_much(node, alice) -> None:
-    quota_set(alice, {"cpu_centicores": 150, "deployments": 2})
+    set_quota(alice, {"cpu_centicores": 150, "deployments": 2})
     world.submit(node, alice, small(1))
     with pytest.raises(Refusal) as refused:
         world.submit(node, alice, small(1))
@@ -124,7 +134,7 @@ def test_the_door_says_which_limit_and_how_much(node, alice) -> None:
 
 
 def test_what_waits_counts_and_what_has_ended_does_not(node, alice) -> None:
-    quota_set(alice, {"cpu_centicores": 300})
+    set_quota(alice, {"cpu_centicores": 300})
     world.submit(node, alice, small(1.5))
     waits = world.submit(node, alice, small(1.5), queue=True)
     for row in Deployment.objects.order_by("created_at"):
@@ -140,7 +150,7 @@ def test_what_waits_counts_and_what_has_ended_does_not(node, alice) -> None:
 
 def test_a_limit_that_was_lowered_holds_at_the_commit(node, alice) -> None:
     deployment = world.submit(node, alice, small(1))
-    quota_set(alice, {"cpu_centicores": 50})
+    set_quota(alice, {"cpu_centicores": 50})
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     assert "quota of cores: 0 cores used, 1 core wanted, 0.5 cores allowed" in deployment.reason
@@ -148,8 +158,8 @@ def test_a_limit_that_was_lowered_holds_at_the_commit(node, alice) -> None:
 
 
 def test_a_plan_knows_the_quota(node, alice) -> None:
-    quota_set(None, {"cpu_centicores": 10})
-    made = plan(owner=alice, node=node, ensemble=small())
+    set_quota(None, {"cpu_centicores": 10})
+    made = plan_placement(owner=alice, node=node, ensemble=small())
     assert not made.placeable
     assert not made.would_queue
     assert [reason["check"] for reason in made.reasons] == ["quota.cores"]
@@ -158,17 +168,17 @@ def test_a_plan_knows_the_quota(node, alice) -> None:
 def test_deployments_from_before_count_by_their_ensemble(node, alice) -> None:
     world.submit(node, alice, small(1))
     Deployment.objects.update(demand={})
-    assert used_by([alice])[alice.pk].cpu_centicores == 100
+    assert sum_quota_usage([alice])[alice.pk].cpu_centicores == 100
 
 
 def test_a_running_time_that_no_calendar_holds_is_refused() -> None:
     with pytest.raises(ValueError, match="unlimited"):
-        KINDS[-1].read("999999999999")
-    assert KINDS[-1].read("3000000000") == 3_000_000_000
+        KINDS[-1].parse_limit("999999999999")
+    assert KINDS[-1].parse_limit("3000000000") == 3_000_000_000
 
 
 def test_the_quota_of_running_time_bounds_what_names_none(node, alice) -> None:
-    quota_set(alice, {"running_time_s": 60})
+    set_quota(alice, {"running_time_s": 60})
     bounded = world.submit(node, alice, small())
     assert bounded.ensemble["V1"]["max_runtime"] == 60 * 10**9
     assert bounded.events.filter(kind="notice", text__contains="60 s").exists()
@@ -177,7 +187,7 @@ def test_the_quota_of_running_time_bounds_what_names_none(node, alice) -> None:
     with pytest.raises(Refusal) as refused:
         world.submit(node, alice, small() | {"max_runtime": "2m"})
     assert refused.value.reasons[0].check == "quota.running_time"
-    assert not plan(owner=alice, node=node, ensemble=small() | {"max_runtime": "2m"}).placeable
+    assert not plan_placement(owner=alice, node=node, ensemble=small() | {"max_runtime": "2m"}).placeable
 
 
 def ask(node: Node, who: Identity, verb: str, **payload: Any) -> dict[str, Any]:
@@ -198,7 +208,7 @@ def test_an_administrator_sets_them_and_everybody_sees_their_own(node, alice) ->
     assert listed["Everybody"]["gpus"] == 0
     assert {item["Name"] for item in listed["Quotas"]} == {"root", "alice"}
     ask(node, root, "set", Identity="alice", Cores="default")
-    assert limits_of(alice)[0].cpu_centicores is None
+    assert load_account_limits(alice)[0].cpu_centicores is None
     for verb, payload in (("set", {"Cores": 9}), ("list", {}), ("get", {"Identity": "root"})):
         with pytest.raises(Refusal) as refused:
             ask(node, alice, verb, **payload)

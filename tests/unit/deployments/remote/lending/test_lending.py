@@ -11,10 +11,10 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid, UsageHour
-from deployments.remote.lending.selectors import core_hours_given
+from deployments.remote.lending.selectors import sum_lent_core_hours
 from deployments.remote.lending.services import pause_lending, resume_lending
 from deployments.rules import states
-from deployments.rules.reasons import may_pass
+from deployments.rules.reasons import can_waiting_help
 from node.models import Node
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import Orchestrator
@@ -37,7 +37,7 @@ def test_a_paused_site_refuses_bids_for_a_reason_that_may_pass(guest: Orchestrat
     guest.bid(1, "one")
     refused = Bid.objects.get()
     assert [one["check"] for one in refused.reasons] == ["lending"]
-    assert may_pass(["n"], refused.reasons)
+    assert can_waiting_help(["n"], refused.reasons)
     pause(paused=False)
     guest.run("one", number=2)
     assert guest.row("one", 2).status == "running"
@@ -77,6 +77,6 @@ def test_only_the_hours_of_other_sites_count_as_given(guest: Orchestrator) -> No
         UsageHour.objects.create(
             hour=hour, deployment_key=str(number), node=guest.node, owner=owner, cpu_held_ms=7_200_000
         )
-    by_day, by_site = core_hours_given(now, 3)
+    by_day, by_site = sum_lent_core_hours(now, 3)
     assert by_day == {date(2026, 3, 8): 2, date(2026, 3, 9): 0, date(2026, 3, 10): 2}
     assert by_site == {"orchestrator": 4}

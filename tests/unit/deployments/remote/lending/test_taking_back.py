@@ -12,10 +12,10 @@ import time_machine
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.nodes.services.notice import notices_give
+from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
 from deployments.models import Bid, LendingPause
 from deployments.remote.lending.pauses import find_eviction_grace_s, list_pauses
-from deployments.remote.lending.selectors import lending_of
+from deployments.remote.lending.selectors import load_lending_status
 from deployments.remote.lending.services import pause_lending, resume_lending
 from dmsweb.cli.node.lending import count_seconds_until
 from node.machine.rules.gpus import Gpu
@@ -38,7 +38,7 @@ CARDS = [
 
 
 def sweep(node):
-    for key in notices_give(node, timezone.now()):
+    for key in sync_eviction_notices(node, timezone.now()):
         deployment_advance(key)
 
 
@@ -110,7 +110,7 @@ def test_pause_of_another_machine_evicts_nobody_here(node, site):
     second = Node.objects.create(name="second", peer_id="second", identity=world.make_owner("second"))
     pause_lending(node.identity, timezone.now(), node=second, evicts=True)
     sweep(node)
-    assert not site.row("two").stopping and not lending_of(node.identity).paused
+    assert not site.row("two").stopping and not load_lending_status(node.identity).paused
 
 
 def test_evicted_workspace_is_listed_with_its_disk_and_continues(node, other):
@@ -123,7 +123,7 @@ def test_evicted_workspace_is_listed_with_its_disk_and_continues(node, other):
     )
     take_back(node)
     confirm_stop(guest, "lab")
-    assert [work.disk_bytes for work in lending_of(other).sleeping] == [GIB]
+    assert [work.disk_bytes for work in load_lending_status(other).sleeping] == [GIB]
 
     resume_lending(node.identity, timezone.now())
     guest.start("lab")

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from deployments.rules.versions import outline
-from deployments.spec.ensemble import Parsed, parse_document
-from deployments.spec.ensemble.document import ensemble_document
+from deployments.rules.versions import build_desired_allocations
+from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble_document
+from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import BackupSpec
-from deployments.spec.ensemble.parts import part_of
-from deployments.spec.translate import translate
+from deployments.spec.ensemble.parts import extract_ensemble_part
+from deployments.spec.translate import translate_compose
 from tests.unit.deployments import world
 
 WRITTEN = {"command": ["dump", "-a"], "timeout": "1h", "pause": True, "leave_out": ["/cache/"]}
@@ -19,16 +19,16 @@ READ = BackupSpec(("dump", "-a"), 3600 * 10**9, True, ("/cache",))
 DOCKER = {"executor": "docker", "execution": {"type": "docker", "image": "db"}}
 
 
-def parsed(**members: Any) -> Parsed:
-    return parse_document(world.ensemble({"db": world.allocation("service") | members}))
+def parsed(**members: Any) -> EnsembleParseResult:
+    return parse_ensemble_document(world.ensemble({"db": world.allocation("service") | members}))
 
 
 def test_it_is_stored_with_the_version_and_no_provider_sees_it() -> None:
-    ensemble, plain = parsed(backup=WRITTEN, **DOCKER).required(), parsed(**DOCKER).required()
+    ensemble, plain = parsed(backup=WRITTEN, **DOCKER).require_ensemble(), parsed(**DOCKER).require_ensemble()
     assert ensemble.allocations["db"].backup == READ
-    assert parse_document(ensemble_document(ensemble)).ensemble == ensemble
-    assert part_of(ensemble, ensemble.nodes) == part_of(plain, plain.nodes)
-    assert outline(ensemble)["db"].hash == outline(plain)["db"].hash
+    assert parse_ensemble_document(serialize_ensemble(ensemble)).ensemble == ensemble
+    assert extract_ensemble_part(ensemble, ensemble.nodes) == extract_ensemble_part(plain, plain.nodes)
+    assert build_desired_allocations(ensemble)["db"].hash == build_desired_allocations(plain)["db"].hash
 
 
 @pytest.mark.parametrize(
@@ -51,7 +51,9 @@ def test_a_wrong_member_is_named_with_a_remedy(backup: dict[str, Any], member: s
 )
 def test_a_service_of_a_compose_file_has_it_in_x_dms(command: str, words: tuple[str, ...]) -> None:
     backup = f"{{command: {command}, timeout: 1h, pause: true, leave_out: /cache}}"
-    ensemble = translate(f"services: {{db: {{image: a, x-dms: {{backup: {backup}}}}}}}", project="p").ensemble
+    ensemble = translate_compose(
+        f"services: {{db: {{image: a, x-dms: {{backup: {backup}}}}}}}", project="p"
+    ).ensemble
     assert ensemble and ensemble.allocations["db"].backup == BackupSpec(
         words, READ.timeout_ns, True, READ.leave_out
     )

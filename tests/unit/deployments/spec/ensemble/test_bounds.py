@@ -9,11 +9,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from capabilities.config.numbers import Numbers
-from deployments.spec.ensemble import parse, parse_document
-from deployments.spec.ensemble.problems import Report
-from deployments.spec.ensemble.text.load import load
-from deployments.spec.ensemble.text.source import read
-from deployments.spec.ensemble.text.tree import Mapping, Tree, plain
+from deployments.spec.ensemble import parse_ensemble, parse_ensemble_document
+from deployments.spec.ensemble.problems import ProblemReport
+from deployments.spec.ensemble.text.loader import load_yaml_tree
+from deployments.spec.ensemble.text.source import read_source_file
+from deployments.spec.ensemble.text.tree import Mapping, Tree, tree_to_json
 from tests.support.examples import examples
 
 pytestmark = pytest.mark.slow
@@ -31,7 +31,7 @@ nodes:
 
 
 def only_error(text: str | bytes, **numbers: int) -> str:
-    parsed = parse(text, numbers=Numbers(**numbers))
+    parsed = parse_ensemble(text, numbers=Numbers(**numbers))
     assert parsed.ensemble is None
     assert len(parsed.errors) == 1, parsed.errors
     assert parsed.errors[0].hint
@@ -39,8 +39,8 @@ def only_error(text: str | bytes, **numbers: int) -> str:
 
 
 def tree(text: str) -> Tree:
-    report = Report()
-    found = load(text, report)
+    report = ProblemReport()
+    found = load_yaml_tree(text, report)
     assert report.errors == []
     assert found is not None
     return found
@@ -71,7 +71,7 @@ def test_alias_bomb_through_merge_keys_is_refused():
 def test_templates_cannot_multiply_beyond_the_budget():
     wide = ", ".join(f"k{n}: 1" for n in range(2000))
     allocations = "\n".join(f"  a{n}: {{resources: {{name: w}}}}" for n in range(1000))
-    parsed = parse(f"resources:\n  w: {{{wide}}}\nallocations:\n{allocations}\n")
+    parsed = parse_ensemble(f"resources:\n  w: {{{wide}}}\nallocations:\n{allocations}\n")
     assert ["templates expand" in error.message for error in parsed.errors] == [True]
 
 
@@ -87,7 +87,7 @@ def test_alias_of_itself_and_unknown_alias():
 
 @pytest.mark.parametrize("text", ["[" * 100_000, "{a: " * 50_000, "- " * 5_000, "a:\n" * 3])
 def test_deep_nesting_is_refused(text):
-    parsed = parse(text)
+    parsed = parse_ensemble(text)
     assert parsed.ensemble is None
     assert parsed.errors[0].line > 0
 
@@ -101,9 +101,9 @@ def test_file_of_100_mb_is_refused_unread(tmp_path):
     path = tmp_path / "large.yaml"
     with path.open("wb") as file:
         file.truncate(100 << 20)
-    report = Report()
+    report = ProblemReport()
     tracemalloc.start()
-    assert read(path, report, max_bytes=1 << 20) is None
+    assert read_source_file(path, report, max_bytes=1 << 20) is None
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert "larger than 1024 KiB" in report.errors[0].message
@@ -113,8 +113,8 @@ def test_file_of_100_mb_is_refused_unread(tmp_path):
 def test_endless_file_is_read_up_to_the_limit_only():
     from pathlib import Path
 
-    report = Report()
-    assert read(Path("/dev/zero"), report, max_bytes=1 << 20) is None
+    report = ProblemReport()
+    assert read_source_file(Path("/dev/zero"), report, max_bytes=1 << 20) is None
     assert "larger than" in report.errors[0].message
 
 
@@ -128,17 +128,21 @@ def test_text_over_the_limit_is_refused():
     "tag", ["!!python/object:os.system", "!!python/object/apply:os.system ['true']", "!custom", "!!binary"]
 )
 def test_tags_are_refused_and_never_constructed(tag):
-    parsed = parse(f"allocations: {tag} x\n" if "[" not in tag else f"allocations: {tag}\n")
+    parsed = parse_ensemble(f"allocations: {tag} x\n" if "[" not in tag else f"allocations: {tag}\n")
     assert parsed.ensemble is None
     assert any("the tag !" in error.message for error in parsed.errors)
 
 
 def test_core_tags_are_fine():
-    assert plain(tree("a: !!str 1\nb: !!int 2\nc: !!map {d: !!seq []}")) == {"a": "1", "b": 2, "c": {"d": []}}
+    assert tree_to_json(tree("a: !!str 1\nb: !!int 2\nc: !!map {d: !!seq []}")) == {
+        "a": "1",
+        "b": 2,
+        "c": {"d": []},
+    }
 
 
 def test_duplicate_keys_name_both_places():
-    parsed = parse(GOOD.replace("    type: task\n", "    type: task\n    type: service\n"))
+    parsed = parse_ensemble(GOOD.replace("    type: task\n", "    type: task\n    type: service\n"))
     (error,) = parsed.errors
     assert (error.path, error.line) == ("allocations.a.type", 5)
     assert "twice" in error.message
@@ -147,7 +151,7 @@ def test_duplicate_keys_name_both_places():
 
 @pytest.mark.parametrize("value", [".nan", ".inf", "-.inf", ".NaN"])
 def test_sizes_that_are_no_finite_number(value):
-    parsed = parse(GOOD.replace("ram: {size: 1}", f"ram: {{size: {value}}}"))
+    parsed = parse_ensemble(GOOD.replace("ram: {size: 1}", f"ram: {{size: {value}}}"))
     (error,) = parsed.errors
     assert error.path == "allocations.a.resources.ram.size"
     assert "finite" in error.message
@@ -157,19 +161,19 @@ def test_sizes_that_are_no_finite_number(value):
     "value", ["nan", "0", "-1", "1e999", "1e-999", "9" * 400, "9" * 60, "true", "[1]", "1 QiB", '""']
 )
 def test_bad_sizes(value):
-    parsed = parse(GOOD.replace("ram: {size: 1}", f"ram: {{size: {value}}}"))
+    parsed = parse_ensemble(GOOD.replace("ram: {size: 1}", f"ram: {{size: {value}}}"))
     assert [error.path for error in parsed.errors] == ["allocations.a.resources.ram.size"]
 
 
 def test_scalars_follow_yaml_1_2():
     text = "[no, on, yes, off, 012, 0o17, 0x1F, 1_000, 1:30, ~, null, true, 2026-01-01, '1', 1e3, .5, +7]"
-    assert plain(tree(text)) == [
+    assert tree_to_json(tree(text)) == [
         "no", "on", "yes", "off", 12, 15, 31, "1_000", "1:30", None, None, True, "2026-01-01", "1", 1000.0, 0.5, 7,
     ]  # fmt: skip
 
 
 def test_merge_keys_give_way_to_the_maps_own_keys():
-    found = plain(tree("b: &b {x: 1, y: 2}\nc: &c {y: 3, z: 4}\nd: {<<: [*b, *c], x: 9}"))
+    found = tree_to_json(tree("b: &b {x: 1, y: 2}\nc: &c {y: 3, z: 4}\nd: {<<: [*b, *c], x: 9}"))
     assert found["d"] == {"x": 9, "y": 2, "z": 4}
 
 
@@ -194,16 +198,16 @@ def test_merge_keys_give_way_to_the_maps_own_keys():
     ],
 )
 def test_broken_sources_get_one_clear_error(source, message):
-    parsed = parse(source)
+    parsed = parse_ensemble(source)
     assert parsed.ensemble is None
     assert any(message in error.message for error in parsed.errors)
     assert all(error.hint for error in parsed.errors)
 
 
 def test_what_editors_do_to_a_file_is_fine():
-    ours = parse(GOOD).required()
+    ours = parse_ensemble(GOOD).require_ensemble()
     for encoding in ("utf-8-sig", "utf-16", "utf-32"):
-        assert parse(GOOD.replace("\n", "\r\n").encode(encoding)).required() == ours
+        assert parse_ensemble(GOOD.replace("\n", "\r\n").encode(encoding)).require_ensemble() == ours
 
 
 @pytest.mark.parametrize(
@@ -216,20 +220,20 @@ def test_what_editors_do_to_a_file_is_fine():
     ],
 )
 def test_what_copying_does_to_a_file_is_named_with_its_line(before, after, line, message):
-    errors = parse(GOOD.replace(before, after, 1)).errors
+    errors = parse_ensemble(GOOD.replace(before, after, 1)).errors
     assert any(error.line == line and message in error.message for error in errors), errors
 
 
 @pytest.mark.parametrize(("name", "said"), [("“shop”", "typographic"), ("my\xa0shop", "non-breaking space")])
 def test_what_only_looks_like_quotes_and_blanks_is_text_and_said(name, said):
-    parsed = parse(f"{GOOD}metadata: {{name: {name}}}\n")
-    assert parsed.required().metadata["name"] == name
+    parsed = parse_ensemble(f"{GOOD}metadata: {{name: {name}}}\n")
+    assert parsed.require_ensemble().metadata["name"] == name
     assert [(w.path, said in w.message) for w in parsed.warnings] == [("metadata.name", True)]
 
 
 def test_json_with_escaped_astral_characters():
     document = {"metadata": {"name": "\U0001f680"}}
-    assert plain(tree(json.dumps(document))) == document
+    assert tree_to_json(tree(json.dumps(document))) == document
 
 
 def test_ten_thousand_allocations_are_the_limit():
@@ -240,26 +244,26 @@ def test_ten_thousand_allocations_are_the_limit():
         body += "".join(f" {name}: *x\n" for name in names)
         return body + f"nodes: {{n: {{allocations: [{', '.join(names)}]}}}}"
 
-    assert len(parse(text(10_000)).required().allocations) == 10_000
-    parsed = parse(text(10_001))
+    assert len(parse_ensemble(text(10_000)).require_ensemble().allocations) == 10_000
+    parsed = parse_ensemble(text(10_001))
     assert [error.path for error in parsed.errors] == ["allocations"]
     assert "10001 allocations are more than 10000" in parsed.errors[0].message
 
 
 def test_number_of_problems_is_bounded():
-    parsed = parse("allocations:\n" + "".join(f"  a{n}: 1\n" for n in range(5000)))
+    parsed = parse_ensemble("allocations:\n" + "".join(f"  a{n}: 1\n" for n in range(5000)))
     assert len(parsed.errors) == 201
 
 
 @given(st.text(max_size=300))
 def test_no_text_raises(text):
-    parsed = parse(text)
+    parsed = parse_ensemble(text)
     assert (parsed.ensemble is None) == bool(parsed.errors)
 
 
 @given(st.binary(max_size=300))
 def test_no_bytes_raise(data):
-    parse(data)
+    parse_ensemble(data)
 
 
 YAML_LIKE = st.text(alphabet="ab:{}[]&*!<>-|,#'\"\n ?~$%@1.0", max_size=120)
@@ -268,7 +272,7 @@ YAML_LIKE = st.text(alphabet="ab:{}[]&*!<>-|,#'\"\n ?~$%@1.0", max_size=120)
 @given(YAML_LIKE)
 @settings(max_examples=examples(200))
 def test_no_yaml_like_text_raises(text):
-    parse(text)
+    parse_ensemble(text)
 
 
 PLAIN = st.recursive(
@@ -292,7 +296,7 @@ MEMBERS += ("metadata", "contracts", "resources", "volumes", "version", "escalat
 @given(st.dictionaries(st.sampled_from(MEMBERS), PLAIN, max_size=6))
 @settings(max_examples=examples(200))
 def test_no_document_raises(document):
-    parsed = parse_document(document)
+    parsed = parse_ensemble_document(document)
     assert (parsed.ensemble is None) == bool(parsed.errors)
 
 
@@ -300,7 +304,7 @@ def test_no_document_raises(document):
 @settings(max_examples=examples(200))
 def test_no_wrong_value_anywhere_raises(_, value, position):
     """Put any value in the place of any member of a valid ensemble."""
-    document = plain(tree(GOOD))
+    document = tree_to_json(tree(GOOD))
     places: list[tuple[dict[str, object], str]] = []
 
     def walk(node: object) -> None:
@@ -312,13 +316,13 @@ def test_no_wrong_value_anywhere_raises(_, value, position):
     walk(document)
     holder, key = places[position % len(places)]
     holder[key] = value
-    parse_document(document)
+    parse_ensemble_document(document)
 
 
 def test_marks_stand_for_their_lines():
     root = tree("a: 1\nb:\n  c: [x,\n      y]\n")
     assert isinstance(root, Mapping)
-    assert (root.mark_of("b").line, root.mark_of("b").column) == (2, 1)
+    assert (root.locate_key("b").line, root.locate_key("b").column) == (2, 1)
 
 
 @pytest.mark.parametrize(
@@ -328,4 +332,4 @@ def test_marks_stand_for_their_lines():
 )
 def test_texts_at_the_size_limit_end_by_a_bound(text):
     """Quadratic work on these would run into the time-out of the test."""
-    assert parse(text).errors
+    assert parse_ensemble(text).errors

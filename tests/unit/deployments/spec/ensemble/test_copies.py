@@ -9,13 +9,17 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from deployments.rules.versions import outline
-from deployments.spec.ensemble import Ensemble, parse, parse_document
-from deployments.spec.ensemble.copies import names_adopted, nodes_apart, services_of
-from deployments.spec.ensemble.document import ensemble_document
+from deployments.rules.versions import build_desired_allocations
+from deployments.spec.ensemble import Ensemble, parse_ensemble, parse_ensemble_document
+from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import EdgeSpec
-from deployments.spec.ensemble.parts import for_release
-from deployments.spec.translate import translate
+from deployments.spec.ensemble.parts import downgrade_for_release
+from deployments.spec.ensemble.replica_expansion import (
+    adopt_running_names,
+    group_by_service,
+    list_spread_node_groups,
+)
+from deployments.spec.translate import translate_compose
 from tests.unit.deployments import world
 
 pytestmark = pytest.mark.slow
@@ -35,8 +39,8 @@ def shop(replicas: object, *, public: int | None = None, web: Any = None, **othe
 
 def read(tree: dict[str, Any]) -> Ensemble:
     """Return the ensemble, which a provider must accept as it is."""
-    ensemble = parse(json.dumps(tree)).required()
-    assert parse_document(ensemble_document(ensemble)).required() == ensemble
+    ensemble = parse_ensemble(json.dumps(tree)).require_ensemble()
+    assert parse_ensemble_document(serialize_ensemble(ensemble)).require_ensemble() == ensemble
     return ensemble
 
 
@@ -49,7 +53,7 @@ def test_dependents_supervisors_and_shared_networks_follow() -> None:
     ensemble = read(tree | {"supervisor": {"children": [{"strategy": "AllForOne", "allocations": ["web"]}]}})
     assert ensemble.nodes["here"].allocations == ("web-1", "web-2", "proxy", "spy")
     assert ensemble.allocations["proxy"].depends_on == ("web-1", "web-2")
-    assert ensemble.allocations["spy"].network_of == "web-1"
+    assert ensemble.allocations["spy"].network_owner == "web-1"
     assert ensemble.supervisor and ensemble.supervisor.children[0].allocations == ("web-1", "web-2")
 
 
@@ -73,7 +77,7 @@ def test_copies_share_the_public_port_of_their_front() -> None:
 def test_without_a_front_only_the_first_copy_has_the_fixed_port() -> None:
     first = [("web-1", 20001), ("web-2", 0)]
     assert ports(read(shop(2, public=20001, web={"type": "task"}))) == first
-    assert ports(for_release(read(shop(2, public=20001)), "0.2.0")) == first
+    assert ports(downgrade_for_release(read(shop(2, public=20001)), "0.2.0")) == first
 
 
 def test_a_service_without_copies_leaves_nothing_behind() -> None:
@@ -96,7 +100,7 @@ def test_a_service_without_copies_leaves_nothing_behind() -> None:
     ],
 )
 def test_impossible_copies_are_refused_with_their_place(tree: dict[str, Any], path: str) -> None:
-    (error,) = parse(json.dumps(tree)).errors
+    (error,) = parse_ensemble(json.dumps(tree)).errors
     assert (error.path, error.line) == (path, 1)
 
 
@@ -110,12 +114,12 @@ def test_spread_copies_get_nodes_with_the_constraints_of_the_first() -> None:
     assert (own.allocations, own.peer, own.failure_recovery) == (("web-2",), "", "redeploy")
     assert [port.public for port in own.ports] == [20001]
     assert EdgeSpec("web-2", "there", 5) in ensemble.edges
-    assert nodes_apart(ensemble) == [["here", "web-2"]]
+    assert list_spread_node_groups(ensemble) == [["here", "web-2"]]
     assert ensemble.allocations["proxy"].depends_on == ("web-1",)
 
 
 def test_a_compose_file_has_the_same_members() -> None:
-    done = translate(
+    done = translate_compose(
         "services: {web: {image: a, scale: 2, x-dms: {spread: true}}, idle: {image: a, scale: 0}}"
     )
     assert done.ensemble and done.text and "replicas: 0" in done.text
@@ -137,14 +141,14 @@ def test_another_number_changes_nothing_that_stays(counts: list[int], web: Any, 
 
     running = version(counts[0])
     for count in counts[1:]:
-        new = names_adopted(version(count), running)
-        assert parse_document(ensemble_document(new)).required() == new
-        before, after = outline(running), outline(new)
-        first, *others = services_of(running)["web"]
+        new = adopt_running_names(version(count), running)
+        assert parse_ensemble_document(serialize_ensemble(new)).require_ensemble() == new
+        before, after = build_desired_allocations(running), build_desired_allocations(new)
+        first, *others = group_by_service(running)["web"]
         assert len(after) == count + 1
         assert len(before.keys() & after.keys()) == min(count, 1 + len(others)) + 1
         changed = {name for name in before.keys() & after.keys() if before[name].hash != after[name].hash}
         # Only a front can hold a fixed port for several copies, and a container cannot hand it over.
-        gives_port = public and count > 1 and not first.balanced
+        gives_port = public and count > 1 and not first.is_load_balanced
         assert changed == ({first.name} if gives_port else set())
         running = new

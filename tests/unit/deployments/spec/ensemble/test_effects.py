@@ -9,38 +9,38 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.given import read_given
-from deployments.placement.bids.rules.request import Requested
+from deployments.placement.bids.rules.request import RequestedEnsemble
 from deployments.placement.bids.services.bidding import offers
-from deployments.spec.ensemble import parse
-from deployments.spec.ensemble.effects import IDLE
+from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.schema import ensemble_schema
+from deployments.spec.ensemble.unsupported_fields import IGNORED_FIELDS
+from deployments.submission.submitted_file import parse_submitted_file
 from tests.support.require import ROOT
 from tests.unit.deployments import world
 
 # Where each member is acted on: the file, and the words there that read it. A new member of the schema needs a line
-# here, or one in `deployments/spec/ensemble/effects.py`.
+# here, or one in `deployments/spec/ensemble/unsupported_fields.py`.
 ACTED_ON = {
-    "version": ("deployments/spec/ensemble/members/root_members.py", "one_version"),
+    "version": ("deployments/spec/ensemble/fields/root_fields.py", "one_version"),
     "edges": ("deployments/placement/services/choice.py", "ensemble.edges"),
     "supervisor": ("deployments/lifecycle/allocation/rules/recovery.py", "ensemble.supervisor"),
     "scripts": ("workers/runner/request.py", "scripts"),
     "exclude_peers": ("deployments/placement/bids/rules/request.py", "ensemble.exclude_peers"),
-    "contracts": ("deployments/submit.py", "ensemble.contracts"),
+    "contracts": ("deployments/submission/services.py", "ensemble.contracts"),
     "metadata": ("deployments/rules/names.py", 'config.metadata.get("name")'),
     "escalation_strategy": ("deployments/lifecycle/allocation/rules/recovery.py", "escalation_strategy"),
     "max_runtime": ("deployments/services/stop.py", "max_runtime_s"),
-    "schedule": ("deployments/lifecycle/schedule/rules.py", "timing.schedule"),
-    "time_zone": ("deployments/lifecycle/schedule/rules.py", "timing.time_zone"),
-    "if_running": ("deployments/lifecycle/schedule/rules.py", "timing.if_running"),
-    "if_missed": ("deployments/lifecycle/schedule/rules.py", "timing.if_missed"),
+    "schedule": ("deployments/operations/schedule/rules.py", "timing.schedule"),
+    "time_zone": ("deployments/operations/schedule/rules.py", "timing.time_zone"),
+    "if_running": ("deployments/operations/schedule/rules.py", "timing.if_running"),
+    "if_missed": ("deployments/operations/schedule/rules.py", "timing.if_missed"),
     "hours": ("deployments/lifecycle/version/hours.py", "timing.hours"),
     "egress": ("deployments/access/firewall/selectors.py", "one.egress"),
     "spread": ("deployments/placement/services/choice.py", "ensemble.spread"),
-    "spread_evenly": ("deployments/spec/ensemble/copies.py", "ensemble.spread_evenly"),
+    "spread_evenly": ("deployments/spec/ensemble/replica_expansion.py", "ensemble.spread_evenly"),
     "weights": ("deployments/placement/services/choice.py", "ensemble.weights"),
-    "volumes": ("deployments/spec/ensemble/members/volumes.py", "roots"),
-    "resources": ("deployments/spec/ensemble/members/resources.py", "templates"),
+    "volumes": ("deployments/spec/ensemble/fields/volumes.py", "roots"),
+    "resources": ("deployments/spec/ensemble/fields/resources.py", "templates"),
     "subnet": ("deployments/access/subnet/clients/selectors.py", "ensemble.subnet_join"),
     "nodes.*.allocations": ("deployments/placement/services/commit.py", "allocation"),
     "nodes.*.ports": ("deployments/placement/services/commit.py", "spec.ports"),
@@ -53,16 +53,16 @@ ACTED_ON = {
     "allocations.*.execution": ("workers/runner/request.py", "spec.workload"),
     "allocations.*.dns_name": ("workers/runner/request.py", "dns_name"),
     "allocations.*.volume": ("workers/storage/volume/folders.py", "mount_destination"),
-    "allocations.*.volumes": ("deployments/spec/ensemble/members/volumes.py", '"volumes"'),
+    "allocations.*.volumes": ("deployments/spec/ensemble/fields/volumes.py", '"volumes"'),
     "allocations.*.healthcheck": ("deployments/lifecycle/allocation/services/health.py", "healthcheck"),
     "allocations.*.failure_recovery": (
         "deployments/lifecycle/allocation/rules/recovery.py",
         "failure_recovery",
     ),
     "allocations.*.depends_on": ("deployments/spec/ensemble/graph.py", "depends_on"),
-    "allocations.*.wait_for": ("deployments/engine/rules/starting.py", "spec.wait_for"),
+    "allocations.*.wait_for": ("deployments/engine/rules/startup.py", "spec.wait_for"),
     "allocations.*.ready_when": ("deployments/placement/services/commit.py", "ready_when"),
-    "keys": ("deployments/spec/ensemble/members/allocations.py", "roots.keys"),
+    "keys": ("deployments/spec/ensemble/fields/allocations.py", "roots.keys"),
     "allocations.*.keys": ("workers/storage/secret/fetching.py", "declared.keys"),
     "allocations.*.provision": ("workers/runner/request.py", "spec.provision"),
     "allocations.*.restart": ("deployments/lifecycle/allocation/rules/recovery.py", "spec.restart"),
@@ -70,12 +70,12 @@ ACTED_ON = {
     "allocations.*.max_runtime": ("deployments/services/stop.py", "spec__max_runtime"),
     "allocations.*.results": ("workers/storage/files/results.py", "declared.results"),
     "allocations.*.fresh_results": ("deployments/rules/versions.py", ".fresh_results"),
-    "sleep_after": ("deployments/lifecycle/sleep/services.py", "sleep_after_s"),
-    "allocations.*.autoscale": ("deployments/lifecycle/scaling/services.py", "autoscaled"),
+    "sleep_after": ("deployments/operations/sleep/services.py", "sleep_after_s"),
+    "allocations.*.autoscale": ("deployments/operations/scaling/services.py", "autoscaled"),
     "allocations.*.backup": ("deployments/storage/backup/selectors.py", "spec.backup"),
     "allocations.*.revision": ("deployments/rules/versions.py", "spec.revision"),
-    "allocations.*.replicas": ("deployments/spec/ensemble/copies.py", "spec.replicas"),
-    "allocations.*.spread": ("deployments/spec/ensemble/copies.py", ".spread"),
+    "allocations.*.replicas": ("deployments/spec/ensemble/replica_expansion.py", "spec.replicas"),
+    "allocations.*.spread": ("deployments/spec/ensemble/replica_expansion.py", ".spread"),
     "allocations.*.group": ("deployments/spec/ensemble/groups.py", "spec.group"),
     "allocations.*.copy_of": ("deployments/rules/versions.py", "copy_of"),
     "allocations.*.update": ("deployments/rules/versions.py", "spec.update"),
@@ -99,7 +99,7 @@ def members(schema: dict[str, Any], path: str = "") -> Iterator[str]:
     """Yield every member of the schema, down to those that have a line in one of the two lists."""
     for name, below in schema.get("properties", {}).items():
         where = f"{path}.{name}" if path else name
-        if where in IDLE or where in ACTED_ON:
+        if where in IGNORED_FIELDS or where in ACTED_ON:
             yield where
             continue
         more = [*members(next(iter(below.get("anyOf", [below]))), where)]
@@ -116,7 +116,7 @@ def given(**changes: Any) -> str:
 
 def test_each_member_of_the_schema_is_acted_on_or_listed() -> None:
     found = set(members(ensemble_schema()))
-    assert found - IDLE.keys() - ACTED_ON.keys() == set()
+    assert found - IGNORED_FIELDS.keys() - ACTED_ON.keys() == set()
     assert ACTED_ON.keys() - found == set()
     silent = {path for path, (file, words) in ACTED_ON.items() if words not in (ROOT / file).read_text()}
     assert silent == set()
@@ -134,28 +134,28 @@ def test_each_member_of_the_schema_is_acted_on_or_listed() -> None:
 )
 def test_what_has_no_effect_is_told_and_strict_refuses_it(changes: dict[str, Any], path: str) -> None:
     text = given(**changes)
-    parsed = parse(text)
-    assert [problem.path for problem in parsed.doubts] == [path]
+    parsed = parse_ensemble(text)
+    assert [problem.path for problem in parsed.all_warnings] == [path]
     assert parsed.document()["valid"] and parsed.document()["warnings"][0]["path"] == path
     with pytest.raises(Refusal) as refused:
-        read_given(text, strict=True)
+        parse_submitted_file(text, strict=True)
     assert refused.value.code == "warnings" and path in refused.value.detail
 
 
 def test_what_asks_for_nothing_is_not_warned_of() -> None:
     text = given(node={"redundancy": 0}, subnet={"join": False}, contracts={}, keys={})
-    assert parse(text).doubts == ()
-    read_given(text, strict=True)
+    assert parse_ensemble(text).all_warnings == ()
+    parse_submitted_file(text, strict=True)
 
 
 @pytest.mark.django_db
 def test_a_glusterfs_volume_is_refused_while_bidding() -> None:
     volume = {"type": "glusterfs", "servers": ["192.0.2.1"], "mount_destination": "/data"}
     text = given(allocation={"volume": [volume]})
-    assert [fault["path"] for fault in parse(text).document()["errors"]] == [f"{A}.volume[0].type"]
+    assert [fault["path"] for fault in parse_ensemble(text).document()["errors"]] == [f"{A}.volume[0].type"]
     node, owner = world.make_node(), world.make_owner()
-    asked = Requested.of(parse(text).required())
-    heard = Requested.parse(asked.document("e" * 8, 0))
+    asked = RequestedEnsemble.from_ensemble(parse_ensemble(text).require_ensemble())
+    heard = RequestedEnsemble.parse(asked.document("e" * 8, 0))
     for requested in (asked, heard):
         (reason,) = offers(node, requested, None, owner=owner)["here"]
         assert reason["check"] == "volume" and "glusterfs" in reason["message"]

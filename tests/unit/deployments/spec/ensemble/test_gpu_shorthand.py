@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from deployments.pages.editor import converted
+from deployments.pages.editor import convert_to_ensemble_text
 from deployments.rules.cuda import find_declared_cuda
-from deployments.spec.ensemble import parse
+from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.text.gpu_shorthand import format_gpus, parse_gpus
-from deployments.spec.ensemble.text.shorthand import Unclear
+from deployments.spec.ensemble.text.shorthand import ShorthandError
 
 ENSEMBLE = """version: V1
 allocations:
@@ -39,12 +39,17 @@ PARTS = st.sampled_from(["2", "0", "24GB", "8 gib", "A100", "4090", "amd"]) | st
     ],
 )
 def test_short_form_in_an_ensemble(text, gpus):
-    assert parse(ENSEMBLE % text).required().allocations["main"].resources.document()["gpus"] == gpus
+    assert (
+        parse_ensemble(ENSEMBLE % text).require_ensemble().allocations["main"].resources.document()["gpus"]
+        == gpus
+    )
 
 
 @pytest.mark.django_db
 def test_short_form_in_a_compose_file():
-    ensemble = parse(converted('services: {main: {image: train, x-dms: {gpus: "A100:2"}}}')).required()
+    ensemble = parse_ensemble(
+        convert_to_ensemble_text('services: {main: {image: train, x-dms: {gpus: "A100:2"}}}')
+    ).require_ensemble()
     assert [gpu.model for gpu in ensemble.allocations["main"].resources.gpus] == ["A100"] * 2
 
 
@@ -52,7 +57,7 @@ def test_short_form_in_a_compose_file():
     "text", ["all", "true", "-1", "1.5", "65", "2:3", "A100,H100", "8GB..16GB", "A100::2"]
 )
 def test_bad_short_form_is_refused_with_its_line(text):
-    (error,) = parse(ENSEMBLE % text).errors
+    (error,) = parse_ensemble(ENSEMBLE % text).errors
     assert (error.path, error.line) == ("allocations.main.resources.gpus", 11)
 
 
@@ -60,7 +65,7 @@ def test_bad_short_form_is_refused_with_its_line(text):
 def test_any_text_is_refused_or_survives_formatting(text):
     try:
         gpus = parse_gpus(text)
-    except Unclear as fault:
+    except ShorthandError as fault:
         assert "write" in str(fault) or "ask for" in str(fault)
     else:
         assert parse_gpus(format_gpus(gpus)) == gpus

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble import limits, parse
-from deployments.spec.template.compose.filling import verdict_of
-from deployments.spec.template.compose.form import compose_template
+from deployments.spec.ensemble import limits, parse_ensemble
+from deployments.spec.template.compose.form import build_compose_template
+from deployments.spec.template.compose.renderer import assess_template
 from deployments.spec.template.services import FILES_MAX
-from deployments.spec.translate import translate
+from deployments.spec.translate import translate_compose
 from tests.support.placeholders import resolve_text
 from tests.support.require import ROOT
 from workers.executors.docker.rules.dockerfile import Unbuildable, needed, stages_of
@@ -31,7 +31,7 @@ SIZES = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": {"size": 1}}
 
 
 def ensemble(text: str) -> str:
-    return "\n".join(f"{error.message}; {error.hint}" for error in parse(text).errors)
+    return "\n".join(f"{error.message}; {error.hint}" for error in parse_ensemble(text).errors)
 
 
 def allocation(node: dict[str, Any] | None = None, **members: Any) -> str:
@@ -42,7 +42,7 @@ def allocation(node: dict[str, Any] | None = None, **members: Any) -> str:
 
 
 def project(root: dict[str, Any], **files: str) -> str:
-    done = translate(json.dumps(root), files=files.get, environ={"K": "x" * 1024})
+    done = translate_compose(json.dumps(root), files=files.get, environ={"K": "x" * 1024})
     return "\n".join(problem.message for problem in (*done.errors, *done.not_carried))
 
 
@@ -103,11 +103,13 @@ SAID: dict[str, Callable[[int], str]] = {
     ),
     "`max` of `restart`": lambda n: allocation(restart={"max": n}),
     "`redundancy` of a node": lambda n: allocation({"redundancy": n}),
-    limits.PROJECT_VALUES.what: lambda n: translate(repeated(n)).errors[0].message,
+    limits.PROJECT_VALUES.what: lambda n: translate_compose(repeated(n)).errors[0].message,
     limits.PROJECT_FILES.what: lambda n: project({"include": ["b"] * (n - 1)}, b="services: {}"),
     limits.PROJECT_DEPTH.what: extending,
-    limits.SERVICE_COPIES.what: lambda n: service(scale=n),
-    limits.PROJECT_COPIES.what: lambda n: project({"services": {f"s{k}": {"image": "x"} for k in range(n)}}),
+    limits.SERVICE_REPLICAS.what: lambda n: service(scale=n),
+    limits.PROJECT_REPLICAS.what: lambda n: project(
+        {"services": {f"s{k}": {"image": "x"} for k in range(n)}}
+    ),
     limits.PORT_RANGE.what: lambda n: service(ports=[f"1-{n}"]),
     limits.PROJECT_PORTS.what: lambda n: service(ports=["1-1000"] * (n // 1000) + [f"1-{n % 1000}"]),
     limits.SERVICE_GPUS.what: lambda n: service(gpus=[{"device_ids": list(range(n))}]),
@@ -121,8 +123,8 @@ SAID: dict[str, Callable[[int], str]] = {
         {"services": {"a": {"image": "x", "env_file": "e"}}}, e="A=$K\n" * (n // 1024 + 1)
     ),
     limits.TEMPLATE_VARIABLES.what: lambda n: (
-        verdict_of(
-            compose_template(
+        assess_template(
+            build_compose_template(
                 "a", json.dumps({"services": {"a": {"environment": [f"A{k}" for k in range(n - 1)]}}})
             )
         ).obstacle
@@ -135,7 +137,7 @@ SAID: dict[str, Callable[[int], str]] = {
 
 
 def test_the_manual_has_every_limit_with_its_number() -> None:
-    declared = {one.what: one.most for one in vars(limits).values() if isinstance(one, limits.Limit)}
+    declared = {one.what: one.most for one in vars(limits).values() if isinstance(one, limits.ParserLimit)}
     declared["files in a repository of templates"] = FILES_MAX
     assert declared.items() <= MANUAL.items()
     assert MANUAL.keys() == SAID.keys() | declared.keys()

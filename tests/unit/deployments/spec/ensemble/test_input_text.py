@@ -13,12 +13,12 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from deployments.lifecycle.container.rules import tree
-from deployments.spec.ensemble import parse
-from deployments.spec.ensemble.text.shorthand import Unclear
-from deployments.spec.template.library import templates
-from deployments.spec.template.rules import fill, read
-from deployments.spec.translate import translate
+from deployments.operations.container.rules import build_container_ensemble
+from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.text.shorthand import ShorthandError
+from deployments.spec.template.library import load_templates
+from deployments.spec.template.rules import extract_template_values, render_template
+from deployments.spec.translate import translate_compose
 from dmsweb.cli.files.compose import FILES_MAX, converted, lister
 from dmsweb.cli.run.run import literal
 from dmsweb.cli.run.single import Single, variables
@@ -31,7 +31,7 @@ LARGE = "A=some value\n" * 100_000
 
 
 def params(ensemble: str | None) -> Any:
-    (spec,) = parse(ensemble or "").required().allocations.values()
+    (spec,) = parse_ensemble(ensemble or "").require_ensemble().allocations.values()
     return spec.workload.document()
 
 
@@ -46,7 +46,7 @@ def run(**options: Any) -> Any:
 def test_text_in_a_compose_file_stays_text(text: str) -> None:
     written = text.replace("$", "$$")
     one = {"image": "x", "command": [written], "environment": {"A": "$A"}, "labels": {text: written}}
-    done = translate(json.dumps({"services": {"a": one}}), environ={"A": text})
+    done = translate_compose(json.dumps({"services": {"a": one}}), environ={"A": text})
     found = params(resolve_text(done.text or "", Path(), {}))
     assert (found["cmd"], found["environment"], found["labels"]) == ([text], [f"A={text}"], {text: text})
 
@@ -67,19 +67,21 @@ def test_run_takes_no_secret_from_a_value_that_is_literal(tmp_path: Path) -> Non
 
 @given(TEXTS)
 def test_text_in_a_form_stays_text_and_comes_back(text: str) -> None:
-    form = templates(Path("/nowhere"))["container"]
+    form = load_templates(Path("/nowhere"))["container"]
     (field,) = (one.name for one in form.fields if one.kind == "variables")
     entries = f"A={text}\nB=${{secret:X}}"
-    source = fill(form, form.samples | {"name": "a", "type": "task", field: entries})
+    source = render_template(form, form.samples | {"name": "a", "type": "task", field: entries})
     assert params(source)["environment"] == [f"A={text}"]
     assert params(source)["secret_environment"] == ["B=${secret:X}"]
-    assert (read(form, source) or {})[field] == entries
+    assert (extract_template_values(form, source) or {})[field] == entries
 
 
 def test_the_command_of_a_single_container_stays_text() -> None:
     sizes = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": {"size": 1}}
     execution = {"image": "x", "cmd": ["${A:-${B}} {{ name }}", "$${A}"]}
-    made = tree("a", executor="docker", kind="task", execution=execution, resources=sizes, ports=[])
+    made = build_container_ensemble(
+        "a", executor="docker", kind="task", execution=execution, resources=sizes, ports=[]
+    )
     assert params(json.dumps(made))["cmd"] == ["${A:-${B}} {{ name }}", "${A}"]
 
 
@@ -127,7 +129,7 @@ def test_a_dotenv_that_is_a_pipe_is_refused_and_a_folder_is_none(tmp_path: Path)
 
 
 def test_run_reads_an_env_file_only_up_to_the_limit() -> None:
-    with pytest.raises(Unclear, match="larger than 1024 KiB"):
+    with pytest.raises(ShorthandError, match="larger than 1024 KiB"):
         variables([], ["/dev/zero"], {})
 
 
@@ -165,14 +167,18 @@ def test_a_folder_is_listed_whole_or_not_at_all(tmp_path: Path) -> None:
     ],
 )
 def test_an_item_in_the_wrong_form_is_listed(member: str) -> None:
-    (note,) = translate(f"services: {{a: {{image: x, {member}}}}}").not_carried
+    (note,) = translate_compose(f"services: {{a: {{image: x, {member}}}}}").not_carried
     assert note.path.startswith(f"services.a.{member.partition(':')[0]}")
 
 
 def test_a_number_of_many_digits_is_an_error_like_any_other() -> None:
     digits = "0" * 8 + "1" * 5000
-    done = translate(json.dumps({"services": {"a": {"image": "x", "healthcheck": {"retries": digits}}}}))
+    done = translate_compose(
+        json.dumps({"services": {"a": {"image": "x", "healthcheck": {"retries": digits}}}})
+    )
     assert "is no number" in done.not_carried[0].message
     execution = {"type": "docker", "image": "x", "expose": [digits]}
-    errors = parse(json.dumps({"allocations": {"a": {"executor": "docker", "execution": execution}}})).errors
+    errors = parse_ensemble(
+        json.dumps({"allocations": {"a": {"executor": "docker", "execution": execution}}})
+    ).errors
     assert any(".expose" in error.path for error in errors)

@@ -13,12 +13,12 @@ from typing import Any, Self
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.placement.bids.rules.request import Requested
-from deployments.spec.ensemble import parse
-from deployments.spec.template.rules import read, template
-from deployments.spec.translate import translate
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.template.rules import extract_template_values, parse_template
+from deployments.spec.translate import translate_compose
 from deployments.spec.translate.project.dotenv import read_dotenv
-from deployments.storage.secret.rules.registries import registries_in
+from deployments.storage.secret.rules.registries import list_dockerfile_registries
 from tests.support.placeholders import resolve_text
 from workers.executors.docker.rules.dockerfile import Step, Unbuildable, line_of, stages_of
 
@@ -46,7 +46,7 @@ def services(count: int, **members: Any) -> dict[str, Any]:
 
 
 def project(found: dict[str, Any], **files: str) -> object:
-    return translate(json.dumps({"services": found}), files=files.get, environ={"K": "x" * 60_000})
+    return translate_compose(json.dumps({"services": found}), files=files.get, environ={"K": "x" * 60_000})
 
 
 MANY = [f"v{number}:/{number}" for number in range(300)]
@@ -84,7 +84,7 @@ def addresses(count: int) -> list[str]:
 
 def node_with(**members: Any) -> object:
     allocations: dict[str, Any] = {f"allocation-{number}": {} for number in range(50)}
-    return parse(json.dumps({"allocations": allocations, "nodes": {"n": members}}))
+    return parse_ensemble(json.dumps({"allocations": allocations, "nodes": {"n": members}}))
 
 
 def bid_request(count: int) -> object:
@@ -98,7 +98,7 @@ def bid_request(count: int) -> object:
     names = [f"a{number}" for number in range(count // 4)]
     ports = [{"public": 0, "private": 1, "allocation": "a0"}] * count
     tree = {"allocations": dict.fromkeys(names, one), "nodes": {"n": {"allocations": names, "ports": ports}}}
-    return Requested.of(parse(json.dumps(tree)).required())
+    return RequestedEnsemble.from_ensemble(parse_ensemble(json.dumps(tree)).require_ensemble())
 
 
 GROWING: dict[str, Callable[[int], object]] = {
@@ -163,8 +163,10 @@ def test_the_lines_of_a_file_of_variables_are_counted_once() -> None:
 
 def test_texts_on_which_patterns_would_try_every_cut_are_read() -> None:
     """Square work on these would run into the time-out of the test."""
-    form = template("t", "a: [{{ a }},{{ b }},{{ c }},{{ d }}]\n", {"fields": {name: {} for name in "abcd"}})
-    assert read(form, "a: [" + "," * 19_000) is None
-    assert registries_in("\n" * 1_000_000 + "x\nFROM --platform=a ghcr.io/b") == ["ghcr.io"]
+    form = parse_template(
+        "t", "a: [{{ a }},{{ b }},{{ c }},{{ d }}]\n", {"fields": {name: {} for name in "abcd"}}
+    )
+    assert extract_template_values(form, "a: [" + "," * 19_000) is None
+    assert list_dockerfile_registries("\n" * 1_000_000 + "x\nFROM --platform=a ghcr.io/b") == ["ghcr.io"]
     assert line_of(Step(1, "LABEL", "a=b" + " \\" * 400_000)) == "LABEL a=b"
     assert resolve_text("[" * 1_000_000 + "${A}", Path(), {}).startswith("[[[")

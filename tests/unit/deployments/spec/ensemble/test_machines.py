@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from deployments.spec.ensemble import parse
-from deployments.spec.ensemble.document import ensemble_document
+from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.workload.model import Workload
 
 DIGEST = "ab" * 32
@@ -28,19 +28,19 @@ def ensemble(execution: dict[str, Any] | None = None, **members: Any) -> str:
 
 
 def test_an_uploaded_file_travels_and_has_a_place() -> None:
-    parsed = parse(
+    parsed = parse_ensemble(
         ensemble({"kernel_image": "/images/vmlinuz", "expose": [80], "ssh_keys": ["ssh-ed25519 A"]})
     )
     assert (parsed.errors, parsed.warnings) == ((), ())
-    params = parsed.required().allocations["a"].workload.document()
+    params = parsed.require_ensemble().allocations["a"].workload.document()
     assert (params["image"], params["kernel_image"], params["expose"]) == (
         "/files/image",
         "/images/vmlinuz",
         [80],
     )
-    assert Workload.of(params).bundles == [DIGEST]
-    again = parse(json.dumps(ensemble_document(parsed.required()))).required()
-    assert again == parsed.required()
+    assert Workload.from_params(params).bundles == [DIGEST]
+    again = parse_ensemble(json.dumps(serialize_ensemble(parsed.require_ensemble()))).require_ensemble()
+    assert again == parsed.require_ensemble()
 
 
 def test_the_words_of_firecracker_mean_a_virtual_machine() -> None:
@@ -51,15 +51,18 @@ def test_the_words_of_firecracker_mean_a_virtual_machine() -> None:
         "root_file_system": "/k/disk.raw",
         "mmds_message": '{"role": "db"}',
     }
-    parsed = parse(ensemble(execution, executor="firecracker"))
+    parsed = parse_ensemble(ensemble(execution, executor="firecracker"))
     assert (parsed.errors, parsed.warnings) == ((), ())
-    spec = parsed.required().allocations["a"]
+    spec = parsed.require_ensemble().allocations["a"]
     assert (spec.executor, spec.workload.type) == ("vm", "vm")
     params = dict(spec.workload.document())
     assert (params["image"], params["kernel_image"]) == ("/k/disk.raw", "/k/vmlinux")
     assert params["kernel_args"] == "console=ttyS0 reboot=k panic=1 root=/dev/vda rw"
     assert params["mmds_message"] == '{"role": "db"}'
-    assert parse(json.dumps(ensemble_document(parsed.required()))).required() == parsed.required()
+    assert (
+        parse_ensemble(json.dumps(serialize_ensemble(parsed.require_ensemble()))).require_ensemble()
+        == parsed.require_ensemble()
+    )
 
 
 @pytest.mark.parametrize(
@@ -74,40 +77,46 @@ def test_a_kernel_gets_the_default_arguments_of_firecracker_unless_it_has_its_ow
     given: dict[str, str | None], arguments: str
 ) -> None:
     execution = {"type": "firecracker", "kernel_image": "/k/vmlinux"} | given
-    spec = parse(ensemble(execution, executor="firecracker")).required().allocations["a"]
+    spec = parse_ensemble(ensemble(execution, executor="firecracker")).require_ensemble().allocations["a"]
     assert spec.workload.document()["kernel_args"] == arguments
 
 
 def test_an_image_can_come_from_the_web() -> None:
     checksum = f"sha512:{'ab' * 64}"
-    parsed = parse(ensemble({"image": "https://example.org/a.qcow2", "checksum": checksum}))
+    parsed = parse_ensemble(ensemble({"image": "https://example.org/a.qcow2", "checksum": checksum}))
     assert (parsed.errors, parsed.warnings) == ((), ())
-    params = parsed.required().allocations["a"].workload.document()
+    params = parsed.require_ensemble().allocations["a"].workload.document()
     assert params["image"] == "/files/image"
     assert params["files"] == [
         {"path": "/files/image", "url": "https://example.org/a.qcow2", "checksum": checksum}
     ]
-    assert parse(json.dumps(ensemble_document(parsed.required()))).required() == parsed.required()
+    assert (
+        parse_ensemble(json.dumps(serialize_ensemble(parsed.require_ensemble()))).require_ensemble()
+        == parsed.require_ensemble()
+    )
 
 
 def test_disks_share_the_disk_of_the_allocation() -> None:
     disks = [{"size": "256MiB"}, {"size": "128MiB", "image": DIGEST}]
-    parsed = parse(ensemble({"disks": disks}))
-    params = parsed.required().allocations["a"].workload.document()
+    parsed = parse_ensemble(ensemble({"disks": disks}))
+    params = parsed.require_ensemble().allocations["a"].workload.document()
     assert params["disks"] == [{"size": 256 << 20}, {"size": 128 << 20, "image": "/files/disk2"}]
     assert {"path": "/files/disk2", "bundle": DIGEST} in params["files"]
-    assert parse(json.dumps(ensemble_document(parsed.required()))).required() == parsed.required()
-    (error,) = parse(ensemble({"disks": [{"size": "1GiB"}]})).errors
+    assert (
+        parse_ensemble(json.dumps(serialize_ensemble(parsed.require_ensemble()))).require_ensemble()
+        == parsed.require_ensemble()
+    )
+    (error,) = parse_ensemble(ensemble({"disks": [{"size": "1GiB"}]})).errors
     assert error.message == "its disks are larger than its `disk.size`"
 
 
 def test_a_guest_has_time_to_boot() -> None:
     check = {"type": "http", "endpoint": "/", "port": 22}
     for more, period_s in (({}, 300), ({"start_period": "0s"}, 0)):
-        found = parse(ensemble(healthcheck=check | more)).required()
+        found = parse_ensemble(ensemble(healthcheck=check | more)).require_ensemble()
         spec = found.allocations["a"].healthcheck
         assert spec is not None and spec.start_period_ns == period_s * 10**9
-        assert parse(json.dumps(ensemble_document(found))).required() == found
+        assert parse_ensemble(json.dumps(serialize_ensemble(found))).require_ensemble() == found
 
 
 @pytest.mark.parametrize(
@@ -141,6 +150,6 @@ def test_a_guest_has_time_to_boot() -> None:
     ],
 )
 def test_what_is_refused(execution: dict[str, Any], members: dict[str, Any], where: str, said: str) -> None:
-    (error,) = parse(ensemble(execution, **members)).errors
+    (error,) = parse_ensemble(ensemble(execution, **members)).errors
     assert error.path == f"allocations.a.{where}"
     assert said in error.message

@@ -7,9 +7,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from deployments.spec.ensemble import Cycle, levels, parse_document, units
-from deployments.spec.ensemble.document import ensemble_document, ensemble_of
-from deployments.spec.ensemble.graph import levels_of
+from deployments.spec.ensemble import (
+    DependencyCycleError,
+    compute_start_levels,
+    parse_ensemble_document,
+    units,
+)
+from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
+from deployments.spec.ensemble.graph import compute_graph_levels
 from deployments.spec.ensemble.model import READY_WHEN
 from tests.support.examples import examples
 
@@ -85,22 +90,22 @@ def documents(draw):
 @given(documents())
 @settings(max_examples=examples(100))
 def test_document_round_trip(document):
-    parsed = parse_document(document)
+    parsed = parse_ensemble_document(document)
     assert parsed.errors == ()
-    ensemble = parsed.required()
-    written = json.loads(json.dumps(ensemble_document(ensemble)))
-    assert ensemble_of(written) == ensemble
-    assert ensemble_document(ensemble_of(written)) == written
-    again = parse_document(written)
-    assert again.required() == ensemble
+    ensemble = parsed.require_ensemble()
+    written = json.loads(json.dumps(serialize_ensemble(ensemble)))
+    assert deserialize_ensemble(written) == ensemble
+    assert serialize_ensemble(deserialize_ensemble(written)) == written
+    again = parse_ensemble_document(written)
+    assert again.require_ensemble() == ensemble
     assert not [problem for problem in again.warnings if "unknown" in problem.message]
 
 
 @given(documents())
 @settings(max_examples=examples(50))
 def test_levels_rise_along_dependencies(document):
-    ensemble = parse_document(document).required()
-    found = levels(ensemble)
+    ensemble = parse_ensemble_document(document).require_ensemble()
+    found = compute_start_levels(ensemble)
     for name, spec in ensemble.allocations.items():
         assert found[name] == max((found[other] + 1 for other in spec.depends_on), default=0)
 
@@ -108,8 +113,8 @@ def test_levels_rise_along_dependencies(document):
 @given(st.dictionaries(st.integers(0, 8).map(str), st.sets(st.integers(0, 8).map(str)), max_size=9))
 def test_levels_or_a_true_cycle(graph):
     try:
-        found = levels_of(graph)
-    except Cycle as cycle:
+        found = compute_graph_levels(graph)
+    except DependencyCycleError as cycle:
         for name, other in zip(cycle.names, cycle.names[1:], strict=False):
             assert other in graph[name]
         assert cycle.names[0] == cycle.names[-1]
@@ -121,7 +126,7 @@ def test_levels_or_a_true_cycle(graph):
 def test_quantities_are_exact_and_rounded_up(value, unit, blank):
     text = f"{value}{' ' if blank else ''}{unit.upper()}"
     exact = value * units.SIZES[unit]
-    found = units.quantity(text, units.SIZES, 1)
+    found = units.parse_quantity(text, units.SIZES, 1)
     assert found >= exact
     assert found - exact < 1
 
@@ -129,18 +134,19 @@ def test_quantities_are_exact_and_rounded_up(value, unit, blank):
 @given(st.integers(1, 10**6), st.integers(0, 59), st.integers(0, 59))
 def test_durations(hours, minutes, seconds):
     assert (
-        units.duration_ns(f"{hours}h{minutes}m{seconds}s") == (hours * 3600 + minutes * 60 + seconds) * 10**9
+        units.parse_duration_ns(f"{hours}h{minutes}m{seconds}s")
+        == (hours * 3600 + minutes * 60 + seconds) * 10**9
     )
 
 
 @pytest.mark.parametrize("text", ["", "s", "1", "1x", "1s 2", "-1s", "9" * 70 + "s"])
 def test_bad_durations(text):
-    with pytest.raises(units.UnitFault):
-        units.duration_ns(text)
+    with pytest.raises(units.InvalidQuantityError):
+        units.parse_duration_ns(text)
 
 
 def test_clocks_and_centicores():
-    assert units.quantity("2.4", units.CLOCKS, units.GHZ) == 2_400_000_000
-    assert units.quantity("800 MHz", units.CLOCKS, units.GHZ) == 800_000_000
-    assert units.centicores(Decimal("0.001")) == 1
-    assert units.centicores(Decimal("1.25")) == 125
+    assert units.parse_quantity("2.4", units.CLOCKS, units.GHZ) == 2_400_000_000
+    assert units.parse_quantity("800 MHz", units.CLOCKS, units.GHZ) == 800_000_000
+    assert units.to_centicores(Decimal("0.001")) == 1
+    assert units.to_centicores(Decimal("1.25")) == 125

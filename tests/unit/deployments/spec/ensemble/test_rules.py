@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.spec.ensemble import levels, parse, parse_document
-from deployments.spec.ensemble.document import ensemble_document
-from deployments.spec.ensemble.manifest import allocation_id, allocation_manifest
-from deployments.spec.ensemble.members.endpoint import Endpoint, http_endpoint, own_names
+from deployments.spec.ensemble import compute_start_levels, parse_ensemble, parse_ensemble_document
+from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.fields.endpoint import HealthEndpoint, list_own_host_names, parse_http_endpoint
+from deployments.spec.ensemble.manifest import build_allocation_manifest, format_allocation_id
 from deployments.spec.ensemble.model import HealthcheckSpec, RestartSpec
 from tests.unit.deployments import world
 
@@ -40,7 +40,7 @@ def changed(path: str, value: object) -> dict[str, Any]:
 
 
 def errors_of(document: object) -> list[tuple[str, str]]:
-    return [(error.path, error.message) for error in parse(json.dumps(document)).errors]
+    return [(error.path, error.message) for error in parse_ensemble(json.dumps(document)).errors]
 
 
 A = "allocations/a"
@@ -277,30 +277,30 @@ def test_processes_need_a_command_and_have_no_ports():
 @pytest.mark.parametrize(
     ("endpoint", "port", "expected"),
     [
-        ("/health?x=1#top", 8080, Endpoint(8080, "/health?x=1")),
-        ("/", 0, Endpoint(80, "/")),
-        ("http://localhost:81", 0, Endpoint(81, "/", "localhost:81")),
-        ("http://web.internal/x", 8080, Endpoint(8080, "/x", "web.internal")),
-        ("http://[::1]:5/x?y", 5, Endpoint(5, "/x?y", "[::1]:5")),
+        ("/health?x=1#top", 8080, HealthEndpoint(8080, "/health?x=1")),
+        ("/", 0, HealthEndpoint(80, "/")),
+        ("http://localhost:81", 0, HealthEndpoint(81, "/", "localhost:81")),
+        ("http://web.internal/x", 8080, HealthEndpoint(8080, "/x", "web.internal")),
+        ("http://[::1]:5/x?y", 5, HealthEndpoint(5, "/x?y", "[::1]:5")),
     ],
 )
 def test_endpoints_of_the_allocation_itself(endpoint, port, expected):
-    assert http_endpoint(endpoint, port, own_names("a", "web")) == expected
+    assert parse_http_endpoint(endpoint, port, list_own_host_names("a", "web")) == expected
 
 
 def test_health_and_lifetime_are_typed_and_left_out_of_documents_without_them():
     document = changed(H, {"type": "http", "endpoint": "/", "status": 204, "timeout": "2s", "retries": 5})
     document["allocations"]["a"] |= {"restart": {"max": 2, "backoff": "0s"}, "max_runtime": "1d"}
     document["max_runtime"] = "90m"
-    ensemble = parse(json.dumps(document)).required()
+    ensemble = parse_ensemble(json.dumps(document)).require_ensemble()
     spec = ensemble.allocations["a"]
     assert spec.healthcheck == HealthcheckSpec(
         "http", endpoint="/", status="204", timeout_ns=2 * 10**9, retries=5
     )
     assert spec.restart == RestartSpec(2, 600 * 10**9, 0, 60 * 10**9)
     assert (spec.max_runtime_s, ensemble.max_runtime_s) == (86_400.0, 5_400.0)
-    assert parse_document(ensemble_document(ensemble)).required() == ensemble
-    plain = parse(json.dumps(BASE)).required().allocations["a"].document()
+    assert parse_ensemble_document(serialize_ensemble(ensemble)).require_ensemble() == ensemble
+    plain = parse_ensemble(json.dumps(BASE)).require_ensemble().allocations["a"].document()
     assert not plain.keys() & {"restart", "retry", "max_runtime", "healthcheck", "ready_when"}
 
 
@@ -318,32 +318,36 @@ def test_dockers_word_for_restarting_is_acted_on(policy, own, expected):
     document = changed(f"{A}/execution/restart_policy", policy)
     if own:
         document["allocations"]["a"]["failure_recovery"] = own
-    assert parse(json.dumps(document)).required().allocations["a"].failure_recovery == expected
+    assert (
+        parse_ensemble(json.dumps(document)).require_ensemble().allocations["a"].failure_recovery == expected
+    )
 
 
 def test_a_restart_that_nothing_asks_for_is_warned_of():
     document = changed(f"{A}/restart", {"max": 3})
-    (warning,) = parse(json.dumps(document)).warnings
+    (warning,) = parse_ensemble(json.dumps(document)).warnings
     assert "stay_down" in warning.message
     document["allocations"]["a"]["failure_recovery"] = "one_for_one"
-    assert parse(json.dumps(document)).warnings == ()
+    assert parse_ensemble(json.dumps(document)).warnings == ()
 
 
 def test_members_of_another_kind_of_check_are_named():
-    parsed = parse(json.dumps(changed(H, {"type": "tcp", "port": 1, "endpoint": "/", "status": 200})))
+    parsed = parse_ensemble(
+        json.dumps(changed(H, {"type": "tcp", "port": 1, "endpoint": "/", "status": 200}))
+    )
     assert [warning.path for warning in parsed.warnings] == [f"{HEALTH}.endpoint", f"{HEALTH}.status"]
 
 
 def test_null_executor_needs_no_quotes():
     text = json.dumps(changed(X, {})).replace('"executor": "docker"', '"executor": null')
     text = text.replace('"execution": {}', '"execution": {"type": null, "x": 1}')
-    spec = parse(text).required().allocations["a"]
+    spec = parse_ensemble(text).require_ensemble().allocations["a"]
     assert (spec.executor, spec.workload.type, spec.workload.document()) == ("null", "null", {"x": 1})
 
 
 def test_unknown_execution_members_are_passed_through_with_a_warning():
-    parsed = parse(json.dumps(changed(f"{X}/args", ["x"])))
-    assert parsed.required().allocations["a"].workload.document()["args"] == ["x"]
+    parsed = parse_ensemble(json.dumps(changed(f"{X}/args", ["x"])))
+    assert parsed.require_ensemble().allocations["a"].workload.document()["args"] == ["x"]
     (warning,) = parsed.warnings
     assert "`cmd`" in warning.hint
 
@@ -355,8 +359,8 @@ def test_older_forms_are_accepted_and_named():
     document["allocations"]["b"] = SECOND | {"depends_on": "a"}
     document["nodes"]["n"]["allocations"] = ["a", "b"]
     document["nodes"]["n"]["ports"] = {"public": 0, "private": 80, "allocation": "a"}
-    parsed = parse(json.dumps(document))
-    ensemble = parsed.required()
+    parsed = parse_ensemble(json.dumps(document))
+    ensemble = parsed.require_ensemble()
     assert ensemble.allocations["a"].dns_name == "x"
     assert ensemble.allocations["b"].depends_on == ("a",)
     assert ensemble.allocations["a"].resources.cpu_centicores == 200
@@ -380,7 +384,7 @@ def test_templates_of_resources_and_volumes():
     }
     document["volumes"] = {"data": {"type": "local", "src": "shared", "read_only": True}}
     document["allocations"]["a"]["volumes"] = ["data:/data", "own:/own"]
-    spec = parse(json.dumps(document)).required().allocations["a"]
+    spec = parse_ensemble(json.dumps(document)).require_ensemble().allocations["a"]
     assert (spec.resources.cpu_centicores, spec.resources.ram_bytes) == (25, 2 << 30)
     assert spec.resources.details["ram"] == {"type": "x"}
     shared, own = spec.volumes
@@ -389,48 +393,48 @@ def test_templates_of_resources_and_volumes():
 
 
 def test_defaults():
-    ensemble = parse(json.dumps(BASE)).required()
+    ensemble = parse_ensemble(json.dumps(BASE)).require_ensemble()
     spec, node = ensemble.allocations["a"], ensemble.nodes["n"]
     assert (spec.dns_name, spec.failure_recovery, node.failure_recovery) == ("a", "stay_down", "stay_down")
-    assert levels(ensemble) == {"a": 0}
-    assert ensemble.node_of("a") is node
+    assert compute_start_levels(ensemble) == {"a": 0}
+    assert ensemble.find_allocation_node("a") is node
 
 
 def test_refusal_carries_every_error():
     with pytest.raises(Refusal) as caught:
-        parse("allocations: {a: {}}").required()
+        parse_ensemble("allocations: {a: {}}").require_ensemble()
     problem = caught.value.to_problem()
     assert problem["status"] == 422
     assert len(problem["errors"]) == len(problem["problems"]) > 3
 
 
 def test_server_refuses_placeholders_and_takes_literals():
-    parsed = parse(json.dumps(changed(f"{X}/cmd", ["${HOME}"])))
+    parsed = parse_ensemble(json.dumps(changed(f"{X}/cmd", ["${HOME}"])))
     (error,) = parsed.errors
     assert error.path == "allocations.a.execution.cmd[0]"
     assert "$${...}" in error.hint
-    parsed = parse(json.dumps(changed(f"{X}/cmd", ["$${HOME}"])))
-    assert parsed.required().allocations["a"].workload.document()["cmd"] == ["${HOME}"]
+    parsed = parse_ensemble(json.dumps(changed(f"{X}/cmd", ["$${HOME}"])))
+    assert parsed.require_ensemble().allocations["a"].workload.document()["cmd"] == ["${HOME}"]
 
 
 @pytest.mark.parametrize("mark", ["{$contract}", "{{ name }}", "{{name}}"])
 def test_a_mark_is_named_in_the_place_of_a_value_and_is_text_in_quotes(mark):
     text = json.dumps(changed("metadata", {"k": mark}))
-    assert parse(text).required().metadata["k"] == mark
-    (error,) = parse(text.replace(f'"{mark}"', mark)).errors
+    assert parse_ensemble(text).require_ensemble().metadata["k"] == mark
+    (error,) = parse_ensemble(text.replace(f'"{mark}"', mark)).errors
     assert mark in error.message
 
 
 def test_go_templates_in_commands_are_left_alone():
     words = ["docker", "ps", "--format", "{{.Names}} {{ end }} {{json .}}"]
-    parsed = parse(json.dumps(changed(f"{X}/cmd", words)))
-    assert parsed.required().allocations["a"].workload.document()["cmd"] == words
+    parsed = parse_ensemble(json.dumps(changed(f"{X}/cmd", words)))
+    assert parsed.require_ensemble().allocations["a"].workload.document()["cmd"] == words
 
 
 def test_manifest_of_an_allocation():
-    spec = parse(json.dumps(BASE)).required().allocations["a"]
-    manifest = allocation_manifest(
-        id=allocation_id("e", "n", "a"),
+    spec = parse_ensemble(json.dumps(BASE)).require_ensemble().allocations["a"]
+    manifest = build_allocation_manifest(
+        id=format_allocation_id("e", "n", "a"),
         type=spec.type,
         node_id="n",
         handle={},
@@ -458,5 +462,5 @@ def test_a_container_takes_names_of_variables_that_a_shell_does_not(executor, na
     execution = {"type": executor, "cmd": ["true"], "environment": [f"{name}=1"]}
     execution |= {"image": "app"} if executor == "docker" else {}
     tree = world.ensemble({"web": world.allocation(executor=executor, execution=execution)})
-    errors = parse_document(tree).errors
+    errors = parse_ensemble_document(tree).errors
     assert [error.path for error in errors] == ([] if valid else ["allocations.web.execution.environment[0]"])

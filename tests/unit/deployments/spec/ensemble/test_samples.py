@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from deployments.spec.ensemble import Parsed, parse, parse_document
-from deployments.spec.ensemble.document import ensemble_document, ensemble_of
+from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble, parse_ensemble_document
+from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
 from deployments.spec.ensemble.text.placeholders import PLACEHOLDER, UNPACKED
 from deployments.spec.template.rules import MARK
 
@@ -35,8 +35,8 @@ VERDICTS = {
 }
 
 
-def sample(name: str) -> Parsed:
-    return parse((SAMPLES / f"{name}.yaml").read_bytes())
+def sample(name: str) -> EnsembleParseResult:
+    return parse_ensemble((SAMPLES / f"{name}.yaml").read_bytes())
 
 
 @needs_samples
@@ -89,7 +89,7 @@ def test_template_filled_from_its_forms_defaults_is_valid():
     values = {name: str(field["default"]) for name, field in form["fields"].items()}
     values["peer_id"] = ""
     text = MARK.sub(lambda mark: values[mark[1]], (SAMPLES / "template_n8n.yaml").read_text())
-    parsed = parse(text)
+    parsed = parse_ensemble(text)
     assert parsed.errors == ()
     assert parsed.ensemble is not None
     spec = parsed.ensemble.allocations["n8n"]
@@ -101,7 +101,7 @@ def test_template_filled_from_its_forms_defaults_is_valid():
 @needs_samples
 def test_sample_values_are_typed():
     parsed = sample("docs__ensemble__README__scenario3-multi-node-gpu-subnet")
-    ensemble = parsed.required()
+    ensemble = parsed.require_ensemble()
     nginx = ensemble.allocations["nginx1"]
     assert (nginx.type, nginx.executor, nginx.dns_name) == ("service", "docker", "alloc1")
     assert nginx.resources.cpu_centicores == 100
@@ -119,16 +119,16 @@ def test_sample_values_are_typed():
 @needs_samples
 @pytest.mark.parametrize("name", [name for name, (errors, _) in VERDICTS.items() if not errors])
 def test_document_reads_back_as_the_same_ensemble(name):
-    ensemble = sample(name).required()
-    document = json.loads(json.dumps(ensemble_document(ensemble)))
-    assert ensemble_of(document) == ensemble
-    assert parse_document(document).required() == ensemble
-    assert parse(json.dumps(document)).required() == ensemble
+    ensemble = sample(name).require_ensemble()
+    document = json.loads(json.dumps(serialize_ensemble(ensemble)))
+    assert deserialize_ensemble(document) == ensemble
+    assert parse_ensemble_document(document).require_ensemble() == ensemble
+    assert parse_ensemble(json.dumps(document)).require_ensemble() == ensemble
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "examples").glob("*.yaml")), ids=lambda path: path.stem)
 def test_our_examples_are_valid_without_warnings_and_say_what_they_show(path):
     text = path.read_text()
     assert text.startswith("# ")
-    parsed = parse(PLACEHOLDER.sub(UNPACKED, text))
+    parsed = parse_ensemble(PLACEHOLDER.sub(UNPACKED, text))
     assert [problem.document() for problem in (*parsed.errors, *parsed.warnings)] == []

@@ -7,19 +7,16 @@ import jsonschema  # type: ignore[import-untyped]
 import pytest
 
 from deployments.placement.matching.cost import WEIGHTS
-from deployments.spec.ensemble import model, parse
-from deployments.spec.ensemble import parse as parse_text
-from deployments.spec.ensemble.keywords import keywords
-from deployments.spec.ensemble.members import (
-    resources,
-)
+from deployments.spec.ensemble import model, parse_ensemble
+from deployments.spec.ensemble.fields import resources
+from deployments.spec.ensemble.keywords import list_keyword_groups
 from deployments.spec.ensemble.parse import ROOT as ROOT_SHAPE
-from deployments.spec.ensemble.problems import Report
+from deployments.spec.ensemble.problems import ProblemReport
 from deployments.spec.ensemble.schema import ensemble_schema
-from deployments.spec.ensemble.text.load import load
+from deployments.spec.ensemble.text.loader import load_yaml_tree
 from deployments.spec.ensemble.text.placeholders import PLACEHOLDER, UNPACKED
-from deployments.spec.ensemble.text.tree import plain
-from deployments.spec.ensemble.workload.reading import SHAPES
+from deployments.spec.ensemble.text.tree import tree_to_json
+from deployments.spec.ensemble.workload.execution_reader import SHAPES
 
 pytestmark = pytest.mark.slow
 
@@ -48,12 +45,12 @@ def names_in(cell: str) -> list[str]:
 @pytest.mark.parametrize(
     ("heading", "schema"),
     [
-        ("Root", model.Ensemble.schema()),
-        ("allocations", model.AllocationSpec.schema()),
-        ("allocations.update", model.UpdateSpec.schema()),
-        ("allocations.healthcheck", model.HealthcheckSpec.schema()),
-        ("allocations.volume", model.VolumeSpec.schema()),
-        ("nodes", model.NodeSpec.schema()),
+        ("Root", model.Ensemble.build_schema()),
+        ("allocations", model.AllocationSpec.build_schema()),
+        ("allocations.update", model.UpdateSpec.build_schema()),
+        ("allocations.healthcheck", model.HealthcheckSpec.build_schema()),
+        ("allocations.volume", model.VolumeSpec.build_schema()),
+        ("nodes", model.NodeSpec.build_schema()),
     ],
 )
 def test_the_page_lists_each_member_with_its_words_and_default(heading, schema):
@@ -71,7 +68,7 @@ def test_the_page_lists_each_member_of_resources():
         "cpu": resources.CPU,
         "ram": resources.RAM,
         "disk": resources.DISK,
-        "gpus": resources.GpuSpec.members(),
+        "gpus": resources.GpuSpec.get_declared_fields(),
     }
     for part, members in parts.items():
         assert {row[0].strip("`") for row in table_of_the_page(f"allocations.resources.{part}")} == set(
@@ -92,14 +89,16 @@ def test_the_page_lists_the_members_of_each_execution():
 @pytest.mark.parametrize("path", EXAMPLES, ids=lambda path: path.stem)
 def test_schema_accepts_the_examples(path):
     text = PLACEHOLDER.sub(UNPACKED, path.read_text())
-    assert parse(text).errors == ()
-    root = load(text, Report())
+    assert parse_ensemble(text).errors == ()
+    root = load_yaml_tree(text, ProblemReport())
     assert root is not None
-    jsonschema.validate(plain(root), SCHEMA)
+    jsonschema.validate(tree_to_json(root), SCHEMA)
 
 
 def test_the_help_of_the_editor_names_every_key_and_inserts_what_is_valid():
-    groups = {group.name.split(":")[0]: {key.name: key for key in group.keys} for group in keywords()}
+    groups = {
+        group.name.split(":")[0]: {key.name: key for key in group.keys} for group in list_keyword_groups()
+    }
     root = groups["At the root"]
     assert set(root) == set(SCHEMA["properties"])
     assert all(key.about for keys in groups.values() for key in keys.values())
@@ -115,4 +114,4 @@ def test_the_help_of_the_editor_names_every_key_and_inserts_what_is_valid():
     base = f"allocations:\n  a: {one}\n  b: {one}\nnodes: {both}\n"
     for key in root.values():
         if key.snippet:
-            assert parse_text(f"{base}{key.snippet}\n").errors == (), key.name
+            assert parse_ensemble(f"{base}{key.snippet}\n").errors == (), key.name

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from deployments.lifecycle.allocation.rules.recovery import decide
-from deployments.placement.bids.rules.request import CONTAINER_OPTIONS, Requested
-from deployments.spec.ensemble import parse_document
-from deployments.spec.translate import translate
+from deployments.lifecycle.allocation.rules.recovery import decide_restart
+from deployments.placement.bids.rules.request import CONTAINER_OPTIONS, RequestedEnsemble
+from deployments.spec.ensemble import parse_ensemble_document
+from deployments.spec.translate import translate_compose
 from tests.unit.deployments import world
 
 
@@ -23,15 +23,15 @@ def test_it_starts_after_the_other_and_restarts_with_it() -> None:
     tree = world.ensemble(
         {"fetch": allocation("service:vpn"), "vpn": allocation(failure_recovery="one_for_one")}
     )
-    ensemble = parse_document(tree).required()
+    ensemble = parse_ensemble_document(tree).require_ensemble()
     assert ensemble.allocations["fetch"].depends_on == ("vpn",)
     now = datetime.now(UTC)
     for cause in ("exit_code", "engine_restarted"):
-        assert decide(ensemble, "vpn", cause, order=["vpn", "fetch"], past=(), now=now).names == (
+        assert decide_restart(ensemble, "vpn", cause, order=["vpn", "fetch"], past=(), now=now).names == (
             "vpn",
             "fetch",
         )
-    assert CONTAINER_OPTIONS in Requested.of(ensemble).later_features
+    assert CONTAINER_OPTIONS in RequestedEnsemble.from_ensemble(ensemble).later_features
 
 
 @pytest.mark.parametrize(
@@ -51,13 +51,13 @@ def test_it_starts_after_the_other_and_restarts_with_it() -> None:
 )
 def test_a_network_that_cannot_be_shared(changes: dict[str, Any], path: str) -> None:
     tree = world.ensemble({"fetch": allocation("service:vpn"), "vpn": allocation()} | changes)
-    assert [error.path for error in parse_document(tree).errors] == [path]
+    assert [error.path for error in parse_ensemble_document(tree).errors] == [path]
 
 
 def test_a_port_belongs_to_the_owner_of_the_network() -> None:
     tree = world.ensemble({"fetch": allocation("service:vpn"), "vpn": allocation()})
     tree["nodes"]["here"]["ports"] = [{"public": 0, "private": 80, "allocation": "fetch"}]
-    (error,) = parse_document(tree).errors
+    (error,) = parse_ensemble_document(tree).errors
     assert error.hint == "write `allocation: vpn`"
 
 
@@ -73,12 +73,12 @@ services:
     [("service:my_vpn", "service:my-vpn"), ("container:gluetun", "service:my-vpn"), ("none", "none")],
 )
 def test_a_compose_file_shares_networks(mode: str, found: str) -> None:
-    done = translate(COMPOSE % mode)
+    done = translate_compose(COMPOSE % mode)
     assert done.ensemble is not None, done.errors
     assert done.ensemble.allocations["fetch"].workload.document()["network_mode"] == found
     assert not [problem for problem in done.not_carried if "network_mode" in problem.path]
 
 
 def test_a_network_outside_the_file_is_refused() -> None:
-    (error,) = translate(COMPOSE % "container:another").errors
+    (error,) = translate_compose(COMPOSE % "container:another").errors
     assert "which is no service of this file" in error.message

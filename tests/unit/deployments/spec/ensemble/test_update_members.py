@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from deployments.spec.ensemble import Parsed, parse_document
-from deployments.spec.ensemble.document import ensemble_document
-from deployments.spec.ensemble.members.updates import RollbackSpec
+from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble_document
+from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.fields.updates import RollbackSpec
 from deployments.spec.ensemble.model import UpdateSpec
-from deployments.spec.ensemble.parts import for_release
-from deployments.spec.translate import translate
+from deployments.spec.ensemble.parts import downgrade_for_release
+from deployments.spec.translate import translate_compose
 from tests.unit.deployments import world
 
 WRITTEN = {
@@ -34,20 +34,20 @@ services:
 """
 
 
-def parsed(**members: Any) -> Parsed:
-    return parse_document(world.ensemble({"web": world.allocation("service", **members)}))
+def parsed(**members: Any) -> EnsembleParseResult:
+    return parse_ensemble_document(world.ensemble({"web": world.allocation("service", **members)}))
 
 
 def test_the_members_survive_the_way_to_another_site() -> None:
-    ensemble = parsed(update=WRITTEN, rollback={}, copy_of="shop").required()
+    ensemble = parsed(update=WRITTEN, rollback={}, copy_of="shop").require_ensemble()
     web = ensemble.allocations["web"]
     assert (web.update, web.rollback, web.service) == (READ, RollbackSpec(failure_action="pause"), "shop")
-    assert parse_document(ensemble_document(ensemble)).ensemble == ensemble
+    assert parse_ensemble_document(serialize_ensemble(ensemble)).ensemble == ensemble
 
 
 def test_an_earlier_release_gets_none_of_them() -> None:
-    ensemble = parsed(update=WRITTEN, rollback={}, copy_of="shop").required()
-    assert for_release(ensemble, "0.2.0") == parsed().required()
+    ensemble = parsed(update=WRITTEN, rollback={}, copy_of="shop").require_ensemble()
+    assert downgrade_for_release(ensemble, "0.2.0") == parsed().require_ensemble()
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_a_wrong_value_is_named(key: str, member: str, value: object) -> None:
 
 
 def test_a_compose_file_says_the_same() -> None:
-    done = translate(COMPOSE % WRITTEN)
+    done = translate_compose(COMPOSE % WRITTEN)
     assert done.ensemble is not None and not done.not_carried
     assert {(one.copy_of, one.update, one.rollback) for one in done.ensemble.allocations.values()} == {
         ("web", READ, RollbackSpec(parallelism=2, failure_action="pause"))
@@ -75,11 +75,11 @@ def test_a_compose_file_says_the_same() -> None:
 
 
 def test_a_compose_file_without_a_failure_action_goes_back() -> None:
-    ensemble = translate(COMPOSE % "{delay: 0s}").ensemble
+    ensemble = translate_compose(COMPOSE % "{delay: 0s}").ensemble
     assert ensemble is not None and ensemble.allocations["web-1"].update == UpdateSpec()
 
 
 @pytest.mark.parametrize("config", ["{order: first}", "{paralelism: 2}"])
 def test_a_mistake_in_a_compose_file_is_refused(config: str) -> None:
-    error, *_ = translate(COMPOSE % config).errors
+    error, *_ = translate_compose(COMPOSE % config).errors
     assert error.path.startswith("services.web") and error.line

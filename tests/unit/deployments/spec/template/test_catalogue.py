@@ -12,12 +12,12 @@ from django.conf import settings
 from django.test import Client
 
 from capabilities.rules.refusal import Refusal
+from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.models import Access, Deployment, Secret, WebAddress
-from deployments.outside import OUTSIDE
-from deployments.spec.template.compose.survey import survey_of
-from deployments.spec.template.library import OWN, template_named
-from deployments.spec.template.services import Source, source_add
-from deployments.storage.secret.services import values_of
+from deployments.spec.template.compose.variables import scan_template_variables
+from deployments.spec.template.library import SITE_TEMPLATES_FOLDER, find_template
+from deployments.spec.template.services import TemplateRepository, add_template_source
+from deployments.storage.secret.services import load_secret_values
 from dmsweb.accounts.services import user_create
 from tests.support.catalogue import FILES, NOTES, NOTES_FILE, commit
 from tests.support.git_server import serving
@@ -32,22 +32,26 @@ FORM = {"mode": "form", "template": "apps/notes", "field-name": "notes", "field-
 
 
 @pytest.fixture(autouse=True)
-def add(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Source]]:
+def add(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., TemplateRepository]]:
     """Commit files to the catalogue that the site has, and add it again."""
     make_node()
     monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
     monkeypatch.setattr("node.outside.OUTSIDE.probe", None)
-    monkeypatch.setattr(OUTSIDE, "files", lambda did: Store.of(tmp_path, did))
-    monkeypatch.setattr(OUTSIDE, "repository", lambda did, named: fetched(Store.of(tmp_path, did), named))
+    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: Store.of(tmp_path, did))
+    monkeypatch.setattr(
+        WORKER_INTERFACES, "repository", lambda did, named: fetched(Store.of(tmp_path, did), named)
+    )
     with serving(tmp_path) as url:
 
-        def again(files: dict[str, str], place: str = "") -> Source:
+        def again(files: dict[str, str], place: str = "") -> TemplateRepository:
             commit(tmp_path / "apps", files)
-            return source_add(settings.DMS_HOME.path(OWN), f"{url}/apps/.git{place}")
+            return add_template_source(
+                settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER), f"{url}/apps/.git{place}"
+            )
 
         again(FILES)
         yield again
-    shutil.rmtree(settings.DMS_HOME.path(OWN))
+    shutil.rmtree(settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER))
 
 
 def person(name: str = "ada") -> Client:
@@ -67,7 +71,7 @@ def text_for(client: Client, *, update: bool = False, **values: str) -> str:
 
 
 def passwords() -> list[bytes]:
-    return [values_of(row.owner, [row.name])[row.name].data for row in Secret.objects.order_by("pk")]
+    return [load_secret_values(row.owner, [row.name])[row.name].data for row in Secret.objects.order_by("pk")]
 
 
 @pytest.mark.parametrize("place", ["", "#main:templates/compose"])
@@ -75,15 +79,17 @@ def test_no_commit_of_a_catalogue_replaces_a_template_of_ours(add, place: str) -
     source = add({"container.yaml": "a: 1", "container.form.json": '{"fields": {}}'}, place)
     assert source.templates == ("apps/greedy", "apps/minio", "apps/notes")
     assert source.wrong == ("old: withdrawn by the catalogue",)
-    assert template_named(settings.DMS_HOME.path(OWN), "minio").title == "MinIO"
-    assert template_named(settings.DMS_HOME.path(OWN), "apps/../compose/notes") is None
+    assert find_template(settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER), "minio").title == "MinIO"
+    assert find_template(settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER), "apps/../compose/notes") is None
 
 
 def test_another_repository_cannot_take_the_name_of_a_catalogue(add, tmp_path: Path) -> None:
     address = add({"README": "Apps"}).address
     commit(tmp_path / "fork" / "apps", FILES)
     with pytest.raises(Refusal, match="has the catalogue apps from"):
-        source_add(settings.DMS_HOME.path(OWN), address.replace("/apps/", "/fork/apps/"))
+        add_template_source(
+            settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER), address.replace("/apps/", "/fork/apps/")
+        )
 
 
 def test_a_message_is_a_default_only_in_the_folder_of_coolify(add) -> None:
@@ -92,7 +98,7 @@ def test_a_message_is_a_default_only_in_the_folder_of_coolify(add) -> None:
     add({"templates/compose/db.yaml": text})
     assert "A=must be set" in call(ada, "plan/template", Name="db")["Ensemble"]
     add({"plain/db.yaml": text}, "#main:plain")
-    field = template_named(settings.DMS_HOME.path(OWN), "db").fields[-1]
+    field = find_template(settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER), "db").fields[-1]
     assert (field.required, field.default, field.description) == (True, "", "must be set")
     assert "DB_PASSWORD" in call(ada, "plan/template", 400, Name="db")["detail"]
 
@@ -203,15 +209,15 @@ def test_the_words_and_the_logo_of_a_catalogue_stay_inert() -> None:
 def test_no_list_reads_the_files_of_a_catalogue(add) -> None:
     add({f"templates/compose/app{number}.yaml": NOTES for number in range(60)})
     ada = person()
-    survey_of.cache_clear()
+    scan_template_variables.cache_clear()
     assert len(ada.get(GALLERY, {"group": "writing", "page": 2}).context["page"]) == 61 - 48
     assert "App59" not in ada.get(NEW).text
     assert len(call(ada, "list/templates", Search="diary")["Templates"]) == 61
-    assert survey_of.cache_info().misses == 0
+    assert scan_template_variables.cache_info().misses == 0
 
 
 def test_a_compose_file_in_the_home_is_a_template_of_the_site() -> None:
-    (settings.DMS_HOME.path(OWN) / "diary.yml").write_text(
+    (settings.DMS_HOME.path(SITE_TEMPLATES_FOLDER) / "diary.yml").write_text(
         f"# title: Our diary\n{NOTES}x-dms: {{egress: none}}\n"
     )
     ada = person()

@@ -16,16 +16,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from deployments.access.open.rules import Claim
-from deployments.spec.ensemble import limits, parse, secrets
+from deployments.access.open.rules import AddressClaim
+from deployments.spec.ensemble import limits, parse_ensemble, secrets
 from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.text.placeholders import held
-from deployments.spec.template.compose.commands import through_shell
-from deployments.spec.template.compose.filling import filled, verdict_of
-from deployments.spec.template.compose.form import compose_template
-from deployments.spec.template.compose.head import head_of
-from deployments.spec.translate.project.interpolation import Unclear, interpolate, uses_in
-from deployments.storage.secret.rules.generated import is_generated, value_for
+from deployments.spec.ensemble.text.placeholders import protect_secret_references
+from deployments.spec.template.compose.commands import wrap_in_shell
+from deployments.spec.template.compose.form import build_compose_template
+from deployments.spec.template.compose.header import parse_template_header
+from deployments.spec.template.compose.renderer import assess_template, render_compose_template
+from deployments.spec.translate.project.interpolation import (
+    InterpolationError,
+    interpolate,
+    iter_variable_uses,
+)
+from deployments.storage.secret.rules.generated import generate_secret_value, is_generated_secret
 from tests.support.placeholders import resolve_text
 
 PIECES = [
@@ -72,21 +76,25 @@ def compose(more: str = "", **services: dict[str, object]) -> str:
 
 
 def text_of(text: str, stem: str = "app", catalogue: str = "apps", **values: str) -> str:
-    template = compose_template(stem, text, catalogue, coolify=bool(catalogue))
-    return filled(
+    template = build_compose_template(stem, text, catalogue, coolify=bool(catalogue))
+    return render_compose_template(
         template,
         template.defaults | values,
-        lambda _, ports: {port: Claim("name", f"http://{port.service}-{port.port}.test:1") for port in ports},
+        lambda _, ports: {
+            port: AddressClaim("name", f"http://{port.service}-{port.port}.test:1") for port in ports
+        },
     ).text
 
 
 def ensemble_of(text: str, **values: str) -> Ensemble:
-    return parse(text_of(text, **values)).required()
+    return parse_ensemble(text_of(text, **values)).require_ensemble()
 
 
 def variables_of(ensemble: Ensemble, service: str = "web") -> dict[str, str]:
-    values = {name: f"<{name.rpartition('.')[2]}>".encode() for name in secrets.names_in(ensemble)}
-    workload = secrets.filled(ensemble.allocations[service].workload, values)
+    values = {
+        name: f"<{name.rpartition('.')[2]}>".encode() for name in secrets.list_ensemble_secrets(ensemble)
+    }
+    workload = secrets.inject_secrets(ensemble.allocations[service].workload, values)
     return dict(entry.split("=", 1) for entry in workload.environment)
 
 
@@ -106,7 +114,16 @@ def test_services_share_a_password_and_a_default_and_get_no_others() -> None:
 def test_another_name_template_or_catalogue_has_other_secrets() -> None:
     text = compose(web={"environment": ["SERVICE_PASSWORD_DB"]})
     variants = [{}, {"name": "second"}, {"stem": "other", "name": "app"}, {"catalogue": "other"}]
-    assert len({name for variant in variants for name in secrets.names_in(ensemble_of(text, **variant))}) == 4
+    assert (
+        len(
+            {
+                name
+                for variant in variants
+                for name in secrets.list_ensemble_secrets(ensemble_of(text, **variant))
+            }
+        )
+        == 4
+    )
 
 
 @pytest.mark.parametrize(
@@ -136,8 +153,8 @@ def test_an_address_leads_to_the_service_that_declares_it(
 @pytest.mark.parametrize("entrypoint", [{}, {"entrypoint": "minio"}])
 def test_a_password_in_a_command_without_entry_point_asks_for_a_program(entrypoint: dict[str, str]) -> None:
     text = compose(web={"command": "server /data --pw $SERVICE_PASSWORD_A", **entrypoint})
-    template = compose_template("app", text, "apps")
-    [note] = filled(template, template.defaults, lambda *_: {}).differences
+    template = build_compose_template("app", text, "apps")
+    [note] = render_compose_template(template, template.defaults, lambda *_: {}).differences
     assert ("the first word of `command` must be a program" in note) == (not entrypoint)
 
 
@@ -162,7 +179,7 @@ def test_an_inline_file_stays_as_written_and_its_script_gets_its_variables() -> 
 
 def test_a_generated_password_can_be_a_secret_of_compose() -> None:
     text = compose("secrets: {key: {environment: SERVICE_PASSWORD_KEY}}", web={"secrets": ["key"]})
-    assert is_generated(ensemble_of(text).allocations["web"].workload.files[0].secret)
+    assert is_generated_secret(ensemble_of(text).allocations["web"].workload.files[0].secret)
 
 
 @pytest.mark.parametrize(
@@ -179,21 +196,28 @@ def test_a_generated_password_can_be_a_secret_of_compose() -> None:
         ("include: [/etc/passwd]", {}, "cannot be read"),
         ("", {"command": "--password $SERVICE_PASSWORD_A"}, "as an argument"),
         ("", {"environment": ["SERVICE_URL_A=/", "SERVICE_URL_A_81=/api"]}, "by its path"),
-        ("", {"volumes": [{"target": "/a", "content": "x" * 700_001}]}, limits.PROJECT_TEXTS.exceeded),
+        (
+            "",
+            {"volumes": [{"target": "/a", "content": "x" * 700_001}]},
+            limits.PROJECT_TEXTS.exceeded_message,
+        ),
         ("a: [", {}, "line "),
         ("configs: {c: {content: key=$SERVICE_PASSWORD_A}}", {"configs": ["c"]}, "a secret cannot be part"),
     ],
 )
 def test_a_template_that_cannot_work_says_why(more: str, web: dict[str, object], said: str) -> None:
-    assert said in verdict_of(compose_template("app", compose(more, web=web), "apps")).obstacle
+    assert said in assess_template(build_compose_template("app", compose(more, web=web), "apps")).obstacle
 
 
 def test_only_a_person_or_the_site_gives_a_template_an_existing_secret() -> None:
     text = compose(web={"environment": ["A=$A", "SERVICE_PASSWORD_B"]})
-    assert secrets.names_in(ensemble_of(text, A="${secret:ONE}", SERVICE_PASSWORD_B="TWO")) == {"ONE", "TWO"}
-    assert secrets.names_in(ensemble_of(compose(web={"environment": ["A=${secret:ONE}"]}), catalogue="")) == {
-        "ONE"
+    assert secrets.list_ensemble_secrets(ensemble_of(text, A="${secret:ONE}", SERVICE_PASSWORD_B="TWO")) == {
+        "ONE",
+        "TWO",
     }
+    assert secrets.list_ensemble_secrets(
+        ensemble_of(compose(web={"environment": ["A=${secret:ONE}"]}), catalogue="")
+    ) == {"ONE"}
 
 
 def test_a_template_gets_nothing_of_the_environment_and_chooses_no_project(
@@ -226,22 +250,25 @@ def test_no_expression_reaches_a_secret_or_a_placeholder(first: str, second: str
         text = text_of(compose(web={"environment": [f"B={first}"], "command": ["echo", f"${{A:-{second}}}"]}))
     except Refusal:
         return
-    assert all(name.startswith("generated.app.") for name in secrets.names_in(parse(text).required()))
+    assert all(
+        name.startswith("generated.app.")
+        for name in secrets.list_ensemble_secrets(parse_ensemble(text).require_ensemble())
+    )
     assert resolve_text(text, Path(), {}) == text
 
 
 @given(members=st.dictionaries(st.sampled_from(NAMES), TREES, max_size=3), comment=st.text(max_size=20))
 def test_every_file_gets_a_verdict(members: dict[str, object], comment: str) -> None:
-    assert verdict_of(compose_template("app", compose(web=members), "apps")).obstacle.isprintable()
-    assert head_of(f"# slogan: {comment}\n# port: {comment}").slogan.isprintable()
+    assert assess_template(build_compose_template("app", compose(web=members), "apps")).obstacle.isprintable()
+    assert parse_template_header(f"# slogan: {comment}\n# port: {comment}").slogan.isprintable()
 
 
 @given(EXPRESSIONS)
 def test_every_variable_that_compose_looks_up_is_found(text: str) -> None:
     missing: set[str] = set()
-    with suppress(Unclear):
+    with suppress(InterpolationError):
         interpolate(text, {}, missing)
-        assert missing <= {use.name for use in uses_in(text)}
+        assert missing <= {use.name for use in iter_variable_uses(text)}
 
 
 @given(
@@ -249,8 +276,8 @@ def test_every_variable_that_compose_looks_up_is_found(text: str) -> None:
 )
 def test_the_shell_passes_the_same_words(words: list[str]) -> None:
     value, variables = "a '$b\" *", dict[str, str]()
-    written = [word.replace("@", held("${secret:A}")) for word in words]
-    command = through_shell(["printf", "%s|", "first", *written], variables)
+    written = [word.replace("@", protect_secret_references("${secret:A}")) for word in words]
+    command = wrap_in_shell(["printf", "%s|", "first", *written], variables)
     output = subprocess.check_output(
         command, env=os.environ | dict.fromkeys(variables.values(), value), text=True
     )
@@ -260,5 +287,5 @@ def test_the_shell_passes_the_same_words(words: list[str]) -> None:
 def test_a_generated_value_has_the_form_that_its_name_says() -> None:
     forms = {"PASSWORD": r"\w{32}", "BASE64_128": r"\w{128}", "HEX_64": "[0-9a-f]{64}", "USER": "[a-z]{16}"}
     for kind, form in forms.items():
-        assert re.fullmatch(form, value_for(f"generated.app.{kind}_A", Random(1)))
-    assert len(base64.b64decode(value_for("generated.app.REALBASE64_64_A", Random(1)))) == 64
+        assert re.fullmatch(form, generate_secret_value(f"generated.app.{kind}_A", Random(1)))
+    assert len(base64.b64decode(generate_secret_value("generated.app.REALBASE64_64_A", Random(1)))) == 64

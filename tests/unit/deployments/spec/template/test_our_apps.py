@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from deployments.spec.ensemble.parse import parse
-from deployments.spec.template.library import FIRST, templates
-from deployments.spec.template.rules import fill
+from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.template.library import FIRST, load_templates
+from deployments.spec.template.rules import render_template
 from tests.support.apps.science import PYTORCH
 from tests.support.apps.uses import USES
 
-OURS = templates(Path("/nowhere"))
+OURS = load_templates(Path("/nowhere"))
 SERVICES = {use.template: use.images for use in USES}
 IMAGES = SERVICES | {"pytorch": {"image": PYTORCH}, "torchrun": {"image": PYTORCH}}
 
@@ -26,7 +26,11 @@ def test_a_template_names_the_images_whose_layout_is_tested(name: str) -> None:
 
 @pytest.mark.parametrize("name", SERVICES)
 def test_a_service_has_a_health_check_whose_start_period_no_deadline_cuts_short(name: str) -> None:
-    for allocation in parse(fill(OURS[name], OURS[name].defaults)).required().allocations.values():
+    for allocation in (
+        parse_ensemble(render_template(OURS[name], OURS[name].defaults))
+        .require_ensemble()
+        .allocations.values()
+    ):
         check = allocation.healthcheck
         start_period_s = check.start_period_ns / 1e9
         assert start_period_s >= 60

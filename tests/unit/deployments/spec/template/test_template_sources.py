@@ -9,9 +9,13 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.outside import OUTSIDE
-from deployments.spec.template.library import templates
-from deployments.spec.template.services import source_add, source_remove, sources
+from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.spec.template.library import load_templates
+from deployments.spec.template.services import (
+    add_template_source,
+    iter_template_sources,
+    remove_template_source,
+)
 from tests.support.git_server import git, serving
 from tests.unit.deployments.world import make_node
 from workers.storage.files.git import fetched
@@ -33,8 +37,10 @@ def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tupl
     """A repository on a server of its own, and its address."""
     make_node()
     monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
-    monkeypatch.setattr(OUTSIDE, "files", lambda did: Store.of(tmp_path, did))
-    monkeypatch.setattr(OUTSIDE, "repository", lambda did, named: fetched(Store.of(tmp_path, did), named))
+    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: Store.of(tmp_path, did))
+    monkeypatch.setattr(
+        WORKER_INTERFACES, "repository", lambda did, named: fetched(Store.of(tmp_path, did), named)
+    )
     folder = tmp_path / "served" / "lab.git"
     folder.mkdir(parents=True)
     git(folder, "init", "-q", "-b", "main")
@@ -48,24 +54,24 @@ def test_a_repository_gives_templates_until_it_is_removed(
     repository: tuple[Path, str], tmp_path: Path
 ) -> None:
     (folder, address), own = repository, tmp_path / "templates"
-    added = source_add(own, address)
+    added = add_template_source(own, address)
     assert (added.templates, added.wrong) == (("flow",), ("wrong: the form has no field for b",))
-    assert templates(own)["flow"].title == "Flow"
+    assert load_templates(own)["flow"].title == "Flow"
     write(folder, "wrong", "a: {{ a }}\n", a={})
-    assert source_add(own, address).templates == ("flow", "wrong")
-    (listed,) = sources(own)
+    assert add_template_source(own, address).templates == ("flow", "wrong")
+    (listed,) = iter_template_sources(own)
     assert listed.commit == git(folder, "rev-parse", "HEAD")
-    source_remove(own, listed.name)
-    assert "flow" not in templates(own)
+    remove_template_source(own, listed.name)
+    assert "flow" not in load_templates(own)
     assert not list(own.iterdir())
 
 
 def test_a_repository_without_templates_changes_nothing(repository: tuple[Path, str], tmp_path: Path) -> None:
     (folder, address), own = repository, tmp_path / "templates"
-    before = source_add(own, address)
+    before = add_template_source(own, address)
     git(folder, "rm", "-q", "flow.yaml")
     git(folder, "commit", "-qm", "Remove it")
     with pytest.raises(Refusal, match="has no templates") as refused:
-        source_add(own, address)
+        add_template_source(own, address)
     assert len(refused.value.reasons) == 2
-    assert list(sources(own)) == [before]
+    assert list(iter_template_sources(own)) == [before]

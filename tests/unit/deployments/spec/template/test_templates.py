@@ -11,31 +11,31 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from deployments.pages.form.rules import completed
-from deployments.spec.ensemble.parse import parse
-from deployments.spec.template.library import OURS, read_template, templates
-from deployments.spec.template.rules import fill, read, template
+from deployments.pages.form.rules import derive_name_and_type
+from deployments.spec.ensemble.parse import parse_ensemble
+from deployments.spec.template.library import BUILT_IN_FOLDER, load_templates, read_template
+from deployments.spec.template.rules import extract_template_values, parse_template, render_template
 
-ALL = templates(Path("/nowhere"))
+ALL = load_templates(Path("/nowhere"))
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=40).map(str.strip)
 
 
 def complete(one):
     """Return the least with which the form of a template can be sent."""
-    return completed(one.samples) if one.name == "container" else one.samples
+    return derive_name_and_type(one.samples) if one.name == "container" else one.samples
 
 
 @pytest.mark.parametrize("name", ALL)
 def test_a_template_is_valid_with_its_defaults_and_is_read_back(name: str) -> None:
     one = ALL[name]
-    text = fill(one, complete(one))
-    parsed = parse(text)
-    assert (parsed.faults, parsed.doubts) == ((), ())
-    assert read(one, text) == complete(one)
+    text = render_template(one, complete(one))
+    parsed = parse_ensemble(text)
+    assert (parsed.all_errors, parsed.all_warnings) == ((), ())
+    assert extract_template_values(one, text) == complete(one)
 
 
 def test_all_files_are_templates() -> None:
-    assert {path.name.partition(".")[0] for path in OURS.iterdir()} == set(ALL)
+    assert {path.name.partition(".")[0] for path in BUILT_IN_FOLDER.iterdir()} == set(ALL)
 
 
 @example(image="a\u2028b\x85c", words=["\ufeff", "\x7f"], variables=[("A", "\u2029")], port=1)
@@ -55,9 +55,9 @@ def test_no_text_changes_the_structure(image, words, variables, port) -> None:
         "port": str(port),
         "gpus": "0",
     }
-    text = fill(one, values)
-    assert read(one, text) == values
-    ensemble = parse(text).ensemble
+    text = render_template(one, values)
+    assert extract_template_values(one, text) == values
+    ensemble = parse_ensemble(text).ensemble
     if ensemble is not None:
         params = ensemble.allocations["main"].workload.document()
         assert (params["image"], params.get("cmd", [])) == (image, words)
@@ -68,13 +68,17 @@ def test_no_text_changes_the_structure(image, words, variables, port) -> None:
 def test_an_uploaded_folder_stays_when_the_form_changes(name: str) -> None:
     one = ALL[name]
     values = complete(one) | {"folder": "a" * 64}
-    text = fill(one, values)
-    ensemble = parse(text).ensemble
+    text = render_template(one, values)
+    ensemble = parse_ensemble(text).ensemble
     assert ensemble is not None
     params = next(iter(ensemble.allocations.values())).workload.document()
     assert params["files"] == [{"path": "/work", "bundle": "a" * 64, "read_only": False}]
     assert params["working_directory"] == "/work"
-    assert read(one, text) == values == read(one, text.replace("\n", "\r\n"))
+    assert (
+        extract_template_values(one, text)
+        == values
+        == extract_template_values(one, text.replace("\n", "\r\n"))
+    )
 
 
 @given(
@@ -86,19 +90,19 @@ def test_volumes_and_results_are_read_back(names, results, folder) -> None:
     one = ALL["container"]
     mounts = [f"{name}:/{name}{folder}" for name in names]
     values = complete(one) | {"volumes": shlex.join(mounts), "results": shlex.join(results)}
-    assert read(one, fill(one, values)) == values
+    assert extract_template_values(one, render_template(one, values)) == values
 
 
 def test_a_text_that_the_form_cannot_show_is_not_read() -> None:
     one = ALL["container"]
-    text = fill(one, complete(one))
+    text = render_template(one, complete(one))
     for other in (
         "",
         text + "further: 1\n",
         text.replace("type: docker", "type: process"),
         text.replace("cores: 1", "cores: a"),
     ):
-        assert read(one, other) is None
+        assert extract_template_values(one, other) is None
 
 
 @pytest.mark.parametrize(
@@ -120,7 +124,7 @@ def test_a_text_that_the_form_cannot_show_is_not_read() -> None:
 def test_a_wrong_value_names_its_field(field: str, value: str, said: str) -> None:
     one = ALL["container"]
     with pytest.raises(Refusal, match=said) as refused:
-        fill(one, complete(one) | {field: value})
+        render_template(one, complete(one) | {field: value})
     assert refused.value.members == {"field": field}
 
 
@@ -133,14 +137,14 @@ def test_a_template_of_the_site_replaces_ours_and_a_wrong_one_is_left_out(tmp_pa
     )
     (folder / "wrong.yaml").write_text("a: {{ b }}\n")
     (folder / "wrong.form.json").write_text(json.dumps({"fields": {"a": {}}}))
-    found = templates(tmp_path)
-    assert fill(found["container"], found["container"].defaults) == "a: 3\n"
+    found = load_templates(tmp_path)
+    assert render_template(found["container"], found["container"].defaults) == "a: 3\n"
     assert "wrong" not in found
     with pytest.raises(Refusal, match="no field for b"):
         read_template(folder / "wrong.form.json")
     for form in ({}, {"fields": []}, {"fields": {"a": {"type": "x"}}}):
         with pytest.raises(Refusal):
-            template("x", "", form)
+            parse_template("x", "", form)
 
 
 def test_marks_without_blanks_and_the_words_of_the_originals_forms_work() -> None:
@@ -156,7 +160,7 @@ def test_marks_without_blanks_and_the_words_of_the_originals_forms_work() -> Non
         "peer_id": {"label": "Peer"},
     }
     text = "ports: [{public: {{public_port}}}]\nram: {{ size }} # in GiB\npeer: {{peer_id}}"
-    one = template("flow", text, {"name": "Flow", "fields": fields})
-    filled = fill(one, complete(one))
+    one = parse_template("flow", text, {"name": "Flow", "fields": fields})
+    filled = render_template(one, complete(one))
     assert filled == "ports: [{public: 17000}]\nram: 0.5 # in GiB\n"
-    assert read(one, filled) == complete(one)
+    assert extract_template_values(one, filled) == complete(one)

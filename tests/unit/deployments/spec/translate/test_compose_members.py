@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from deployments.spec.translate import Translation, translate
-from deployments.spec.translate.project.shape import SILENT, general_of
+from deployments.spec.translate import Translation, translate_compose
+from deployments.spec.translate.project.path_patterns import SILENT, generalize_path
 from dmsweb.cli.files.compose import converted
 from dmsweb.cli.files.uploads import Uploads
 from tests.support.require import require
@@ -231,7 +231,7 @@ def test_a_member_is_carried_over_or_listed(folder: Path, general: str, name: st
     assert not done.errors
     notes = [{(note.path, note.message) for note in one.not_carried} for one in (without, done)]
     covered = any(
-        general.startswith(general_of(path)) and "must allow" not in said for path, said in notes[0]
+        general.startswith(generalize_path(path)) and "must allow" not in said for path, said in notes[0]
     )
     shows = done.ensemble != without.ensemble or notes[0] != notes[1] or covered
     assert shows != (f"{general}.{name}" in SILENT)
@@ -268,7 +268,9 @@ def test_the_walk_has_every_member_that_compose_knows() -> None:
 
 
 def web(members: str, root: str = "") -> Translation:
-    done = translate(f"services: {{web: {{image: a, {members}}}, db: {{image: b}}}}\n{root}", project="shop")
+    done = translate_compose(
+        f"services: {{web: {{image: a, {members}}}, db: {{image: b}}}}\n{root}", project="shop"
+    )
     assert done.ensemble is not None, done.errors
     return done
 
@@ -367,4 +369,4 @@ def test_scale_is_the_number_of_copies() -> None:
     ],
 )
 def test_the_general_form_of_a_path_has_no_names(path: str, general: str) -> None:
-    assert general_of(path) == general
+    assert generalize_path(path) == general

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from deployments.spec.translate import Translation, services_of, translate
-from deployments.spec.translate.project.dotenv import Unreadable, read_dotenv, read_raw
+from deployments.spec.translate import Translation, find_compose_service_names, translate_compose
+from deployments.spec.translate.project.dotenv import DotenvSyntaxError, read_dotenv, read_raw_env_file
 
 
 @pytest.mark.parametrize(
@@ -58,19 +58,19 @@ def test_a_name_alone_takes_the_callers_value() -> None:
     ],
 )
 def test_a_dotenv_that_cannot_be_read_names_its_line(text: str, line: int, said: str) -> None:
-    with pytest.raises(Unreadable, match=said) as fault:
+    with pytest.raises(DotenvSyntaxError, match=said) as fault:
         read_dotenv(text)
     assert fault.value.line == line
 
 
 def test_a_raw_file_is_taken_as_it_is() -> None:
     text = "# c\nA='x $Y' # z\r\n  B=\nX\nU\n"
-    assert read_raw(text, {"X": "1"}) == {"A": "'x $Y' # z", "B": "", "X": "1"}
+    assert read_raw_env_file(text, {"X": "1"}) == {"A": "'x $Y' # z", "B": "", "X": "1"}
 
 
 def read(text: str, files: dict[str, str | bytes] | None = None, **options: Any) -> Translation:
     beside = {name: text.encode() if isinstance(text, str) else text for name, text in (files or {}).items()}
-    return translate(
+    return translate_compose(
         text,
         project="shop",
         contents=lambda name: beside.get(name.removeprefix("./")),
@@ -128,7 +128,7 @@ def test_folders_and_keys_of_several_lines_come_from_the_dotenv() -> None:
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_files_from_windows_mean_the_same(encoding: str) -> None:
     text = "services:\r\n  web:\r\n    image: a\r\n    environment:\r\n    - N=${N}\r\n    - M=$M\r\n"
-    done = translate(
+    done = translate_compose(
         text.encode(encoding), contents={".env": "N=é ü\r\nM=2\r\n".encode(encoding)}.get, environ={}
     )
     assert variables(done) == {"N": "é ü", "M": "2"}
@@ -288,7 +288,7 @@ def test_the_documents_of_one_file_are_merged_as_files_are() -> None:
     apart, together = read(BASE, more=[("over.yml", over)]), read(f"---{BASE}---\n{over}---\n")
     assert params(together)["cmd"] == ["other"]
     assert together.ensemble == apart.ensemble
-    assert services_of(f"name: x\n---{BASE}---\n{over}") == ["cache", "db", "web"]
+    assert find_compose_service_names(f"name: x\n---{BASE}---\n{over}") == ["cache", "db", "web"]
 
 
 def test_a_later_file_may_be_empty() -> None:

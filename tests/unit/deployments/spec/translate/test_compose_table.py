@@ -8,7 +8,7 @@ import re
 import pytest
 import yaml
 
-from deployments.spec.translate import members, translate
+from deployments.spec.translate import compose_fields, translate_compose
 from tests.support.require import ROOT
 
 PAGE = (ROOT / "docs" / "compose-members.md").read_text(encoding="utf-8")
@@ -123,8 +123,8 @@ def table(heading: str) -> dict[str, str]:
 
 
 def test_the_page_has_a_row_for_every_member() -> None:
-    assert table("Members of a service").keys() == members.SERVICE == SERVICE.keys()
-    assert table("Members of the file").keys() == members.ROOT
+    assert table("Members of a service").keys() == compose_fields.SERVICE == SERVICE.keys()
+    assert table("Members of the file").keys() == compose_fields.ROOT
 
 
 @pytest.mark.parametrize(("name", "said"), table("Members of a service").items())
@@ -139,7 +139,7 @@ def test_the_page_says_what_becomes_of_a_member(name: str, said: str) -> None:
         "configs": {"file": {"content": "x"}},
         "secrets": {"file": {"file": "file.env"}},
     }
-    done = translate(
+    done = translate_compose(
         json.dumps(document), environ={}, files={"file.env": "A=1"}.get, profiles=frozenset({"p"})
     )
     assert done.ensemble is not None, done.errors
@@ -188,5 +188,5 @@ def test_the_judge_has_seen_every_member_that_is_called_the_same() -> None:
     ],
 )
 def test_a_misspelt_member_gets_a_suggestion(text: str, path: str, hint: str) -> None:
-    errors = translate(text).errors
+    errors = translate_compose(text).errors
     assert any(error.path.endswith(path) and hint in error.hint for error in errors), errors

@@ -10,14 +10,18 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from deployments.lifecycle.allocation.rules.names import Member, layout_of, naming_of
-from deployments.lifecycle.run.rules import Command, one_off
-from deployments.placement.bids.rules.request import LATER_FEATURES, _later_features
+from deployments.lifecycle.allocation.rules.names import (
+    LayoutInstance,
+    build_instance_names,
+    compute_name_layout,
+)
+from deployments.operations.run.rules import OneOffCommand, build_one_off_ensemble
+from deployments.placement.bids.rules.request import LATER_FEATURES, _iter_later_features
 from deployments.rules.ports import PortBinding
-from deployments.rules.versions import outline
-from deployments.spec.ensemble import parse
+from deployments.rules.versions import build_desired_allocations
+from deployments.spec.ensemble import parse_ensemble
 from deployments.spec.ensemble.workload.networks import IN_NETWORKS
-from deployments.spec.translate import translate
+from deployments.spec.translate import translate_compose
 from deployments.spec.translate.notes import Translation
 
 Tree = dict[str, Any]
@@ -29,7 +33,7 @@ def project(networks: Any, **services: Tree) -> Translation:
         "services": {name: {"image": "a"} | one for name, one in services.items()},
         "networks": networks,
     }
-    return translate(json.dumps(document, indent=1), project="p", environ={})
+    return translate_compose(json.dumps(document, indent=1), project="p", environ={})
 
 
 def joined(done: Translation, name: str) -> Any:
@@ -174,7 +178,7 @@ def test_a_network_that_cannot_work_is_refused_at_its_place(networks, services, 
 def test_an_ensemble_whose_networks_contradict_it_is_refused(old, new, words):
     web = {"networks": ["back", "default"], "ports": ["20001:80"]}
     text = project({"back": {"internal": True}}, web=web, db={"networks": ["back"]}).text or ""
-    assert any(words in one.message for one in parse(text.replace(old, new, 1)).errors)
+    assert any(words in one.message for one in parse_ensemble(text.replace(old, new, 1)).errors)
 
 
 def test_a_fixed_address_ends_the_old_instance_first_stays_with_the_service_and_needs_a_new_site():
@@ -183,10 +187,12 @@ def test_a_fixed_address_ends_the_old_instance_first_stays_with_the_service_and_
     ).ensemble
     assert ensemble is not None
     spec = ensemble.allocations["db"]
-    assert outline(ensemble)["db"].gap() == "only one instance can have its fixed address"
-    task = one_off(ensemble, spec, Command(), of="0" * 64, peer="").allocations["db-run"]
+    assert build_desired_allocations(ensemble)["db"].gap() == "only one instance can have its fixed address"
+    task = build_one_off_ensemble(ensemble, spec, OneOffCommand(), parent_id="0" * 64, peer="").allocations[
+        "db-run"
+    ]
     assert task.workload.document()[IN_NETWORKS] == [{"name": "fixed", "subnet": "172.28.0.0/24"}]
-    assert IN_NETWORKS in _later_features(ensemble.nodes["node1"], [spec])
+    assert IN_NETWORKS in _iter_later_features(ensemble.nodes["node1"], [spec])
     assert LATER_FEATURES[IN_NETWORKS] == "0.3.0"
 
 
@@ -195,12 +201,13 @@ def test_only_the_load_balancer_in_a_network_with_a_way_out_has_the_ports():
     ensemble = project({"back": {"internal": True}, "front": None}, web=web).ensemble
     assert ensemble is not None
     members = [
-        Member(id=name, service="web", naming=naming, ports=(PortBinding(20001, 80),))
+        LayoutInstance(id=name, service="web", naming=naming, ports=(PortBinding(20001, 80),))
         for name, spec in ensemble.allocations.items()
-        if (naming := naming_of(spec, name))
+        if (naming := build_instance_names(spec, name))
     ]
     balancers = [
-        (one.network.name, one.names, len(one.ports), one.targets) for one in layout_of(members).balancers
+        (one.network.name, one.names, len(one.ports), one.targets)
+        for one in compute_name_layout(members).balancers
     ]
     assert balancers == [
         ("front", ("web",), 1, ("web-1", "web-2")),
@@ -229,6 +236,6 @@ def test_any_addresses_are_refused_or_lie_in_their_subnet(config, place):
         return
     (one,) = done.ensemble.allocations["web"].workload.attachments
     if one.network.subnet:
-        subnet, gateway = IPv4Network(one.network.subnet), one.network.machine_address
+        subnet, gateway = IPv4Network(one.network.subnet), one.network.gateway_address
         assert gateway != one.address
         assert all(subnet[0] < IPv4Address(text) < subnet[-1] for text in (gateway, one.address) if text)

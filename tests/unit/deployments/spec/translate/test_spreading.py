@@ -6,19 +6,19 @@ import random
 
 import pytest
 
-from deployments.placement.bids.rules.request import PRIVATE_NETWORK, Requested
-from deployments.spec.ensemble import parse_document
-from deployments.spec.ensemble.copies import nodes_apart
-from deployments.spec.ensemble.document import ensemble_document
+from deployments.placement.bids.rules.request import PRIVATE_NETWORK, RequestedEnsemble
+from deployments.spec.ensemble import parse_ensemble_document
+from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.model import Ensemble
-from deployments.spec.ensemble.parts import part_of
-from deployments.spec.translate import translate
+from deployments.spec.ensemble.parts import extract_ensemble_part
+from deployments.spec.ensemble.replica_expansion import list_spread_node_groups
+from deployments.spec.translate import translate_compose
 
 SPREAD = "x-dms: {spread: true}\n"
 
 
 def ensemble(text: str, **environ: str) -> Ensemble:
-    done = translate(text, project="shop", environ=environ)
+    done = translate_compose(text, project="shop", environ=environ)
     assert done.ensemble is not None, done.errors
     return done.ensemble
 
@@ -29,7 +29,7 @@ def nodes(text: str) -> dict[str, tuple[str, ...]]:
 
 def test_a_spread_file_gives_each_service_a_node_and_asks_for_different_machines() -> None:
     made = ensemble(SPREAD + "services: {web: {image: a, depends_on: [db]}, db: {image: b}}")
-    assert nodes_apart(made) == [["web", "db"]]
+    assert list_spread_node_groups(made) == [["web", "db"]]
     assert made.allocations["web"].wait_for == {"db": "started"}
 
 
@@ -78,19 +78,19 @@ def test_a_place_takes_a_service_out_of_a_project_that_is_not_spread() -> None:
 
 def test_two_places_for_services_that_share_a_volume_are_refused() -> None:
     one = "{image: x, volumes: ['data:/a'], x-dms: {peer: %s}}"
-    (error,) = translate(SPREAD + f"services:\n  a: {one % 'p1'}\n  b: {one % 'p2'}\n").errors
+    (error,) = translate_compose(SPREAD + f"services:\n  a: {one % 'p1'}\n  b: {one % 'p2'}\n").errors
     assert (error.line, error.path) == (4, "services.b.x-dms.peer")
 
 
 def test_a_link_under_another_name_to_another_node_is_refused() -> None:
     text = "services: {web: {image: a, links: ['db:mysql']}, db: {image: b, x-dms: {node: far}}}"
-    (error,) = translate(text).errors
+    (error,) = translate_compose(text).errors
     assert error.path == "services.web.links"
 
 
 @pytest.mark.parametrize(("own", "said"), [("{sprad: true}", "no member"), ("{node: a}", "only a service")])
 def test_a_wrong_member_of_the_file_is_refused(own: str, said: str) -> None:
-    (error,) = translate(f"services: {{a: {{image: x}}}}\nx-dms: {own}\n").errors
+    (error,) = translate_compose(f"services: {{a: {{image: x}}}}\nx-dms: {own}\n").errors
     assert (error.line, said in error.message) == (2, True)
 
 
@@ -107,10 +107,12 @@ networks: {back: {internal: true}}
 def test_a_provider_gets_a_valid_part_and_earlier_releases_decline() -> None:
     text = "services: {web: {image: a, %s}, db: {image: b, x-dms: {node: far}}}"
     made = ensemble(text % "depends_on: [db]")
-    part = parse_document(ensemble_document(part_of(made, ["node1"]))).required()
+    part = parse_ensemble_document(
+        serialize_ensemble(extract_ensemble_part(made, ["node1"]))
+    ).require_ensemble()
     assert part.allocations["web"].depends_on == ()
-    assert all(PRIVATE_NETWORK in node.later_features for node in Requested.of(made).nodes)
-    assert PRIVATE_NETWORK not in Requested.of(ensemble(text % "user: app")).later_features
+    assert all(PRIVATE_NETWORK in node.later_features for node in RequestedEnsemble.from_ensemble(made).nodes)
+    assert PRIVATE_NETWORK not in RequestedEnsemble.from_ensemble(ensemble(text % "user: app")).later_features
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -141,4 +143,4 @@ def test_a_project_can_ask_for_no_way_out() -> None:
     ],
 )
 def test_a_wish_for_no_way_out_is_refused_rather_than_ignored(text: str, path: str) -> None:
-    assert [error.path for error in translate(text, project="shop", environ={}).errors] == [path]
+    assert [error.path for error in translate_compose(text, project="shop", environ={}).errors] == [path]

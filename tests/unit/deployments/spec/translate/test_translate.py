@@ -13,11 +13,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from deployments.placement.bids.rules.request import Requested
-from deployments.spec.ensemble import parse
-from deployments.spec.translate import Translation, translate
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.spec.ensemble import parse_ensemble
+from deployments.spec.translate import Translation, translate_compose
 from deployments.spec.translate.project.dotenv import read_dotenv
-from deployments.spec.translate.project.interpolation import Unclear, interpolate
+from deployments.spec.translate.project.interpolation import InterpolationError, interpolate
 from dmsweb.cli.files.compose import converted
 from tests.support.examples import examples
 from tests.support.require import ROOT
@@ -29,9 +29,9 @@ OWN = sorted((ROOT / "examples" / "compose").glob("*.yaml"))
 
 
 def of(text: str, **options: Any) -> Translation:
-    done = translate(text, **({"project": "shop"} | options))
+    done = translate_compose(text, **({"project": "shop"} | options))
     assert done.text is not None, done.errors
-    again = parse(done.text)
+    again = parse_ensemble(done.text)
     assert again.ensemble == done.ensemble
     assert not [problem for problem in again.warnings if "your own site" not in problem.message], (
         again.warnings
@@ -109,7 +109,9 @@ services:
     ],
 )
 def test_nodes_that_cannot_work_are_refused(members: str, said: str) -> None:
-    done = translate(f"services:\n  a: {{image: x, volumes: ['data:/a']}}\n  b: {{image: x, {members}}}\n")
+    done = translate_compose(
+        f"services:\n  a: {{image: x, volumes: ['data:/a']}}\n  b: {{image: x, {members}}}\n"
+    )
     assert [(error.line, said in error.message) for error in done.errors] == [(3, True)], done.errors
 
 
@@ -421,26 +423,26 @@ class Packs:
 
     kinds: ClassVar = {"./run": "file", "./bin": "file", "./site": "folder", "./config": "folder"}
 
-    def kind(self, name: str) -> str:
+    def detect_kind(self, name: str) -> str:
         return str(self.kinds.get(name, ""))
 
-    def mode(self, name: str) -> int:
+    def read_mode(self, name: str) -> int:
         return 0o755 if name == "./run" else 0o644
 
-    def modified(self, name: str) -> str:
+    def read_mtime(self, name: str) -> str:
         return ""
 
-    def real(self, name: str) -> str:
+    def resolve_path(self, name: str) -> str:
         return posixpath.normpath(f"/project/{name}")
 
-    def packed(self, name: str) -> str:
+    def pack_path(self, name: str) -> str:
         return hashlib.sha256(name.encode()).hexdigest()
 
 
 def test_mounted_files_and_folders_travel_in_parts() -> None:
     volumes = '["./run:/run.sh", "./bin:/a/bin", "./bin:/b/bin:ro", "./site:/www:ro", "./config:/config"]'
     done = service(f"volumes: {volumes}", files={"./run": "#!/bin/sh"}.get, beside=Packs())
-    packed = Packs().packed
+    packed = Packs().pack_path
     assert spec(done).workload.document()["files"] == [
         {"path": "/run.sh", "bundle": packed("./run"), "read_only": False},
         {"path": "/a/bin", "bundle": packed("./bin"), "read_only": False},
@@ -454,14 +456,17 @@ def test_mounted_files_and_folders_travel_in_parts() -> None:
     assert ["own copy" in one.message for one in copies] == [True, True]
     assert "begins with its files" in note.message
     # A site of an earlier release would run it without its files.
-    assert done.ensemble is not None and "bundles" in Requested.of(done.ensemble).later_features
+    assert (
+        done.ensemble is not None
+        and "bundles" in RequestedEnsemble.from_ensemble(done.ensemble).later_features
+    )
 
 
 class Sources(Packs):
     """A folder with a Dockerfile, and another one beside it."""
 
-    def context(self, name: str, dockerfile: str) -> str:
-        return self.packed(name)
+    def pack_build_context(self, name: str, dockerfile: str) -> str:
+        return self.pack_path(name)
 
     kinds: ClassVar = {"./app": "folder", "./app/Dockerfile": "file", "./app/../Other": "file"}
 
@@ -475,8 +480,10 @@ services:
   worker: {image: "mine/web:latest"}
   other: {build: {context: ./app, dockerfile: ../Other}}
 """
-    done = translate(text, environ={"HOME": "/me"}, files={"./app/../Other": "FROM x"}.get, beside=Sources())
-    digest = Packs().packed("./app")
+    done = translate_compose(
+        text, environ={"HOME": "/me"}, files={"./app/../Other": "FROM x"}.get, beside=Sources()
+    )
+    digest = Packs().pack_path("./app")
     build = {"context": digest, "args": {"A": "1", "HOME": "/me"}, "target": "live", "network": "host"}
     assert spec(done, "web").workload.document()["build"] == build
     assert spec(done, "worker").workload.document()["build"] == build
@@ -487,12 +494,14 @@ services:
     assert "the node's owner must allow it" in allow.message and "a build gets none" in ssh.message
     # A site of an earlier release would look for the image.
     assert done.ensemble is not None
-    requested = Requested.of(done.ensemble)
+    requested = RequestedEnsemble.from_ensemble(done.ensemble)
     assert {"builds", "bundles"} <= requested.later_features
     assert ("host_namespaces", "allocations.web.execution.params.build.network") in requested.nodes[
         0
     ].allowances
-    (fault,) = translate("services: {web: {build: ./none, pull_policy: build}}", beside=Sources()).errors
+    (fault,) = translate_compose(
+        "services: {web: {build: ./none, pull_policy: build}}", beside=Sources()
+    ).errors
     assert "there is no folder ./none" in fault.message
 
 
@@ -544,7 +553,7 @@ YAML: works
 
 
 def test_further_files_are_merged_over_the_first() -> None:
-    done = translate(
+    done = translate_compose(
         "services: {web: {image: a, environment: {A: 1}, ports: ['20001:80']}, db: {image: b}}",
         more=[("more.yml", "services: {web: {image: c, environment: [B=2], command: serve}}")],
     )
@@ -610,7 +619,7 @@ services:
     ],
 )
 def test_what_cannot_be_translated_is_refused_with_its_line(text: str, line: int, said: str) -> None:
-    done = translate(text)
+    done = translate_compose(text)
     assert done.text is None
     assert [(error.line, said in error.message) for error in done.errors][:1] == [(line, True)], done.errors
 
@@ -631,7 +640,7 @@ def test_interpolation_is_composes() -> None:
     assert {text: interpolate(text, variables, missing) for text in cases} == cases
     assert missing == {"U"}
     for wrong in ("${", "${A", "${}", "${1}", "${ A}", "${A!}", "${U:?gone}"):
-        with pytest.raises(Unclear):
+        with pytest.raises(InterpolationError):
             interpolate(wrong, variables, set())
     assert read_dotenv('# c\nA=1\nexport B="x\\ny"\nC=2 # two\nnothing') == {"A": "1", "B": "x\ny", "C": "2"}
 
@@ -727,10 +736,10 @@ DOCUMENT = st.fixed_dictionaries(
 @settings(max_examples=examples(300), deadline=None)
 @given(DOCUMENT)
 def test_any_document_translates_or_is_refused_with_lines(document: Any) -> None:
-    done = translate(json.dumps(document, indent=1), project="p", environ={})
+    done = translate_compose(json.dumps(document, indent=1), project="p", environ={})
     if done.text is None:
         assert done.errors
         assert all(error.line and error.message for error in done.errors)
     else:
-        assert parse(done.text).ensemble == done.ensemble
+        assert parse_ensemble(done.text).ensemble == done.ensemble
     assert all(problem.line for problem in (*done.not_carried, *done.assumed))

@@ -10,13 +10,13 @@ from django.conf import settings
 from django.utils import timezone
 
 from deployments.models import Dataset, DatasetCopy, DatasetVersion, Deployment
-from deployments.storage.dataset.services import copies_note, versions_withdraw
+from deployments.storage.dataset.services import record_dataset_copies, withdraw_dataset_versions
 from dmsweb.backup.rows import mark_missing
 from node.models import Onboarding, Volume
 from tests.support.packed import packed
 from tests.unit.deployments import world
-from tests.unit.deployments.lifecycle.change.conftest import scene, service
-from tests.unit.deployments.lifecycle.schedule.conftest import _travelling, clock
+from tests.unit.deployments.operations.change.conftest import scene, service
+from tests.unit.deployments.operations.schedule.conftest import _travelling, clock
 from workers.storage.dataset.copies import copies_clean, store_for
 from workers.storage.dataset.originals import owners_due, tend
 from workers.storage.dataset.store import DatasetStore
@@ -38,7 +38,7 @@ def publish(scene, content, name="scans"):
 
 
 def withdraw():
-    versions_withdraw(Dataset.objects.get(), DatasetVersion.objects.all(), timezone.now())
+    withdraw_dataset_versions(Dataset.objects.get(), DatasetVersion.objects.all(), timezone.now())
 
 
 def reader(kind="service", **mount):
@@ -56,7 +56,7 @@ def running(scene):
 def test_placement_prefers_the_machine_with_a_copy(scene, holder):
     Onboarding.objects.update(cpu_centicores=10)  # the host node has the original, and no room
     nodes, digest = [world.make_node(), world.make_node()], publish(scene, "first")
-    copies_note([nodes[holder]], digest, timezone.now())
+    record_dataset_copies([nodes[holder]], digest, timezone.now())
     scene.run(reader())
     assert running(scene) == (nodes[holder], digest)
 
@@ -65,7 +65,7 @@ def test_unused_copies_make_room_the_oldest_first_and_originals_never(scene):
     store, contents = DatasetStore.copies(scene.node.identity.did), ("mounted", "old", "new")
     mounted, old, new = digests = [publish(scene, content) for content in contents]
     for content in contents:
-        copies_note([scene.node], packed(store, content), timezone.now())
+        record_dataset_copies([scene.node], packed(store, content), timezone.now())
     scene.run(reader(dataset="scans@1"))
 
     def left():
@@ -90,7 +90,7 @@ def test_the_chunks_of_a_stopped_fetch_go_with_its_copy(scene):
     assert store._chunk(chunk).exists()
     DatasetCopy.objects.filter(digest=stopped).delete()
     copies_clean(scene.node)
-    assert store.missing([chunk]) == [chunk]
+    assert store.list_missing_chunks([chunk]) == [chunk]
     store.verify(whole)
 
 

@@ -8,11 +8,11 @@ import pytest
 from django.utils import timezone
 
 from deployments.models import Allocation, ExecSession
-from deployments.spec.ensemble.workload.files import File
-from deployments.storage.dataset.services import version_begin
+from deployments.spec.ensemble.workload.files import FileSpec
+from deployments.storage.dataset.services import start_dataset_version
 from node.models import Volume
 from tests.unit.deployments import world
-from tests.unit.deployments.lifecycle.change.conftest import scene, service
+from tests.unit.deployments.operations.change.conftest import scene, service
 from workers.executors.docker.rules.container import files_archive
 from workers.storage.dataset import originals
 from workers.storage.dataset.store import DatasetStore
@@ -33,7 +33,7 @@ def publish(scene, volume, monkeypatch):
     terminal = SimpleNamespace(close=lambda: None, close_input=lambda: None)
     monkeypatch.setattr(originals.AllocationTerminals, "open_volume", lambda *_: terminal)
     monkeypatch.setattr(originals.os, "sync", lambda: None)
-    archive = files_archive([File(path="/file", content=CONTENT)])
+    archive = files_archive([FileSpec(path="/file", content=CONTENT)])
 
     def published(meanwhile=lambda: None):
         def read(*_):
@@ -41,7 +41,7 @@ def publish(scene, volume, monkeypatch):
             yield archive
 
         monkeypatch.setattr(originals, "_archive", read)
-        version = version_begin(volume, scene.alice, "data")
+        version = start_dataset_version(volume, scene.alice, "data")
         originals.tend(scene.alice.pk)
         version.refresh_from_db()
         return version

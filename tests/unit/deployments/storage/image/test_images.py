@@ -14,8 +14,8 @@ from capabilities.services import ensure_user_identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.storage.image.rules import image_of
-from deployments.storage.image.selectors import images_awaited_on, images_used_on
+from deployments.storage.image.rules import derive_image_name
+from deployments.storage.image.selectors import list_images_in_use, list_pending_images
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.image.services import ObservedImage, finish_image_pull, sync_image_rows
@@ -111,7 +111,7 @@ def test_an_image_stays_while_a_deployment_waits_for_it(place: Place) -> None:
     waiting = world.submit(place.node, place.alice, world.ensemble({"one": one}))
     with pytest.raises(Refusal, match=f"is used by {waiting.pk}_here.one"):
         place.ask(place.alice, "delete", Name="web:1")
-    assert images_awaited_on(place.node) == {"web:1"}
+    assert list_pending_images(place.node) == {"web:1"}
 
 
 def test_an_image_that_was_built_for_an_allocation_is_used_by_it(place: Place) -> None:
@@ -122,10 +122,13 @@ def test_an_image_that_was_built_for_an_allocation_is_used_by_it(place: Place) -
     params = row.spec["execution"]["params"]
     params["build"] = {"context": "0" * 64}
     row.save(update_fields=["spec"])
-    built = image_of(
-        Workload.of(params), node=place.node.identity.did, owner=place.alice.did, deployment=row.deployment_id
+    built = derive_image_name(
+        Workload.from_params(params),
+        node=place.node.identity.did,
+        owner=place.alice.did,
+        deployment=row.deployment_id,
     )
-    assert images_used_on(place.node) >= {built} and built.startswith("dms-build.local/web:")
+    assert list_images_in_use(place.node) >= {built} and built.startswith("dms-build.local/web:")
     assert place.ask(place.alice, "list")["Images"][0]["Allocations"] == []
     Image.objects.update(names=[built])
     assert place.ask(place.alice, "list")["Images"][0]["Allocations"] == [row.pk]

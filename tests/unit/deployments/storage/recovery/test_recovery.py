@@ -16,25 +16,25 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
-from deployments.engine.wishes import deployment_start
-from deployments.lifecycle.move.services import route_of
-from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.engine.desired_state import start_ended_deployment
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Allocation, Bid, Deployment, Transfer, Update
+from deployments.operations.move.services import plan_move
 from deployments.placement.bids.services.rounds import OWN_MACHINES
-from deployments.placement.plan.services import plan
-from deployments.placement.quota.services import quota_set
-from deployments.remote.rules.leases import LATE
+from deployments.placement.plan.services import plan_placement
+from deployments.placement.quota.services import set_quota
+from deployments.remote.rules.leases import LOST_TIMEOUT_WHILE_STARTING
 from deployments.rules import states
 from deployments.rules.states import TRANSFER_OPEN, TransferState
-from deployments.services.sleep import sleep_begin
-from deployments.services.stop import stop_ask
-from deployments.storage.backup.selectors import volumes_to_save
-from deployments.storage.backup.services import volume_leave_out
-from deployments.storage.recovery.services import recoveries_tidy
+from deployments.services.sleep import mark_asleep
+from deployments.services.stop import request_deployment_stop
+from deployments.storage.backup.selectors import list_volumes_to_back_up
+from deployments.storage.backup.services import set_backup_exclusion
+from deployments.storage.recovery.services import discard_orphaned_recoveries
 from deployments.storage.transfer import progress
-from deployments.storage.transfer.services import transfer_cancel, transfer_end, transfer_set
-from deployments.storage.volume.leftovers import leftovers_of
-from deployments.storage.volume.removal import volume_delete
+from deployments.storage.transfer.services import abort_transfer, cancel_transfer, set_transfer_state
+from deployments.storage.volume.leftovers import list_leftover_volumes
+from deployments.storage.volume.removal import delete_volume
 from dmsweb.accounts.services import user_create
 from node.backup.models import BackupRepository, Snapshot
 from node.models import Node, Onboarding, Volume
@@ -78,7 +78,7 @@ class Lab:
         self.first, self.second = world.make_node(), world.make_node()
         Onboarding.objects.filter(node=self.host).delete()
         for node in (self.first, self.second):
-            node_beat(node, timezone.now(), starting=True)
+            handle_node_heartbeat(node, timezone.now(), starting=True)
         BackupRepository.objects.create(address="/backups", sealed=b"", restic_id="1", schedule="0 3 * * *")
 
     def volume(self, name: str, *, saved: bool = True, node: Node | None = None) -> Volume:
@@ -111,7 +111,7 @@ class Lab:
         return row
 
     def start(self, row: Deployment) -> None:
-        deployment_start(row.pk, actor=self.owner.did, name="alice", now=timezone.now())
+        start_ended_deployment(row.pk, actor=self.owner.did, name="alice", now=timezone.now())
         step(row)
 
 
@@ -130,7 +130,7 @@ def step(row: Deployment) -> None:
         Node.objects.filter(lost_at=None, last_seen_at__isnull=False).update(last_seen_at=timezone.now())
         row.bid_requests.update(created_at=F("created_at") - timedelta(hours=1))
         played(row)
-    recoveries_tidy()
+    discard_orphaned_recoveries()
 
 
 def restores() -> list[Transfer]:
@@ -139,10 +139,10 @@ def restores() -> list[Transfer]:
 
 def finish(restore: Transfer) -> None:
     """Store what the worker stores for a restore that succeeds."""
-    asked = progress.request_of(restore, progress.source_of(restore))
-    progress.copy_open(restore, asked)
-    transfer_set(restore, TransferState.FINISHING)
-    progress.transfer_done(restore, asked)
+    asked = progress.build_receive_request(restore, progress.require_transfer_source(restore))
+    progress.open_transfer_copy(restore, asked)
+    set_transfer_state(restore, TransferState.FINISHING)
+    progress.complete_transfer(restore, asked)
 
 
 def recovered(row: Deployment) -> None:
@@ -168,7 +168,7 @@ def timeline(row: Deployment) -> str:
 
 
 def back(node: Node) -> None:
-    node_beat(node, timezone.now())
+    handle_node_heartbeat(node, timezone.now())
 
 
 def test_it_starts_from_the_newest_backups_once_all_are_whole_and_says_how_old_they_are(lab: Lab) -> None:
@@ -183,7 +183,7 @@ def test_it_starts_from_the_newest_backups_once_all_are_whole_and_says_how_old_t
     finish(of_data)
     step(row)
     assert (runs_on(row), names_on(lab.first), restores()) == ([], ["data", "logs"], [of_logs])
-    assert lab.second not in {volume.node for volume in volumes_to_save()}
+    assert lab.second not in {volume.node for volume in list_volumes_to_back_up()}
 
     recovered(row)
     assert (row.status, runs_on(row)) == (states.RUNNING, [lab.second])
@@ -192,7 +192,7 @@ def test_it_starts_from_the_newest_backups_once_all_are_whole_and_says_how_old_t
     for told in (timeline(row), Notice.objects.get(title__endswith="goes on from its backup").text):
         assert f"which is 2 h old; the one on {lab.first.name} is kept as {data.name}" in told
         assert "which is 3 h old" in told and "stays behind" not in told
-    assert {volume.node for volume in volumes_to_save()} == {lab.second}
+    assert {volume.node for volume in list_volumes_to_back_up()} == {lab.second}
     assert {snapshot.volume.node for snapshot in Snapshot.objects.all()} == {lab.second}
 
 
@@ -203,13 +203,13 @@ def test_after_the_return_the_old_volume_is_never_taken_and_outlives_the_deploym
     changed(row, database("data", execution={"type": "process", "cmd": ["other"]}))
     step(row)
     assert runs_on(row) == [lab.second]
-    stop_ask(row, "enough")
+    request_deployment_stop(row, "enough")
     step(row)
     lab.start(row)
     assert runs_on(row) == [lab.second]
-    stop_ask(row, "enough")
+    request_deployment_stop(row, "enough")
     step(row)
-    assert [left.volume.node for left in leftovers_of(row, [row.pk], lab.owner)] == [lab.second]
+    assert [left.volume.node for left in list_leftover_volumes(row, [row.pk], lab.owner)] == [lab.second]
     assert runs_on(lab.deploy(database("data"), name="later")) == [lab.second]
 
 
@@ -293,10 +293,10 @@ def test_its_owner_can_let_it_go_on_without_its_data(lab: Lab) -> None:
 
 
 def damaged(restore: Transfer) -> None:
-    transfer_end(restore, TransferState.FAILED, "it is damaged")
+    abort_transfer(restore, TransferState.FAILED, "it is damaged")
 
 
-@pytest.mark.parametrize(("end", "why"), [(damaged, "it is damaged"), (transfer_cancel, "it was cancelled")])
+@pytest.mark.parametrize(("end", "why"), [(damaged, "it is damaged"), (cancel_transfer, "it was cancelled")])
 def test_after_a_failed_restore_it_waits_says_why_and_tries_again_later(
     lab: Lab, end: Callable[[Transfer], None], why: str
 ) -> None:
@@ -369,7 +369,7 @@ def test_it_waits_while_other_work_may_still_write_to_its_volume_there(lab: Lab,
     row = lab.deploy(database("data"))
     lose(lab.first)
     if stopped:
-        stop_ask(other, "enough")
+        request_deployment_stop(other, "enough")
     step(other)
     step(row)
     assert (runs_on(row), restores()) == ([], [])
@@ -379,7 +379,7 @@ def test_it_waits_while_other_work_may_still_write_to_its_volume_there(lab: Lab,
 def test_other_deployments_follow_a_shared_volume_which_is_restored_once(lab: Lab) -> None:
     lab.volume("data")
     stopped = lab.deploy(database("data", word="stay_down"), name="stopped")
-    stop_ask(stopped, "enough")
+    request_deployment_stop(stopped, "enough")
     step(stopped)
     rows = [lab.deploy(database("data"), name=name) for name in ("a", "b")]
     lose(lab.first)
@@ -401,7 +401,7 @@ def test_a_stop_ends_the_restore_and_a_start_begins_it_again(lab: Lab, launching
         lose(lab.first)
     row = lab.deploy(database("data")) if launching else lab.lost("data")
     finish(restores()[0])
-    stop_ask(row, "enough")
+    request_deployment_stop(row, "enough")
     step(row)
     assert (row.status, names_on(lab.first), names_on(lab.second)) == (states.COMPLETED, ["data"], [])
     Volume.objects.filter(delete_wanted=True).delete()
@@ -417,9 +417,9 @@ def test_what_was_stopped_or_asleep_at_the_loss_starts_from_its_backup_however_l
 ) -> None:
     lab.volume("data")
     row = lab.deploy(database("data"))
-    stop_ask(row, "enough")
+    request_deployment_stop(row, "enough")
     if asleep:
-        sleep_begin(row, timezone.now())
+        mark_asleep(row, timezone.now())
     step(row)
     lose(lab.first)
     step(row)
@@ -476,7 +476,7 @@ def test_a_stopped_service_starts_from_its_backup_after_its_machine_is_given_up(
     row = lab.deploy(database("data"))
     if not confirmed:
         lose(lab.first)
-    stop_ask(row, "enough", actor=lab.owner.did)
+    request_deployment_stop(row, "enough", actor=lab.owner.did)
     step(row)
     assert row.outcome == ("stopped" if confirmed else "unconfirmed")
     lose(lab.first)
@@ -490,7 +490,7 @@ def test_the_timeline_does_not_say_that_a_machine_that_was_given_up_has_confirme
     lab.volume("data")
     row = lab.deploy(database("data"))
     lose(lab.first)
-    stop_ask(row, "enough", actor=lab.owner.did)
+    request_deployment_stop(row, "enough", actor=lab.owner.did)
     step(row)
     give_up(lab)
     assert row.events.latest("pk").text == f"it counts as stopped, because {lab.first.name} was given up"
@@ -506,7 +506,7 @@ def test_a_stopped_service_leaves_a_machine_that_was_given_up_unless_its_volume_
     row = lab.deploy(database(*volumes, word=word))
     if runs_on(row) == [lab.second]:
         lab.first, lab.second = lab.second, lab.first
-    stop_ask(row, "enough", actor=lab.owner.did)
+    request_deployment_stop(row, "enough", actor=lab.owner.did)
     step(row)
     lose(lab.first)
     give_up(lab)
@@ -520,7 +520,7 @@ def test_a_kept_container_waits_for_its_machine_that_is_offboarded_and_stopped(l
     tree["allocations"]["db"]["execution"]["keep_container"] = True
     row = lab.deploy(tree)
     [machine] = runs_on(row)
-    stop_ask(row, "enough", actor=lab.owner.did)
+    request_deployment_stop(row, "enough", actor=lab.owner.did)
     step(row)
     Onboarding.objects.filter(node=machine).delete()
     mark_node_offline(machine, timezone.now())
@@ -532,7 +532,7 @@ def test_a_kept_container_waits_for_its_machine_that_is_offboarded_and_stopped(l
 def test_a_service_above_a_lowered_quota_gets_another_machine(lab: Lab) -> None:
     lab.volume("data")
     row = lab.deploy(database("data"))
-    quota_set(lab.owner, {"cpu_centicores": 1})
+    set_quota(lab.owner, {"cpu_centicores": 1})
     lose(lab.first)
     step(row)
     recovered(row)
@@ -560,7 +560,7 @@ def test_the_folder_gets_its_new_name_when_the_machine_is_back(
     sync_volume_rows(lab.first, found_folders(tmp_path), timezone.now())
     assert list(Volume.objects.values_list("name", "missing_at")) == [("kept", None)]
     if deleted:
-        volume_delete(Volume.objects.get())
+        delete_volume(Volume.objects.get())
     for _ in range(2):
         rename_pending_volume_folders(lab.first, partial(set_aside, tmp_path))
     volume.refresh_from_db()
@@ -571,14 +571,14 @@ def test_the_folder_gets_its_new_name_when_the_machine_is_back(
 
 def test_the_plan_warns_of_what_would_keep_the_data_from_coming_back(lab: Lab) -> None:
     def warned(tree: dict[str, Any]) -> str:
-        warnings = plan(owner=lab.owner, node=lab.host, ensemble=tree).warnings
+        warnings = plan_placement(owner=lab.owner, node=lab.host, ensemble=tree).warnings
         assert all(warning.hint and warning.path == "nodes.here.failure_recovery" for warning in warnings)
         return "\n".join(warning.message for warning in warnings)
 
     volume = lab.volume("data")
     assert warned(database("data")) == ""
     assert "db writes to /srv, which is a path of its machine" in warned(database("data", "/srv"))
-    volume_leave_out(volume, left_out=True)
+    set_backup_exclusion(volume, left_out=True)
     assert "data has no backup schedule, because its owner leaves it out" in warned(database("data"))
     Snapshot.objects.all().delete()
     assert "the volume data has no backup yet" in warned(database("data"))
@@ -609,7 +609,7 @@ def test_with_its_volumes_on_a_lost_site_it_waits_and_says_why(here: House, ther
     assert Volume.objects.get(name="data").node == node
     changed(row, database("data"))
     played_site.take_work(here)
-    played_site.silent_for(2 * LATE)
+    played_site.silent_for(2 * LOST_TIMEOUT_WHILE_STARTING)
     step(row)
     assert not Allocation.objects.filter(node=here.node).exists()
     assert "only if that is on a machine of this site" in timeline(row)
@@ -622,4 +622,4 @@ def test_it_does_not_move_to_another_site(here: House, there: Provider) -> None:
     row = played_site.submitted(here, spec={"failure_recovery": "restore"})
     played(row)
     with pytest.raises(Refusal, match="works only on the machines of this site"):
-        route_of(row, there.peer_id)
+        plan_move(row, there.peer_id)

@@ -8,31 +8,41 @@ from typing import Any
 import pytest
 
 from capabilities.config.numbers import NUMBERS
-from deployments.placement.bids.rules.request import Requested
-from deployments.rules.versions import outline
-from deployments.spec.ensemble import Parsed, parse_document
-from deployments.spec.ensemble.document import ensemble_document
-from deployments.spec.ensemble.parts import part_of
-from deployments.spec.translate import translate
-from deployments.storage.recovery.rules import backup_words, kept_name, next_try
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.rules.versions import build_desired_allocations
+from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble_document
+from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.parts import extract_ensemble_part
+from deployments.spec.translate import translate_compose
+from deployments.storage.recovery.rules import (
+    build_lost_volume_name,
+    compute_recovery_retry_at,
+    describe_backup_age,
+)
 from tests.unit.deployments import world
 from workers.storage.volume.folders import NAME
 
 NOON = datetime(2026, 3, 1, 12, 0, tzinfo=UTC)
 
 
-def parsed(**node: Any) -> Parsed:
+def parsed(**node: Any) -> EnsembleParseResult:
     nodes = {"here": {"allocations": ["db"]} | node}
-    return parse_document(world.ensemble({"db": world.allocation("service")}, nodes=nodes))
+    return parse_ensemble_document(world.ensemble({"db": world.allocation("service")}, nodes=nodes))
 
 
 def test_for_instances_and_other_sites_it_is_the_same_as_redeploy() -> None:
-    restore, redeploy = (parsed(failure_recovery=word).required() for word in ("restore", "redeploy"))
-    assert parse_document(ensemble_document(restore)).ensemble == restore
-    wanted = outline(restore)["db"]
-    assert (wanted.restores, wanted.fenced, wanted.hash) == (True, True, outline(redeploy)["db"].hash)
-    assert part_of(restore, restore.nodes) == part_of(redeploy, redeploy.nodes)
-    assert Requested.of(restore).document("key", 1) == Requested.of(redeploy).document("key", 1)
+    restore, redeploy = (parsed(failure_recovery=word).require_ensemble() for word in ("restore", "redeploy"))
+    assert parse_ensemble_document(serialize_ensemble(restore)).ensemble == restore
+    wanted = build_desired_allocations(restore)["db"]
+    assert (wanted.restores, wanted.fenced, wanted.hash) == (
+        True,
+        True,
+        build_desired_allocations(redeploy)["db"].hash,
+    )
+    assert extract_ensemble_part(restore, restore.nodes) == extract_ensemble_part(redeploy, redeploy.nodes)
+    assert RequestedEnsemble.from_ensemble(restore).document("key", 1) == RequestedEnsemble.from_ensemble(
+        redeploy
+    ).document("key", 1)
 
 
 @pytest.mark.parametrize(("member", "value"), [("peer", "12D3KooW"), ("redundancy", 1)])
@@ -44,7 +54,7 @@ def test_a_member_that_contradicts_it_is_named_with_a_remedy(member: str, value:
 @pytest.mark.parametrize("word", ["restore", "redeploy"])
 def test_in_a_compose_file_one_service_says_it_for_its_whole_node(word: str) -> None:
     text = f"services: {{web: {{image: a}}, db: {{image: b, x-dms: {{failure_recovery: {word}}}}}}}"
-    ensemble = translate(text, project="shop").ensemble
+    ensemble = translate_compose(text, project="shop").ensemble
     assert ensemble is not None
     (node,) = ensemble.nodes.values()
     assert (node.name, node.allocations, node.failure_recovery) == ("node1", ("web", "db"), word)
@@ -69,21 +79,23 @@ def test_a_wrong_compose_file_is_told_where_and_what_is_right(
     top: str, db: str, web: str, path: str, hint: str
 ) -> None:
     services = f"db: {{image: a, x-dms: {{{db}}}}}, web: {{image: b, x-dms: {{{web}}}}}"
-    (error,) = translate(f"x-dms: {{{top}}}\nservices: {{{services}}}", project="shop").errors
+    (error,) = translate_compose(f"x-dms: {{{top}}}\nservices: {{{services}}}", project="shop").errors
     assert error.path == f"{path}.failure_recovery" and hint in error.hint and error.line
 
 
 def test_a_kept_name_is_free_and_can_be_mounted() -> None:
-    assert kept_name("data", NOON, ()) == "data-lost-20260301-1200"
-    assert kept_name("data", NOON, {"data-lost-20260301-1200"}) == "data-lost-20260301-1200-2"
-    assert NAME.fullmatch(kept_name("x" * 128, NOON, ()))
+    assert build_lost_volume_name("data", NOON, ()) == "data-lost-20260301-1200"
+    assert build_lost_volume_name("data", NOON, {"data-lost-20260301-1200"}) == "data-lost-20260301-1200-2"
+    assert NAME.fullmatch(build_lost_volume_name("x" * 128, NOON, ()))
 
 
 def test_the_pause_doubles_up_to_its_limit() -> None:
-    pauses = [(next_try(NOON, failures) - NOON).total_seconds() for failures in (1, 2, 5_000)]
+    pauses = [
+        (compute_recovery_retry_at(NOON, failures) - NOON).total_seconds() for failures in (1, 2, 5_000)
+    ]
     assert pauses == [NUMBERS.recovery_again_s, 2 * NUMBERS.recovery_again_s, NUMBERS.recovery_again_max_s]
 
 
 def test_a_backup_is_named_with_its_time_and_age() -> None:
-    words = backup_words(NOON, NOON + timedelta(hours=3, minutes=5))
+    words = describe_backup_age(NOON, NOON + timedelta(hours=3, minutes=5))
     assert words == "its backup of 2026-03-01 12:00 UTC, which is 3 h 5 min old"

@@ -11,15 +11,23 @@ from hypothesis import strategies as st
 from capabilities.key.rules.keys import InvalidKeyError, PrivateKey
 from capabilities.key.rules.sealing import decrypt_sealed_box, encrypt_for_key
 from capabilities.rules.refusal import Refusal
-from deployments.access.logs.text import Piece
-from deployments.placement.bids.rules.request import Requested
-from deployments.spec.ensemble import parse, parse_document
-from deployments.spec.ensemble.document import ensemble_document
-from deployments.spec.ensemble.secrets import filled, named_in
+from deployments.access.logs.text import LogPiece
+from deployments.placement.bids.rules.request import RequestedEnsemble
+from deployments.spec.ensemble import parse_ensemble, parse_ensemble_document
+from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.secrets import inject_secrets, list_workload_secrets
 from deployments.spec.ensemble.workload.model import Workload
-from deployments.spec.translate import translate
-from deployments.storage.secret.rules.masking import Covers, shown, stand_ins
-from deployments.storage.secret.rules.registries import host_in, login_name, registry_of
+from deployments.spec.translate import translate_compose
+from deployments.storage.secret.rules.masking import (
+    SecretMasks,
+    build_secret_placeholders,
+    render_placeholders,
+)
+from deployments.storage.secret.rules.registries import (
+    format_login_secret_name,
+    parse_image_registry,
+    parse_login_registry,
+)
 from tests.unit.deployments import world
 
 
@@ -38,14 +46,14 @@ def test_an_ensemble_names_secrets_and_only_the_start_fills_them_in() -> None:
         files=[{"path": "/etc/key", "secret": "lab/vision/KEY"}, {"path": "/a", "content": "a"}],
         registry_login={"username": "me", "password": "${secret:REGISTRY}"},
     )
-    found = parse(text).required()
+    found = parse_ensemble(text).require_ensemble()
     workload = found.allocations["one"].workload
-    assert named_in(workload) == {"PASSWORD", "lab/vision/KEY", "REGISTRY"}
-    assert Requested.of(found).later_features >= {"secrets"}
+    assert list_workload_secrets(workload) == {"PASSWORD", "lab/vision/KEY", "REGISTRY"}
+    assert RequestedEnsemble.from_ensemble(found).later_features >= {"secrets"}
     # The stored document, and the one that travels, mean the same.
-    assert parse_document(ensemble_document(found)).required() == found
+    assert parse_ensemble_document(serialize_ensemble(found)).require_ensemble() == found
     values = {"PASSWORD": b"$${s3}${secret:A}", "lab/vision/KEY": b"\x00\xff", "REGISTRY": b"r"}
-    done = filled(workload, values).document()
+    done = inject_secrets(workload, values).document()
     assert done["environment"] == [
         "LITERAL=${secret:PASSWORD}",
         "A=1",
@@ -53,9 +61,9 @@ def test_an_ensemble_names_secrets_and_only_the_start_fills_them_in() -> None:
     ]
     assert done["files"][0] == {"path": "/etc/key", "base64": "AP8=", "mode": "0444"}
     assert done["registry_login"] == {"username": "me", "password": "r"}
-    assert named_in(Workload.of(done)) == set()
+    assert list_workload_secrets(Workload.from_params(done)) == set()
     with pytest.raises(Refusal, match="no text"):
-        filled(workload, values | {"PASSWORD": b"\x00"})
+        inject_secrets(workload, values | {"PASSWORD": b"\x00"})
 
 
 @pytest.mark.parametrize(
@@ -73,13 +81,13 @@ def test_an_ensemble_names_secrets_and_only_the_start_fills_them_in() -> None:
     ],
 )
 def test_a_secret_in_a_wrong_place_is_an_error_there(text: str, path: str, said: str) -> None:
-    (error,) = parse(text).errors
+    (error,) = parse_ensemble(text).errors
     assert error.path.endswith(path)
     assert said in error.message
 
 
 def test_compose_files_name_secrets_of_the_site() -> None:
-    done = translate(
+    done = translate_compose(
         "services: {web: {image: nginx, environment: {KEY: '${secret:API}', NOT: '$${secret:API}'}, "
         "secrets: [db, {source: other, target: /etc/other}]}}\n"
         "secrets: {db: {external: true}, other: {external: true, name: lab/vision/OTHER}}"
@@ -106,18 +114,22 @@ def test_compose_files_name_secrets_of_the_site() -> None:
     ],
 )
 def test_an_image_names_the_registry_of_its_login(image: str, host: str, name: str) -> None:
-    assert (registry_of(image), login_name(host), host_in(name)) == (host, name, host)
+    assert (parse_image_registry(image), format_login_secret_name(host), parse_login_registry(name)) == (
+        host,
+        name,
+        host,
+    )
 
 
 def test_a_first_word_with_a_capital_is_a_registry_as_it_is_for_the_engine() -> None:
-    assert registry_of("Printer/tool") == "Printer"
-    assert host_in("API_KEY") == ""
+    assert parse_image_registry("Printer/tool") == "Printer"
+    assert parse_login_registry("API_KEY") == ""
 
 
 SEED = b"0123456789abcdef"
 KEY = b"-----BEGIN KEY-----\n" + b"x1y2" * 50 + b"\nshort\n-----END KEY-----\n"
 VALUES = (b"hunter2-hunter2", b"hunter2-", KEY)
-COVERS = Covers(tuple(pair for value in VALUES for pair in stand_ins(value, SEED)))
+COVERS = SecretMasks(tuple(pair for value in VALUES for pair in build_secret_placeholders(value, SEED)))
 
 
 def joined(batches: object) -> bytes:
@@ -130,11 +142,11 @@ def joined(batches: object) -> bytes:
 def test_a_log_hides_values_wherever_it_is_cut(cuts: list[int], words: list[bytes]) -> None:
     text = b" ".join(words)
     ends = sorted({min(cut, len(text)) for cut in cuts} | {0, len(text)})
-    pieces: list[Piece] = [
+    pieces: list[LogPiece] = [
         (number + 1, 1, text[start:end])
         for number, (start, end) in enumerate(zip(ends, ends[1:], strict=False))
     ]
-    stored = [piece for batch in COVERS.hide([[piece] for piece in pieces]) for piece in batch]
+    stored = [piece for batch in COVERS.mask_log([[piece] for piece in pieces]) for piece in batch]
     hidden = joined([stored])
     assert not any(line in hidden for value in VALUES for line in value.split(b"\n") if len(line) >= 8)
     assert len(hidden) == len(text)
@@ -143,14 +155,14 @@ def test_a_log_hides_values_wherever_it_is_cut(cuts: list[int], words: list[byte
         (at, len(data)) for at, _, data in pieces if data
     ]
     again = [[piece] for piece in stored]
-    assert joined(shown(again, lambda: COVERS, exact=True)) == text
-    told = joined(shown(again, lambda: COVERS))
+    assert joined(render_placeholders(again, lambda: COVERS, exact=True)) == text
+    told = joined(render_placeholders(again, lambda: COVERS))
     assert not any(new in told for _, new in COVERS.pairs)
-    assert COVERS.masked(text.decode()) == told.decode()
+    assert COVERS.mask_text(text.decode()) == told.decode()
 
 
-def _merged(pieces: list[Piece]) -> list[Piece]:
-    found: list[Piece] = []
+def _merged(pieces: list[LogPiece]) -> list[LogPiece]:
+    found: list[LogPiece] = []
     for at, number, data in pieces:
         if found and found[-1][0] == at:
             data = found.pop()[2] + data
@@ -159,16 +171,16 @@ def _merged(pieces: list[Piece]) -> list[Piece]:
 
 
 def test_a_line_that_no_secret_can_continue_does_not_wait() -> None:
-    first, rest = COVERS.hide([[(1, 1, b"password: "), (2, 2, b"a hunter")]])
+    first, rest = COVERS.mask_log([[(1, 1, b"password: "), (2, 2, b"a hunter")]])
     assert first == [(1, 1, b"password: "), (2, 2, b"a ")]
     assert rest == [(2, 2, b"hunter")]  # with the end of the log
 
 
 def test_covers_that_come_later_or_go_change_nothing_else() -> None:
     (_, stand_in), *_ = COVERS.pairs
-    seen = iter([Covers(), COVERS, Covers()])
-    log: list[list[Piece]] = [[(1, 1, b"a * b\n")], [(2, 1, stand_in + b"\n")], [(3, 1, b"***\n")]]
-    assert joined(shown(log, lambda: next(seen))) == b"a * b\n***\n***\n"
+    seen = iter([SecretMasks(), COVERS, SecretMasks()])
+    log: list[list[LogPiece]] = [[(1, 1, b"a * b\n")], [(2, 1, stand_in + b"\n")], [(3, 1, b"***\n")]]
+    assert joined(render_placeholders(log, lambda: next(seen))) == b"a * b\n***\n***\n"
 
 
 def test_only_the_holder_of_the_key_opens_what_was_sealed() -> None:

@@ -19,8 +19,13 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
 from deployments.models import Array, Deployment, Secret
 from deployments.rules import states
-from deployments.storage.secret.rules.registries import login_name, registry_of
-from deployments.storage.secret.services import covers_of, secrets_given, values_before, values_of
+from deployments.storage.secret.rules.registries import format_login_secret_name, parse_image_registry
+from deployments.storage.secret.services import (
+    find_last_attempt_secrets,
+    load_secret_masks,
+    load_secret_values,
+    record_secrets_for_masking,
+)
 from dmsweb.accounts.roles import role_get
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
@@ -95,7 +100,7 @@ def test_a_value_is_used_and_never_answered(place: Place) -> None:
     said = json.dumps([first, again, listed, place.ask(place.alice, "info", ID=deployment.pk)], default=str)
     audited = json.dumps(list(AuditEntry.objects.values("request", "changes", "reason")), default=str)
     assert "secret/set" in str(list(AuditEntry.objects.values_list("path", flat=True)))
-    assert VALUE not in said + audited + repr(values_of)
+    assert VALUE not in said + audited + repr(load_secret_values)
     assert "KEY" in audited
 
 
@@ -134,9 +139,9 @@ def test_a_team_uses_what_a_member_sets_and_an_own_secret_comes_first(place: Pla
     team(place, "deployer")
     assert place.set(place.alice, "KEY", "of the team", Team="lab/vision")["Name"] == "lab/vision/KEY"
     place.deploy(place.bob, "KEY", "lab/vision/KEY")
-    assert values_of(place.bob, ["KEY"])["KEY"].data == b"of the team"
+    assert load_secret_values(place.bob, ["KEY"])["KEY"].data == b"of the team"
     place.set(place.bob, "KEY", "of bob")
-    found = values_of(place.bob, ["KEY", "lab/vision/KEY"])
+    found = load_secret_values(place.bob, ["KEY", "lab/vision/KEY"])
     assert (found["KEY"].data, found["lab/vision/KEY"].data) == (b"of bob", b"of the team")
     (item,) = place.ask(place.alice, "secret/list")["Secrets"]
     # The deployment is bob's own: alice learns nothing about it.
@@ -160,14 +165,14 @@ def test_the_log_hides_the_values_of_all_attempts(place: Place) -> None:
     deployment = place.deploy(place.alice, "KEY")
     spec = deployment.ensemble["V1"]["allocations"]["one"]
     row = instance_row(deployment, place.node, "here.one", spec=spec)
-    assert covers_of(row).pairs == ()
-    secrets_given(row, values_of(place.alice, ["KEY"]))
+    assert load_secret_masks(row).pairs == ()
+    record_secrets_for_masking(row, load_secret_values(place.alice, ["KEY"]))
     place.set(place.alice, "KEY", "second-value")
-    secrets_given(row, values_of(place.alice, ["KEY"]))
-    assert covers_of(row).masked("first-value second-value") == "*** ***"
-    before = values_before(row, {"KEY"})
+    record_secrets_for_masking(row, load_secret_values(place.alice, ["KEY"]))
+    assert load_secret_masks(row).mask_text("first-value second-value") == "*** ***"
+    before = find_last_attempt_secrets(row, {"KEY"})
     assert before is not None and before["KEY"].data == b"second-value"
-    assert values_before(row, {"KEY", "OTHER"}) is None
+    assert find_last_attempt_secrets(row, {"KEY", "OTHER"}) is None
     assert deployment.status in states.UNFINISHED
 
 
@@ -196,7 +201,7 @@ def test_schedules_and_arrays_use_a_secret_before_they_have_a_deployment(place: 
 
 
 def test_a_scheduled_command_uses_the_secrets_of_its_service_its_own_and_the_login(place: Place) -> None:
-    login = login_name(registry_of("alpine"))
+    login = format_login_secret_name(parse_image_registry("alpine"))
     for name in ("KEY", "OWN", "OTHER"):
         place.set(place.alice, name)
     deployment = place.deploy(place.alice, "KEY")

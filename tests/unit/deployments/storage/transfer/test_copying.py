@@ -18,14 +18,14 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_peer_identity, ensure_user_identity, grant_capabilities
+from deployments.access.worker_interfaces import ExecCommand, OpenFailedError
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Transfer
-from deployments.outside import Command, Unopened
-from deployments.placement.quota.services import quota_set
+from deployments.placement.quota.services import set_quota
 from deployments.rules.states import TransferState
 from deployments.storage.transfer import progress
-from deployments.storage.transfer.incoming import incoming_forget
-from deployments.storage.transfer.services import source_delete, transfer_open
+from deployments.storage.transfer.incoming import prune_incoming_copies
+from deployments.storage.transfer.services import delete_transfer_source, start_transfer
 from deployments.storage.volume.remote import messages
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
@@ -79,7 +79,7 @@ class Place:
     def worked(self, key: int) -> Transfer:
         """Do what the workers do, until they would wait."""
         for _ in range(2):
-            progress.transfers_due(timezone.now())
+            progress.collect_due_transfers(timezone.now())
             transfer_work(key)
         Sizes().turn(self.node)
         for row in Volume.objects.filter(delete_wanted=True):
@@ -121,7 +121,7 @@ def test_a_copy_under_another_name_is_equal_and_has_the_record_of_its_first_file
     assert AuditEntry.objects.filter(path="/dms/node/volume/copy", outcome="allowed").count() == 1
     known_forget()
     assert not list(known_folder().iterdir())
-    source_delete(transfer)
+    delete_transfer_source(transfer)
     assert place.worked(transfer.pk).source is None and place.names() == ["backup"]
 
 
@@ -132,8 +132,8 @@ def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: Pla
     assert transfer.state == TransferState.CAUGHT_UP and "stop uses-data" in transfer.reason
     assert sum_settled_volume_bytes(place.node) > Volume.objects.get(name="data").used_bytes
     assert copy_awaited(reader := place.mounting("backup")) == "the volume backup is copied"
-    with pytest.raises(Unopened, match="not whole yet"):
-        AllocationTerminals().open_volume(transfer.copy_id, Command(files="look", argv=("/", "0", "1")))
+    with pytest.raises(OpenFailedError, match="not whole yet"):
+        AllocationTerminals().open_volume(transfer.copy_id, ExecCommand(files="look", argv=("/", "0", "1")))
     refused("not_copied", place, "copy", Name="backup", As="third")
     for name in ("data", "backup"):
         assert f"volume cancel {transfer.pk}" in refused("volume_copied", place, "delete", Name=name)
@@ -199,10 +199,10 @@ def test_what_cannot_work_is_refused_at_once(place: Place) -> None:
     refused("older_release", place, "copy", Name="data", To=small.name)
     Peer.objects.filter(pk=peer.pk).update(version="0.3.0")
     refused("no_https", place, "copy", Name="data", To=small.name)
-    quota_set(place.alice, {"disk_bytes": MIB + 1})
+    set_quota(place.alice, {"disk_bytes": MIB + 1})
     assert "quota" in refused("no_room", place, "copy", Name="data", As="backup")
-    quota_set(place.alice, {"disk_bytes": None})
-    key = transfer_open(data, place.node, name="backup").pk
+    set_quota(place.alice, {"disk_bytes": None})
+    key = start_transfer(data, place.node, name="backup").pk
     refused("volume_copied", place, "copy", Name="data", As="backup")
     refused("not_found", place, "copy/cancel", place.bob, ID=key)
     assert [place.ask("copy/list", who)["Total"] for who in (place.alice, place.bob)] == [1, 0]
@@ -210,7 +210,7 @@ def test_what_cannot_work_is_refused_at_once(place: Place) -> None:
 
 def test_a_copy_that_outgrows_the_quota_fails_and_leaves_nothing(place: Place) -> None:
     place.volume("data")
-    quota_set(place.alice, {"disk_bytes": 3 * MIB})
+    set_quota(place.alice, {"disk_bytes": 3 * MIB})
     key = place.ask("copy", Name="data", As="backup")["ID"]
     (place.folder("data") / "grown").write_bytes(b"1" * 5 * MIB)
     transfer = place.worked(key)
@@ -223,7 +223,7 @@ def test_a_copy_to_a_node_that_cannot_be_reached_waits_with_the_reason_and_makes
 ) -> None:
     away = world.make_node()
     Node.objects.filter(pk=away.pk).update(lost_at=(long_ago := timezone.now() - timedelta(days=2)))
-    opened = transfer_open(place.volume("data"), away)
+    opened = start_transfer(place.volume("data"), away)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("DMS_NODE_ID", str(place.node.pk))
         transfer = place.worked(opened.pk)
@@ -252,8 +252,8 @@ def test_a_provider_lists_a_copy_only_once_it_is_whole_and_a_late_request_change
         place.ask(messages.KEEP, site, **asked)
         assert place.ask(messages.RECEIVE, site, **asked) == {"Whole": True}
     assert [one["Name"] for one in place.ask(messages.LIST, site)["Volumes"]] == ["data"]
-    with pytest.raises(Unopened, match="receives no copy"):
-        AllocationTerminals().open_volume(Volume.objects.get().pk, Command(files="receive", argv=("/",)))
+    with pytest.raises(OpenFailedError, match="receives no copy"):
+        AllocationTerminals().open_volume(Volume.objects.get().pk, ExecCommand(files="receive", argv=("/",)))
     refused("volume_exists", place, messages.RECEIVE, site, **asked | {"Key": "1" * 32})
 
 
@@ -284,6 +284,6 @@ def test_a_provider_keeps_to_its_limits_and_deletes_a_copy_for_which_nobody_retu
     Node.objects.update(preferences={"owner_share": 10})
     assert "10 %" in refused("no_room", place, messages.RECEIVE, site, **asked, SizeBytes=6 * world.GIB)
     place.ask(messages.RECEIVE, site, **asked)
-    assert incoming_forget(timezone.now()) == 0
-    assert incoming_forget(timezone.now() + timedelta(seconds=NUMBERS.transfer_patience_s + 1)) == 1
+    assert prune_incoming_copies(timezone.now()) == 0
+    assert prune_incoming_copies(timezone.now() + timedelta(seconds=NUMBERS.transfer_patience_s + 1)) == 1
     assert Volume.objects.get().delete_wanted

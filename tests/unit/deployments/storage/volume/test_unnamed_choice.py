@@ -11,10 +11,14 @@ from django.utils import timezone
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
-from deployments.removal import deployments_delete, deployments_forget
+from deployments.operations.cleanup.removal import delete_ended_deployments, prune_old_deployments
 from deployments.rules import states
-from deployments.storage.volume.selectors import mounts_of
-from deployments.storage.volume.unnamed import going_with, note_unused, unnamed_take
+from deployments.storage.volume.selectors import list_volume_mounts
+from deployments.storage.volume.unnamed import (
+    claim_unnamed_volumes,
+    list_cascading_volumes,
+    record_unused_volumes,
+)
 from node.models import Node, Onboarding, Volume
 from tests.unit.deployments import world
 
@@ -31,7 +35,7 @@ def test_a_job_inherits_only_from_one_of_the_same_known_person(people: tuple[str
         deployment_advance(job.pk)
         rows = Deployment.objects.filter(pk=job.pk)
         rows.update(site=orchestrator.did, person=person)
-        names.add(unnamed_take(rows.get().allocations.get(), ["/db"], lambda name: "folder")["/db"])
+        names.add(claim_unnamed_volumes(rows.get().allocations.get(), ["/db"], lambda name: "folder")["/db"])
         rows.update(status=states.COMPLETED)
     assert len(names) == (1 if same else 2)
 
@@ -41,8 +45,8 @@ def version(node: Node, owner: Identity, path: str = "/db", service: str = "db",
     made = world.submit(node, owner, world.ensemble({service: world.allocation(**more)}), name="shop")
     deployment_advance(made.pk)
     allocation = made.allocations.get()
-    unnamed_take(allocation, [path] if path else [], lambda name: f"folder{owner.pk}")
-    note_unused(allocation)
+    claim_unnamed_volumes(allocation, [path] if path else [], lambda name: f"folder{owner.pk}")
+    record_unused_volumes(allocation)
     return made
 
 
@@ -71,9 +75,11 @@ def test_a_deletion_takes_only_the_volumes_of_its_owner_and_names_them() -> None
     node, ann, ben = world.make_node(), world.make_owner("ann"), world.make_owner("ben")
     end(first := version(node, ann))
     end(second := version(node, ann), version(node, ben))
-    assert going_with(Deployment.objects.filter(pk=second.pk)) == []
-    assert going_with(Deployment.objects.filter(owner=ann)) == [Volume.objects.get(owner=ann).name]
-    deployments_delete([first.pk, second.pk], actor="")
+    assert list_cascading_volumes(Deployment.objects.filter(pk=second.pk)) == []
+    assert list_cascading_volumes(Deployment.objects.filter(owner=ann)) == [
+        Volume.objects.get(owner=ann).name
+    ]
+    delete_ended_deployments([first.pk, second.pk], actor="")
     assert [row.owner for row in Volume.objects.filter(delete_wanted=False)] == [ben]
 
 
@@ -81,7 +87,7 @@ def test_a_volume_stays_when_its_deployment_expires_while_the_next_one_waits() -
     node, owner = world.make_node(), world.make_owner()
     end(version(node, owner))
     world.submit(node, owner, world.ensemble({"db": world.allocation()}), name="shop")
-    assert deployments_forget(timezone.now() + timedelta(days=91)) == 1
+    assert prune_old_deployments(timezone.now() + timedelta(days=91)) == 1
     assert not Volume.objects.get().delete_wanted
 
 
@@ -89,5 +95,5 @@ def test_a_mount_without_reserved_disk_has_the_nodes_offer_as_its_limit() -> Non
     node = world.make_node()
     resources = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": 0, "limit": "offer"}}
     made = version(node, world.make_owner(), resources=resources)
-    (mount,) = mounts_of(Volume.objects.get(), [made.allocations.get().pk])
+    (mount,) = list_volume_mounts(Volume.objects.get(), [made.allocations.get().pk])
     assert mount.limit_bytes == Onboarding.objects.get().disk_bytes

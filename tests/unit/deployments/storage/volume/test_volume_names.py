@@ -10,15 +10,15 @@ from hypothesis import strategies as st
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
-from deployments.outside import OUTSIDE
-from deployments.services.stop import stop_ask
-from deployments.spec.ensemble.document import ensemble_document
+from deployments.services.stop import request_deployment_stop
+from deployments.spec.ensemble.document import serialize_ensemble
 from deployments.spec.ensemble.names import VOLUME
-from deployments.spec.translate import translate
-from deployments.spec.translate.storage.mounts import exact_name
-from deployments.storage.volume.told import volumes_told
+from deployments.spec.translate import translate_compose
+from deployments.spec.translate.storage.mounts import derive_unique_volume_name
+from deployments.storage.volume.descriptions import describe_volumes
 from node.models import Node
 from tests.unit.deployments import world
 
@@ -30,7 +30,7 @@ SHOPS = ("商店", "书店")
 
 
 def sources(text: str, project: str = "shop") -> dict[str, str]:
-    ensemble = translate(text, project=project).ensemble
+    ensemble = translate_compose(text, project=project).ensemble
     assert ensemble is not None
     return {
         f"{name}:{volume.mount_destination}": volume.src
@@ -41,11 +41,11 @@ def sources(text: str, project: str = "shop") -> dict[str, str]:
 
 def mounted(node: Node, owner: Identity, *services: str, project: str = "shop") -> dict[str, str]:
     """Deploy a compose file of these services; return the volume of each."""
-    text = translate("services:\n" + "".join(f"  {one}\n" for one in services), project=project).text
+    text = translate_compose("services:\n" + "".join(f"  {one}\n" for one in services), project=project).text
     assert text is not None
     row: Deployment = world.submit(node, owner, text)  # type: ignore[arg-type]
     deployment_advance(row.pk)
-    stop_ask(row, "shut down")
+    request_deployment_stop(row, "shut down")
     return dict(row.allocations.values_list("name", "spec__volume__0__src"))
 
 
@@ -78,7 +78,7 @@ def test_projects_and_folders_whose_names_have_other_letters_are_kept_apart() ->
 
 @given(st.lists(st.text(st.characters(exclude_characters="/:$\x00"), min_size=1), min_size=2, unique=True))
 def test_no_two_texts_have_one_name(texts: list[str]) -> None:
-    names = [exact_name(text) for text in texts]
+    names = [derive_unique_volume_name(text) for text in texts]
     assert len(set(names)) == len(names) and all(VOLUME.fullmatch(name) for name in names)
 
 
@@ -104,23 +104,23 @@ def test_what_release_0_1_kept_is_found_again_by_its_own_project_alone() -> None
 
 @pytest.mark.django_db
 def test_the_deployer_is_told_which_volumes_are_new(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(OUTSIDE, "volumes", lambda did: ["shop_rows", "other"])
+    monkeypatch.setattr(WORKER_INTERFACES, "volumes", lambda did: ["shop_rows", "other"])
     owner = world.make_owner()
-    ensemble = translate(
+    ensemble = translate_compose(
         json.dumps({"services": {"a": {"image": "a", "volumes": ["rows:/a", "rwos:/b", "new:/c"]}}}),
         project="shop",
     ).ensemble
     assert ensemble is not None
-    told = {one.name: one.sentence for one in volumes_told(owner, ensemble)}
+    told = {one.name: one.sentence for one in describe_volumes(owner, ensemble)}
     assert told == {
         "shop_rows": "volume shop_rows exists already",
         "shop_rwos": "volume shop_rwos is new",
         "shop_new": "volume shop_new is new",
     }
-    monkeypatch.setattr(OUTSIDE, "volumes", lambda did: ["shop_rows"])
-    alone = translate('services: {a: {image: a, volumes: ["rwos:/b"]}}', project="shop").ensemble
+    monkeypatch.setattr(WORKER_INTERFACES, "volumes", lambda did: ["shop_rows"])
+    alone = translate_compose('services: {a: {image: a, volumes: ["rwos:/b"]}}', project="shop").ensemble
     assert alone is not None
-    assert volumes_told(owner, alone)[0].similar == "shop_rows"
+    assert describe_volumes(owner, alone)[0].similar == "shop_rows"
 
 
 @pytest.mark.django_db
@@ -129,9 +129,9 @@ def test_a_database_is_not_started_twice_on_one_volume() -> None:
     text = 'services: {{db: {{image: postgres, volumes: ["rows:/data{}"]}}}}'
 
     def submit(name: str, mode: str = "", by: Identity = owner) -> Deployment:
-        ensemble = translate(text.format(mode), project="shop").ensemble
+        ensemble = translate_compose(text.format(mode), project="shop").ensemble
         assert ensemble is not None
-        return world.submit(node, by, ensemble_document(ensemble), name=name)
+        return world.submit(node, by, serialize_ensemble(ensemble), name=name)
 
     first = submit("shop")
     with pytest.raises(Refusal, match="its db writes to the same volume shop_rows") as fault:
@@ -140,5 +140,5 @@ def test_a_database_is_not_started_twice_on_one_volume() -> None:
     submit("shop", ":ro")
     submit("another")
     submit("shop", by=world.make_owner("bob"))
-    stop_ask(first, "shut down")
+    request_deployment_stop(first, "shut down")
     submit("shop")

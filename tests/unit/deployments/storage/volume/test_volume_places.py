@@ -13,16 +13,16 @@ from django.utils import timezone
 from capabilities.config.numbers import NUMBERS
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
-from deployments.engine.wishes import deployment_start
-from deployments.lifecycle.nodes.services.loss import node_beat
+from deployments.engine.desired_state import start_ended_deployment
+from deployments.lifecycle.nodes.services.loss import handle_node_heartbeat
 from deployments.models import Deployment
-from deployments.placement.plan.services import plan
+from deployments.placement.plan.services import plan_placement
 from deployments.rules import states
 from deployments.rules.reasons import VOLUME_HERE
-from deployments.services.stop import stop_ask
-from deployments.storage.volume.places import request_of
-from deployments.storage.volume.removal import volume_delete
-from deployments.storage.volume.told import volumes_told
+from deployments.services.stop import request_deployment_stop
+from deployments.storage.volume.descriptions import describe_volumes
+from deployments.storage.volume.homes import build_deployment_bid_request
+from deployments.storage.volume.removal import delete_volume
 from node.models import Node, Volume
 from node.volume.services import record_volume_mount, sync_volume_rows
 from tests.support.runner import allocation_start
@@ -40,7 +40,7 @@ def three(monkeypatch: pytest.MonkeyPatch) -> tuple[Node, Node, Node]:
     host, *further = world.make_node(), world.make_node(), world.make_node()
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
     for node in further:
-        node_beat(node, timezone.now(), starting=True)
+        handle_node_heartbeat(node, timezone.now(), starting=True)
     return host, *further
 
 
@@ -66,7 +66,10 @@ def test_it_runs_where_its_volume_is(three: tuple[Node, Node, Node], number: int
     owner = world.make_owner()
     data_at(three[number], owner)
     data_at(three[number - 1], world.make_owner("bob"))
-    assert plan(owner=owner, node=three[0], ensemble=database()).placements[0]["peer"] == three[number].name
+    assert (
+        plan_placement(owner=owner, node=three[0], ensemble=database()).placements[0]["peer"]
+        == three[number].name
+    )
     assert deployed(three[0], owner, database()).allocations.get().node == three[number]
 
 
@@ -77,7 +80,7 @@ def test_without_room_there_it_says_where_the_volume_is(three: tuple[Node, Node,
     refused = deployed(three[0], owner, database())
     told = {reason["peer"]: reason["message"] for reason in refused.reasons}
     assert told[three[1].name] == f"its volumes are on the node {three[2].name}"
-    stop_ask(refused, "given up")
+    request_deployment_stop(refused, "given up")
     assert deployed(three[0], owner, database(peer=three[1].peer_id)).allocations.get().node == three[1]
 
 
@@ -115,7 +118,7 @@ def test_a_full_host_node_says_why_no_other_node_takes_over(three: tuple[Node, N
     owner = world.make_owner()
     data_at(three[0], owner)
     drain(three[0])
-    reasons = plan(owner=owner, node=three[0], ensemble=database()).reasons
+    reasons = plan_placement(owner=owner, node=three[0], ensemble=database()).reasons
     assert VOLUME_HERE in {one["check"] for one in reasons if one["peer"] == three[0].name}
 
 
@@ -142,15 +145,15 @@ def test_a_start_after_the_deletion_of_its_volume_says_that_it_is_new(three: tup
     deployment = deployed(three[0], owner, database())
     world.ended(deployment.allocations.get(), "start_failed")
     deployment_advance(deployment.pk)
-    volume_delete(Volume.objects.get())
-    deployment_start(deployment.pk, actor=owner.did, name=owner.name, now=timezone.now())
+    delete_volume(Volume.objects.get())
+    start_ended_deployment(deployment.pk, actor=owner.did, name=owner.name, now=timezone.now())
     assert notices(deployment) == ["volume data exists already", "volume data is new"]
 
 
 def test_on_the_node_that_peer_names_the_volume_is_said_to_be_new(three: tuple[Node, Node, Node]) -> None:
     owner = world.make_owner()
     data_at(three[2], owner)
-    assert [told.exists for told in volumes_told(owner, world.parse_or_refuse(database())[0])] == [True]
+    assert [told.exists for told in describe_volumes(owner, world.parse_or_refuse(database())[0])] == [True]
     assert notices(deployed(three[0], owner, database(peer=three[1].peer_id))) == [
         f"volume data is new on the node that `peer` names; the one on {three[2].name} stays there",
         f"the volume data stays behind on {three[2].name}; on {three[1].name}, here begins with an empty one",
@@ -179,7 +182,7 @@ def test_a_new_version_goes_where_the_former_is_about_to_write(three: tuple[Node
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     starting = deployment.allocations.get()
-    (asked,) = request_of(deployment, world.parse_or_refuse(database())[0]).nodes
+    (asked,) = build_deployment_bid_request(deployment, world.parse_or_refuse(database())[0]).nodes
     assert starting.status == "pending" and asked.peer == starting.node.peer_id != three[2].peer_id
 
 
@@ -236,7 +239,7 @@ def test_a_volume_without_its_files_holds_until_it_is_deleted(three: tuple[Node,
     assert "the files of the volume data" in refused.reason and "volume delete data" in refused.reason
     waiting = deployed(three[0], owner, database(), queue=True)
     assert waiting.queued_at is not None
-    volume_delete(Volume.objects.get())
+    delete_volume(Volume.objects.get())
     deployment_advance(waiting.pk, has_room=True)
     assert waiting.allocations.exists()
 

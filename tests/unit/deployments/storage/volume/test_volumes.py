@@ -18,14 +18,14 @@ from capabilities.people.services import (
 )
 from capabilities.rules.refusal import Refusal
 from capabilities.services import ensure_user_identity
-from deployments.access.sharing.teams import team_set
+from deployments.access.sharing.teams import set_deployment_team
 from deployments.engine.advance import deployment_advance
-from deployments.lifecycle.version.services import version_add
+from deployments.lifecycle.version.services import add_version_if_changed
 from deployments.models import Deployment
-from deployments.placement.quota.services import quota_reasons, quota_set, used_by
+from deployments.placement.quota.services import list_quota_violations, set_quota, sum_quota_usage
 from deployments.rules.demand import Demand
 from deployments.rules.sharing import Level
-from deployments.spec.ensemble.document import ensemble_of
+from deployments.spec.ensemble.document import deserialize_ensemble
 from dmsweb.accounts.roles import role_get
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
@@ -111,7 +111,7 @@ def shared_volume(
     deployment_advance(deployment.pk)
     place.volume(place.alice, "shared", allocation_id=deployment.allocations.get().pk)
     deployment.allocations.update(status="completed")
-    team_set(deployment, get_visible_team(place.alice, "acme/web"), actor=place.alice, level=level)
+    set_deployment_team(deployment, get_visible_team(place.alice, "acme/web"), actor=place.alice, level=level)
     return deployment
 
 
@@ -173,7 +173,9 @@ def test_uploaded_files_stay_while_a_deployment_waits_with_them(place: Place) ->
     waiting = world.submit(place.node, place.alice, world.ensemble({"one": world.allocation()}))
     params = waiting.ensemble["V1"]["allocations"]["one"]["execution"]["params"]
     params["files"] = [{"path": "/www", "bundle": "0" * 64}]
-    version_add(Deployment.objects.get(pk=waiting.pk), ensemble_of(waiting.ensemble), author="")
+    add_version_if_changed(
+        Deployment.objects.get(pk=waiting.pk), deserialize_ensemble(waiting.ensemble), author=""
+    )
     with pytest.raises(Refusal, match="is mounted by"):
         place.ask(place.alice, "delete", Name=".files")
 
@@ -205,8 +207,8 @@ def test_uploaded_files_stay_while_a_deployment_uses_them(place: Place) -> None:
 
 def test_what_lies_in_volumes_counts_for_their_owners_quota(place: Place) -> None:
     place.volume(place.alice, "data", 3 * GIB)
-    quota_set(place.alice, {"disk_bytes": 4 * GIB})
-    assert used_by([place.alice, place.bob])[place.alice.pk].disk_bytes == 3 * GIB
-    (reason,) = quota_reasons(place.alice, Demand((Resources(1, 1, 2 * GIB),)))
+    set_quota(place.alice, {"disk_bytes": 4 * GIB})
+    assert sum_quota_usage([place.alice, place.bob])[place.alice.pk].disk_bytes == 3 * GIB
+    (reason,) = list_quota_violations(place.alice, Demand((Resources(1, 1, 2 * GIB),)))
     assert "3 GiB used (3 GiB of it in volumes), 2 GiB wanted, 4 GiB allowed" in reason.message
     assert "./dms volume list" in reason.hint

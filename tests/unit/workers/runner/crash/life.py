@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from django.db import OperationalError
 
-from deployments.lifecycle.allocation.services.health import checked_on
+from deployments.lifecycle.allocation.services.health import list_monitored_attempts
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from tests.unit.workers.runner.crash.points import REFUSED
@@ -256,7 +256,7 @@ class Life:
 
     def health(self) -> None:
         """A health check is answered."""
-        if not checked_on(self.site.node.pk):
+        if not list_monitored_attempts(self.site.node.pk):
             self.message()
             return
         place, good = self.chance.randrange(4), self.chance.random() < 0.5

@@ -17,18 +17,18 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments import removal
-from deployments.engine import wishes
+from deployments.engine import desired_state
 from deployments.engine.advance import deployment_advance
-from deployments.engine.apply import CLEAN_UP
-from deployments.engine.bidding import PREPARE_NETWORK
-from deployments.engine.freed_resources import RESOURCES_FREED, resources_freed
-from deployments.lifecycle.allocation.services.health import checked_on, health_note
-from deployments.lifecycle.allocation.services.names import ARRANGE
-from deployments.lifecycle.allocation.services.waking import SYNC
+from deployments.engine.apply import CLEAN_UP_TASK
+from deployments.engine.bidding import PREPARE_NETWORK_TASK
+from deployments.engine.freed_resources import RESOURCES_FREED_TASK, handle_freed_resources
+from deployments.lifecycle.allocation.services.health import list_monitored_attempts, record_health_result
+from deployments.lifecycle.allocation.services.names import ARRANGE_TASK
+from deployments.lifecycle.allocation.services.wakeups import SYNC_TASK
 from deployments.models import Allocation, Deployment
+from deployments.operations.cleanup import removal
 from deployments.rules import states
-from deployments.services.stop import ADVANCE, stop_ask
+from deployments.services.stop import ADVANCE_TASK, request_deployment_stop
 from node.capability.rules.preferences import GUEST_HOURS, parse_preferences
 from node.machine.rules.instances import to_public_allocation_id
 from node.machine.services import ledger
@@ -157,7 +157,7 @@ class Site:
     def deliver(self, place: int, *, doubled: bool = False) -> None:
         """The worker takes a message; doubled: the broker keeps it and gives it once more."""
         task, args = self.broker[place] if doubled else self.broker.pop(place)
-        if task == SYNC:
+        if task == SYNC_TASK:
             self.runner.retry(args)
             self.runner.sync()
         elif task == ENDED:
@@ -165,18 +165,18 @@ class Site:
             self.runner.sync()
         elif task == REMOVE_UNWANTED:
             reconciliation.unwanted_remove(self.node)
-        elif task == ARRANGE:
+        elif task == ARRANGE_TASK:
             names.arranged(*args)
-        elif task == ADVANCE:
+        elif task == ADVANCE_TASK:
             self.runner.advance(args)
-        elif task == RESOURCES_FREED:
-            resources_freed(Node.objects.select_related("identity").get(pk=self.node.pk))
-        elif task == PREPARE_NETWORK:
+        elif task == RESOURCES_FREED_TASK:
+            handle_freed_resources(Node.objects.select_related("identity").get(pk=self.node.pk))
+        elif task == PREPARE_NETWORK_TASK:
             self._calls(lambda: self.engine.prepare_deployment(args[0]))
-        elif task == removal.TAKE_AWAY:
-            removal.take_away(lambda key: self.happened("files removed"))
+        elif task == removal.PURGE_TASK:
+            removal.purge_deleted_deployments(lambda key: self.happened("files removed"))
         else:
-            assert task == CLEAN_UP, task
+            assert task == CLEAN_UP_TASK, task
             reconciliation.clean_up(self.node.identity.did, args)
 
     def _calls(self, call: Callable[[], None]) -> None:
@@ -202,12 +202,16 @@ class Site:
     def cancel(self, key: str) -> None:
         """A person shuts a deployment down."""
         self.tell(key, "cancel")
-        stop_ask(Deployment.objects.get(pk=key), "shut down")
+        request_deployment_stop(Deployment.objects.get(pk=key), "shut down")
         self.told.cancelled.add(key)
 
     def by_hand(self, row: Allocation, verb: str) -> None:
         """A person stops or restarts one allocation, if the product allows it."""
-        ask = wishes.allocation_stop_ask if verb == "stop" else wishes.allocation_restart_ask
+        ask = (
+            desired_state.request_allocation_stop
+            if verb == "stop"
+            else desired_state.request_allocation_restart
+        )
         self.tell(row.deployment_id, "hand")
         if verb != "stop" and Deployment.objects.get(pk=row.deployment_id).status in states.TERMINAL:
             # That starts the whole deployment again.
@@ -229,7 +233,7 @@ class Site:
     def delete(self, key: str) -> None:
         """A person deletes what has ended."""
         self.told.deleting.add(key)
-        if removal.deployments_delete([key], actor=""):
+        if removal.delete_ended_deployments([key], actor=""):
             self.told.deleted.add(key)
         else:
             self.told.deleting.discard(key)
@@ -254,14 +258,14 @@ class Site:
 
     def answer(self, place: int, *, good: bool) -> None:
         """What has a health check answers, as the thread that asks them acts on it."""
-        rows = checked_on(self.node.pk)
+        rows = list_monitored_attempts(self.node.pk)
         if not rows:
             return
         row = rows[place % len(rows)]
         state = "healthy" if good else "unhealthy"
         if not good:
             self.tell(row.deployment_id, "fault")
-        goes_on = health_note(row, state=state, failures=0 if good else 3, detail="as answered")
+        goes_on = record_health_result(row, state=state, failures=0 if good else 3, detail="as answered")
         if goes_on and not good:
             self._calls(lambda: self.engine.kill(row.execution_id, Cause.UNHEALTHY, "3 failures in a row"))
         if row.health != state:
@@ -339,8 +343,10 @@ class Site:
         now = self._statuses()
         for key, status in now.items():
             before = self.statuses.get(key, status)
-            arrows = states.ARROWS if before in states.ARROWS else states.ALLOCATION_ARROWS
-            way = self._timeline(key) if status != before and before in states.ARROWS else [before, status]
+            arrows = states.TRANSITIONS if before in states.TRANSITIONS else states.ALLOCATION_TRANSITIONS
+            way = (
+                self._timeline(key) if status != before and before in states.TRANSITIONS else [before, status]
+            )
             follows = way[-1] == status and all(to in arrows[of] for of, to in pairwise(way))
             if status != before and not follows:
                 self.swallowed.texts.append(f"{key}: no arrow from {before} to {status}")
@@ -437,10 +443,10 @@ class Site:
             self.wait(120)  # every claim and every pause is over
             self.sweep()
             self.compare()
-            for place, row in enumerate(checked_on(self.node.pk)):
+            for place, row in enumerate(list_monitored_attempts(self.node.pk)):
                 if row.health != "healthy":
                     self.answer(place, good=True)
-            removal.take_away(lambda key: None)
+            removal.purge_deleted_deployments(lambda key: None)
             self.broker.clear()
             self.holds()
             fresh = set(self.look().values()) - known

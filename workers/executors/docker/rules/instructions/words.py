@@ -129,4 +129,4 @@ class Expansion:
     def _count(self, characters: int) -> None:
         self._inserted += characters
         if self._inserted > limits.INSERTED.most:
-            raise BadWord(limits.INSERTED.exceeded)
+            raise BadWord(limits.INSERTED.exceeded_message)

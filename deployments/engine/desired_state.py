@@ -1,0 +1,347 @@
+"""The wishes of people: stop, restart or start an allocation, and start an ended deployment again.
+
+Each writes a wish, on this site whoever runs the allocation. The engine does the rest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import datetime, timedelta
+
+from django.db import transaction
+from django.db.models import F, QuerySet
+from django.utils import timezone
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.access.open.publishing import transfer_publications
+from deployments.engine import instances
+from deployments.engine.advance import advance_without_bids
+from deployments.engine.rules.termination import ASLEEP, SHUT_DOWN
+from deployments.lifecycle.allocation.services.checkpoints import clear_interruption
+from deployments.lifecycle.allocation.services.wakeups import wake_nodes
+from deployments.lifecycle.chain.restarts import renew_deployment_waits
+from deployments.lifecycle.chain.selectors import describe_unmet_waits
+from deployments.lifecycle.chain.waits import unmount_results
+from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.models import Allocation, Deployment
+from deployments.placement.bids.services.predecessors import list_pending_predecessors
+from deployments.rules import states
+from deployments.rules.events import EventKind
+from deployments.rules.references import NameOwners
+from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+from deployments.services.series import require_not_array_task
+from deployments.services.sleep import mark_awake
+from deployments.services.succession import (
+    had_successor,
+    list_same_name_deployments,
+    lock_predecessors,
+    record_succession,
+)
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.services.unconfirmed_ends import list_unreached_hosts
+from deployments.spec.ensemble.graph import list_intermediate_tasks
+from deployments.spec.ensemble.groups import include_group_replicas
+from deployments.spec.ensemble.model import AllocationType
+from deployments.storage.volume.descriptions import describe_volumes
+from deployments.storage.volume.services import require_single_writer
+from deployments.submission import gate
+from deployments.submission.services import require_deployable, resolve_deadline_s
+
+Status = Allocation.Status
+
+
+def set_grace_period(rows: QuerySet[Allocation], grace_s: float | None) -> None:
+    """Give the running attempts so many seconds for their stop. None leaves each the time of its ensemble."""
+    if grace_s is not None:
+        rows.filter(status=Allocation.Status.RUNNING).update(grace_s=grace_s, grace_attempt=F("attempt"))
+
+
+def request_allocation_stop(
+    allocation: Allocation, *, actor: str, name: str, grace_s: float | None = None
+) -> None:
+    """Ask for the end of an allocation. It frees its resources, and recovery does not restart it.
+
+    Like every wish for a copy of a group, it holds for the whole group.
+    """
+    with _lock_and_advance(allocation) as (deployment, row):
+        if not row.paused:
+            _require_running(deployment, row)
+        rows = Allocation.objects.filter(
+            pk__in=[replica.pk for replica in _list_group_replicas(deployment, row)]
+        )
+        set_grace_period(rows, grace_s)
+        instances.request_stop(deployment, rows, Desired.STOP, f"asked for by {name}", timezone.now())
+        record_timeline_event(
+            deployment, EventKind.ALLOCATION, f"{name} asked to stop {row}"[:160], allocation=row, actor=actor
+        )
+
+
+def request_allocation_restart(allocation: Allocation, *, actor: str, name: str) -> None:
+    """Ask for another attempt. A running allocation is stopped first; one that waits for its restart starts at once.
+
+    One that has ended starts again.
+    """
+    if Allocation.objects.filter(pk=allocation.pk, status__in=ALLOCATION_TERMINAL).exists():
+        request_allocation_start(allocation, actor=actor, name=name)
+        return
+    with _lock_and_advance(allocation) as (deployment, row):
+        if row.desired == Desired.RETIRE and len(_list_group_replicas(deployment, row)) > 1:
+            return  # it restarts with its group already
+        _require_running(deployment, row)
+        _restart(deployment, row, actor, name)
+
+
+def request_ordered_restart(allocations: Sequence[Allocation], *, actor: str, name: str) -> None:
+    """Ask for the next attempts of allocations of an unfinished deployment, also of those that have ended.
+
+    They are one group on each site: they stop against the order of `depends_on`, and then start in it.
+    """
+    with _lock_and_advance(allocations[0]) as (deployment, _):
+        rows = deployment.allocations.filter(pk__in=[allocation.pk for allocation in allocations])
+        wanted = list(rows.exclude(desired=Desired.RETIRE).select_related("node"))
+        _require_readmission(deployment, [row for row in wanted if row.status in ALLOCATION_TERMINAL])
+        for row in wanted:
+            _restart(deployment, row, actor, name)
+
+
+def _restart(deployment: Deployment, row: Allocation, actor: str, name: str) -> None:
+    replicas = _list_group_replicas(deployment, row)
+    if len(replicas) > 1 and row.desired not in (Desired.HOLD, Desired.STANDBY):
+        # New instances start only when all of these have ended, so none of them meets a copy of the former run.
+        rows = Allocation.objects.filter(pk__in=[replica.pk for replica in replicas])
+        instances.request_stop(deployment, rows, Desired.RETIRE, f"asked for by {name}", timezone.now())
+    elif row.status == Status.PENDING and row.desired == Desired.RUN and not row.node.site:
+        Allocation.objects.filter(pk=row.pk, restart_at__isnull=False).update(restart_at=timezone.now())
+        wake_nodes([(row.node_id, deployment.pk)])
+    elif row.desired not in (Desired.HOLD, Desired.STANDBY):  # those have their first attempt before them
+        instances.request_next_attempt(deployment, row, f"asked for by {name}", timezone.now())
+    record_timeline_event(
+        deployment, EventKind.ALLOCATION, f"{name} asked to restart {row}"[:160], allocation=row, actor=actor
+    )
+
+
+def request_allocation_start(allocation: Allocation, *, actor: str, name: str) -> None:
+    """Start an allocation that has ended or is being stopped; one that runs, or waits for its start, is left alone.
+
+    It keeps its name, volumes and ports. If its deployment has ended, that runs again, too.
+    """
+    current = Allocation.objects.select_related("deployment").get(pk=allocation.pk)
+    if not current.startable:
+        return
+    if current.deployment.status in states.TERMINAL and not current.deployment.site:
+        start_ended_deployment(
+            current.deployment_id, [current.pk], actor=actor, name=name, now=timezone.now()
+        )
+        return
+    with _lock_and_advance(allocation) as (deployment, row):
+        if row.startable and row.desired != Desired.RETIRE:
+            replicas = [
+                replica
+                for replica in _list_group_replicas(deployment, row)
+                if replica.desired != Desired.RETIRE
+            ]
+            _require_readmission(deployment, replicas)
+            record_timeline_event(
+                deployment,
+                EventKind.ALLOCATION,
+                f"{name} started {row} again"[:160],
+                allocation=row,
+                actor=actor,
+            )
+            for replica in replicas:
+                instances.request_next_attempt(deployment, replica, f"started by {name}", timezone.now())
+
+
+def _require_readmission(deployment: Deployment, ended: Sequence[Allocation]) -> None:
+    # A provider has admitted the whole of another site's job.
+    if ended and not deployment.site:
+        gate.require_readmission(deployment, ended, timezone.now(), list_pending_predecessors(deployment))
+
+
+def _list_group_replicas(deployment: Deployment, row: Allocation) -> list[Allocation]:
+    """Return an instance with the other copies of its group. A provider leaves groups to their orchestrator."""
+    others = include_group_replicas(load_version_ensemble(deployment.version_id), [row.name]) - {row.name}
+    if deployment.site or not others:
+        return [row]
+    return [row, *deployment.allocations.filter(name__in=others).select_related("node")]
+
+
+@contextmanager
+def _lock_and_advance(allocation: Allocation) -> Iterator[tuple[Deployment, Allocation]]:
+    """Lock the deployment of an allocation for a wish, and let the engine follow that in the same transaction."""
+    with transaction.atomic():
+        deployment = Deployment.objects.select_for_update(no_key=True).get(pk=allocation.deployment_id)
+        if not deployment.launched or deployment.stopping:
+            ends = deployment.stopping or deployment.status in (states.SHUTTING_DOWN, *states.TERMINAL)
+            again = f"start it again when it has ended: {DMS} start {deployment.pk[:8]}"
+            raise Refusal(
+                "deployment_not_running",
+                f"{deployment.name} is {deployment.status}: single allocations can be changed only while it is Running",
+                status=409,
+                hint=again if ends else "wait until the deployment is Running, or stop it",
+            )
+        row = Allocation.objects.select_related("node").get(pk=allocation.pk)
+        yield deployment, row
+        broadcast_deployment_change(deployment, [row.node_id])
+        advance_without_bids(deployment)
+
+
+def _require_running(deployment: Deployment, row: Allocation) -> None:
+    ended = row.status in ALLOCATION_TERMINAL
+    if ended or row.desired in states.UNWANTED:
+        raise Refusal(
+            "allocation_not_running",
+            f"{row} is {row.status}{'' if ended else ': it is being stopped'}",
+            status=409,
+            hint=f"{DMS} start {deployment.pk[:8]} {row} starts it again",
+        )
+
+
+def start_ended_deployment(
+    pk: str,
+    chosen: Sequence[str] = (),
+    *,
+    actor: str,
+    name: str,
+    now: datetime,
+    deadline_s: float | None = None,
+    changed: bool = False,
+) -> list[str]:
+    """Start an ended deployment again; return the names of the allocations that start.
+
+    `chosen` are keys of instances. Without any, all start that have not completed, or all if everything has.
+    A new version that never took over tries that again, as a whole. `changed`: it has just got another version,
+    so what has completed runs again only if that version changes it. One that sleeps waits in the queue for its room.
+    """
+    with transaction.atomic():
+        deployment = Deployment.objects.select_for_update(no_key=True).get(pk=pk)
+        _require_startable(deployment)
+        owner, ensemble = deployment.owner, load_version_ensemble(deployment.version_id)
+        partly = bool(chosen) and deployment.allocations.exclude(pk__in=chosen).exists()
+        renew_deployment_waits(deployment, ensemble, partly=partly)
+        if deployment.awaits:  # the results that it had may be gone, and are not needed
+            ensemble = unmount_results(ensemble, deployment.waits.all())
+        require_deployable(owner, deployment.orchestrator, ensemble, NameOwners.parse(deployment.name_owners))
+        predecessor_rows = lock_predecessors(owner, deployment.name, only=deployment.predecessors)
+        predecessors = [old.pk for old in predecessor_rows]
+        if not predecessor_rows:
+            # The successors of a paused one start nothing until they have stopped it, and it has ended.
+            others = list_same_name_deployments(owner, deployment.name) if deployment.paused else ()
+            waiting = [other.pk for other in others if pk in other.predecessors]
+            require_single_writer(owner, deployment.name, ensemble, excluded_ids=[pk, *waiting])
+        clear_interruption(deployment.allocations.exclude(interruption=None, checkpoint=None))
+        rows = list(deployment.allocations.select_related("node"))
+        if deployment.paused and deployment.stopping and not chosen:
+            # Allocations that somebody had stopped before stay stopped.
+            causes = {ASLEEP} if deployment.sleeping else {ASLEEP, SHUT_DOWN, deployment.failure[:120]}
+            rows = [row for row in rows if row.desired != Desired.STOP or row.desired_why in causes]
+            rows = rows if changed else _stop_and_exclude_failed_tasks(rows)
+        unfinished = [row for row in rows if row.status != Status.COMPLETED]
+        starting = unfinished if changed else unfinished or rows
+        starting = [row for row in rows if row.pk in chosen] if chosen and not predecessor_rows else starting
+        names = {row.name for row in starting}
+        names_with_groups = include_group_replicas(
+            ensemble, names if changed else names | list_intermediate_tasks(ensemble, names)
+        )
+        starting = [row for row in rows if row.name in names_with_groups]
+        returning = (row for row in starting if row.desired != Desired.RETIRE)
+        gate.require_readmission(deployment, returning, now, predecessors)
+        reopen_deployment(deployment, now + timedelta(seconds=resolve_deadline_s(deadline_s)))
+        deployment.predecessors = predecessors
+        deployment.attempt += 1  # what has run before belongs to no round of this launch
+        deployment.queue_wanted |= deployment.asleep_at is not None
+        deployment.queue_until = (
+            now + timedelta(seconds=NUMBERS.queue_wait_s) if deployment.queue_wanted else None
+        )
+        if deployment.update_id or not {row.pk for row in unfinished} <= {row.pk for row in starting}:
+            deployment.running_at = now  # no launch: an update watches it, or the others stay as they ended
+            mark_awake([deployment])
+        if deployment.awaits:
+            deployment.reason = describe_unmet_waits(deployment.waits.all())
+        deployment.save(
+            update_fields=["attempt", "queue_wanted", "queue_until", "running_at", "predecessors", "reason"]
+        )
+        action_text = "woke it" if deployment.asleep_at else "started it again"
+        record_timeline_event(deployment, EventKind.START, f"{name} {action_text}", actor=actor)
+        record_succession(deployment, predecessor_rows)
+        if not predecessor_rows and had_successor(deployment):
+            transfer_publications(deployment, ensemble, replaces=False, now=now)
+        for volume in describe_volumes(owner, ensemble, deployment.name):
+            if not volume.exists:
+                record_timeline_event(deployment, EventKind.NOTICE, volume.sentence)
+        for row in starting:
+            if row.desired != Desired.RETIRE:
+                instances.request_next_attempt(deployment, row, f"started by {name}", now)
+        advance_without_bids(deployment)
+    return sorted(map(str, starting)) or sorted(ensemble.allocations)
+
+
+def _stop_and_exclude_failed_tasks(rows: Sequence[Allocation]) -> list[Allocation]:
+    """Leave out the tasks that had failed before a pause, unless something that wakes depends on them.
+
+    They get the wish `stop`, because a launch fails with every failed instance that is to run.
+    """
+    failed = {
+        row.name: row.pk
+        for row in rows
+        if (row.type, row.status, row.desired) == (AllocationType.TASK, Status.FAILED, Desired.RUN)
+    }
+    while needed := failed.keys() & {
+        name for row in rows if row.name not in failed for name in row.parsed_spec.depends_on
+    }:
+        failed = {name: key for name, key in failed.items() if name not in needed}
+    Allocation.objects.filter(pk__in=failed.values()).update(
+        desired=Desired.STOP, desired_why="it had failed before the pause"
+    )
+    return [row for row in rows if row.name not in failed]
+
+
+def reopen_deployment(deployment: Deployment, deadline_at: datetime) -> None:
+    """Wish that an ended deployment runs, and forget its end. The engine's next step derives its status."""
+    values: dict[str, object] = {
+        "desired": Desired.RUN,
+        "failure": "",
+        "outcome": "",
+        "reason": "",
+        "reasons": [],
+        "predecessors": [],
+        "completed_at": None,
+        "running_at": None,
+        "deadline_at": deadline_at,
+    }
+    for name, value in values.items():
+        setattr(deployment, name, value)
+    deployment.save(update_fields=list(values))
+
+
+def require_orchestrator(deployment: Deployment, command: str) -> None:
+    """Raise Refusal for a part of another site's deployment."""
+    if deployment.site:
+        raise Refusal(
+            "not_orchestrator",
+            f"{deployment.name} is a part of a deployment of another site, which alone can {command} it",
+            status=409,
+            hint=f"{command} it at the site that it was submitted to",
+        )
+
+
+def _require_startable(deployment: Deployment) -> None:
+    require_not_array_task(deployment, f"{DMS} array retry runs its failed and cancelled tasks again")
+    require_orchestrator(deployment, "start")
+    if deployment.status not in states.TERMINAL or deployment.delete_wanted:
+        raise Refusal(
+            "deployment_not_ended",
+            f"{deployment.name} is {deployment.status}",
+            status=409,
+            hint="wait until it has ended" if deployment.stopping else "name an allocation that has ended",
+        )
+    if names := list_unreached_hosts(deployment):
+        raise Refusal(
+            "end_unconfirmed",
+            f"{', '.join(names)} could not be told yet to stop, and may still run a part of {deployment.name}",
+            status=409,
+            hint="wait until its outcome is no longer unconfirmed, or deploy the ensemble again",
+        )

@@ -1,0 +1,187 @@
+"""The row of the update that is under way: as a fact, and as a plan changes it.
+
+The caller holds the lock of the deployment's row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+
+from django.db.models import QuerySet
+
+from capabilities.config.numbers import NUMBERS
+from deployments import models
+from deployments.access.open.publishing import sync_publications
+from deployments.engine import plan
+from deployments.engine.subjects import UpdateFacts
+from deployments.engine.update import moves
+from deployments.lifecycle.version.selectors import (
+    load_scaled_allocations,
+    load_scaled_ensemble,
+    load_version_ensemble,
+)
+from deployments.lifecycle.version.services import activate_version
+from deployments.models import Deployment, Version
+from deployments.placement.bids.services.bidding import compute_demand
+from deployments.placement.bids.services.rounds import mark_round_decided
+from deployments.rules.events import EventKind, News
+from deployments.rules.states import ROLLBACK_STATES, UPDATE_ENDED, UpdateState
+from deployments.services.timeline import record_timeline_event
+
+# The line on the timeline for each state that an update reaches.
+UPDATE_EVENT_TEXTS = {
+    UpdateState.ROLLING: "the update to version {number} goes on",
+    UpdateState.PAUSED: "the update to version {number} waits for promote",
+    UpdateState.HALTED: "the update to version {number} is paused",
+    UpdateState.UNDOING: "version {number} has failed, going back to version {previous}",
+    UpdateState.CANCELLING: "version {number} is cancelled, going back to version {previous}",
+    UpdateState.DONE: "version {number} is up",
+    UpdateState.UNDONE: "back at version {previous}",
+    UpdateState.CANCELLED: "back at version {previous}",
+    UpdateState.SUPERSEDED: "version {number} is superseded",
+}
+MOVE_EVENT_TEXTS = {
+    UpdateState.UNDOING: "the move has failed, going back",
+    UpdateState.CANCELLING: "the move is cancelled, going back",
+    UpdateState.DONE: "the move is done",
+    UpdateState.UNDONE: "it stays where it was",
+    UpdateState.CANCELLED: "the move has ended",
+}
+
+
+def load_update_facts(deployment: Deployment) -> UpdateFacts | None:
+    """Return the update that is under way."""
+    if deployment.update_id is None:
+        return None
+    row = _load_active_update(deployment)
+    state = UpdateState(row.state)
+    return UpdateFacts(
+        number=row.version.number,
+        previous=row.previous.number,
+        other=load_scaled_allocations(
+            deployment, row.version_id if state in ROLLBACK_STATES else row.previous_id
+        ),
+        state=state,
+        round=row.round,
+        canary=row.canary,
+        anywhere=row.anywhere,
+        patience_s=row.patience_s,
+        changed_at=row.changed_at,
+        reason=row.reason,
+        move=moves.load_move_facts(deployment, row) if row.origins else None,
+    )
+
+
+def find_last_move_time(deployment: Deployment) -> datetime | None:
+    """Return when the last move has ended."""
+    return deployment.updates.exclude(origins={}).values_list("changed_at", flat=True).last()
+
+
+def start_update(deployment: Deployment, update: models.Update, now: datetime) -> None:
+    """Store an update, and make it the one that is under way."""
+    update.deployment, update.created_at, update.changed_at = deployment, now, now
+    update.save()
+    deployment.update = update
+    deployment.save(update_fields=["update"])
+    _end_rounds(deployment, now)
+
+
+def start_notice_move(deployment: Deployment, action: plan.StartMove, now: datetime) -> None:
+    """Begin the move for which a machine's owners have given notice."""
+    # It tries again and again while no other machine has room. The timeline has each failure.
+    deployment.updates.filter(by_notice=True, state=UpdateState.UNDONE).delete()
+    move = models.Update(
+        version_id=deployment.version_id,
+        previous_id=deployment.version_id,
+        round=deployment.attempt,
+        patience_s=NUMBERS.deployment_deadline_s,
+        origins={name: str(machine.id) for name, machine in action.origins.items()},
+        by_notice=True,
+    )
+    start_update(deployment, move, now)
+    moves.check_volumes_movable(deployment, move)
+    text = f"moving {action.subject}: {action.reason}"[:1000]
+    record_timeline_event(deployment, EventKind.UPDATE, text, news=News.EVICTED)
+
+
+def apply_copy_action(deployment: Deployment, action: plan.CopyVolumes | plan.FinishVolumeCopy) -> None:
+    """Begin or finish the copying of a move's volumes."""
+    if isinstance(action, plan.FinishVolumeCopy):
+        moves.finish_volume_transfers(_load_active_update(deployment))
+    else:
+        moves.start_volume_transfers(deployment, _load_active_update(deployment))
+
+
+def _load_active_update(deployment: Deployment) -> models.Update:
+    long = [f"{side}__{column}" for side in ("version", "previous") for column in ("source", "ensemble")]
+    return _select_active_update(deployment).select_related("version", "previous").defer(*long).get()
+
+
+def _select_active_update(deployment: Deployment) -> QuerySet[models.Update]:
+    assert deployment.update_id is not None
+    return deployment.updates.filter(pk=deployment.update_id)
+
+
+def widen_placement(deployment: Deployment, reason: str, now: datetime) -> None:
+    """Let the update ask other machines."""
+    _select_active_update(deployment).update(anywhere=True, changed_at=now)
+    record_timeline_event(deployment, EventKind.UPDATE, f"{reason}: asking other machines")
+
+
+def set_update_state(
+    deployment: Deployment, action: plan.UpdateAction, now: datetime, actor: str = ""
+) -> None:
+    """Give the update another state, with what follows from that for the deployment."""
+    row, state = _load_active_update(deployment), action.state
+    reason_suffix = "" if action.reason in ("", row.reason) else f": {action.reason}"
+    row.state, row.reason, row.changed_at = state, action.reason, now
+    if action.lines or action.failed:
+        row.reasons, row.failed_id = list(action.lines), action.failed.key if action.failed else None
+    if state in ROLLBACK_STATES:
+        row.anywhere = False
+        set_desired_version(deployment, row.previous, now)
+        moves.cancel_open_transfers(row)
+    row.save()
+    if row.origins and state in UPDATE_ENDED:
+        moves.delete_surplus_volumes(deployment, row)
+    if state in UPDATE_ENDED:
+        deployment.update = None
+        Deployment.objects.filter(pk=deployment.pk).update(update=None)
+        if state is not UpdateState.SUPERSEDED:
+            sync_publications(deployment)
+    news = MOVE_EVENT_TEXTS if row.version_id == row.previous_id else UPDATE_EVENT_TEXTS
+    text = news[state].format(number=row.version.number, previous=row.previous.number) + reason_suffix
+    failed = news is UPDATE_EVENT_TEXTS and state in (UpdateState.UNDOING, UpdateState.HALTED)
+    record_timeline_event(
+        deployment,
+        EventKind.UPDATE,
+        text[:1000],
+        actor=actor,
+        news=News.UPDATE if failed else None,
+        state=state,
+        version=row.version.number,
+    )
+
+
+def set_desired_version(deployment: Deployment, version: Version, now: datetime) -> None:
+    """Make a version the wanted one at its orchestrator."""
+    activate_version(deployment, version)
+    ensemble = load_version_ensemble(version.pk)
+    deployment.metadata, deployment.only_tasks = dict(ensemble.metadata), ensemble.only_tasks
+    deployment.on_demand = ensemble.on_demand
+    deployment.save(update_fields=["metadata", "only_tasks", "on_demand"])
+    set_replica_counts(deployment, deployment.copies, now)
+
+
+def set_replica_counts(deployment: Deployment, counts: Mapping[str, int] | None, now: datetime) -> None:
+    """Wish so many copies of the services with `autoscale`. Those that are not named get their fewest."""
+    deployment.copies = counts
+    deployment.demand = compute_demand(load_scaled_ensemble(deployment)).document()
+    deployment.save(update_fields=["copies", "demand"])
+    _end_rounds(deployment, now)
+
+
+def _end_rounds(deployment: Deployment, now: datetime) -> None:
+    for request in deployment.bid_requests.filter(decided=False):
+        mark_round_decided(request, now)  # its bids are for another version or place

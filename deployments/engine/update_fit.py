@@ -1,0 +1,134 @@
+"""Where the allocations that another version changes would go, and which would have a gap there. Writes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+
+from django.db import transaction
+
+from deployments.engine.bidding import build_round_request, compute_instance_change, pin_to_machines
+from deployments.engine.effects import predict_facts_after
+from deployments.engine.facts import DeploymentFacts
+from deployments.engine.observe import load_deployment_facts
+from deployments.engine.rules import placement, retirement
+from deployments.engine.subjects import UpdateFacts
+from deployments.models import Deployment
+from deployments.placement.bids.services.predecessors import OutdatedInstances
+from deployments.placement.consent.rules import Stranger
+from deployments.placement.consent.selectors import resolve_deployment_sites
+from deployments.placement.plan.services import (
+    choose_winning_bids,
+    collect_preview_bids,
+    list_sites_needing_consent,
+    partition_allowed_bids,
+)
+from deployments.placement.services.choice import PricedBid
+from deployments.placement.services.neighbours import Neighbours, PlacedInstance
+from deployments.rules.reasons import ReasonLine
+from deployments.rules.versions import build_desired_allocations
+from deployments.spec.ensemble.model import Ensemble
+from node.machine.rules.hardware import UsageDocument
+from node.machine.services.ledger import NOBODY_AHEAD
+
+
+@dataclass(frozen=True, slots=True)
+class UpdateFit:
+    """The winning bid for each ensemble node on which something starts, or the `reasons` why they do not fit.
+
+    `gaps` says for running allocations why they would end before their successors start, beyond `DesiredAllocation.gap`.
+    `consent` has the sites with which it would fit, once the owner accepts them.
+    """
+
+    fits: bool = True
+    reasons: tuple[ReasonLine, ...] = ()
+    bids: Mapping[str, PricedBid] = field(default_factory=dict)
+    gaps: Mapping[str, str] = field(default_factory=dict)
+    consent: tuple[Stranger, ...] = ()
+
+
+def preview_update_fit(
+    deployment: Deployment, ensemble: Ensemble, usage: UsageDocument | None, now: datetime
+) -> UpdateFit:
+    """Return how an update of a running deployment would fit. It asks for the same bids, which bind nobody."""
+    with transaction.atomic():  # `load_deployment_facts` locks the rows of lost nodes
+        running = load_deployment_facts(deployment, now)
+    update = UpdateFacts(
+        number=0, previous=0, other=running.version, round=running.round, patience_s=0, changed_at=now
+    )
+    facts = replace(running, version=build_desired_allocations(ensemble), update=update)
+    for action in list(retirement.retire_superseded(facts, now)):
+        facts = predict_facts_after(facts, action, now)
+    fit = _try_placement(facts, deployment, ensemble, usage)
+    if not fit.fits and placement.map_former_machines(facts):
+        return _try_placement(
+            replace(facts, update=replace(update, anywhere=True)), deployment, ensemble, usage
+        )
+    return fit
+
+
+def _try_placement(
+    facts: DeploymentFacts, deployment: Deployment, ensemble: Ensemble, usage: UsageDocument | None
+) -> UpdateFit:
+    if not facts.missing:
+        return UpdateFit()
+    nodes = facts.list_ensemble_nodes(facts.missing)
+    homes = placement.map_required_machines(facts, nodes)
+    pinned_ensemble = pin_to_machines(ensemble, facts.missing, homes)
+    # A site that cannot change a part bids only when all of that has ended, so it is not asked now.
+    on_legacy_sites = {
+        instance.node: instance
+        for instance in facts.active
+        if facts.is_on_legacy_site(instance) and instance.node in nodes
+    }
+    gaps = {
+        instance.name: f"{facts.parts[instance.site].name} runs an earlier release, which stops its whole part first"
+        for instance in facts.active
+        if any(instance.site == other.site for other in on_legacy_sites.values())
+    }
+    places = {desired.node: desired.place for desired in facts.update.other.values()} if facts.update else {}
+    staying = {
+        desired.node
+        for desired in facts.version.values()
+        if desired.node in on_legacy_sites and places.get(desired.node) == desired.place
+    }
+    if not (names := [name for name in nodes if name not in staying]):
+        return UpdateFit(gaps=gaps)
+    requested = build_round_request(facts, deployment, pinned_ensemble, names)
+    allowed = resolve_deployment_sites(deployment, ensemble)
+    offered, lines = collect_preview_bids(
+        requested, usage, owner=deployment.owner, ahead=NOBODY_AHEAD, own_only=allowed.own_only
+    )
+    priced, barred = partition_allowed_bids(allowed, offered)
+    unchanged = deployment.allocations.filter(ensemble_node__in=ensemble.nodes.keys() - set(names))
+    others = {row.ensemble_node: row.node for row in unchanged.select_related("node").defer("spec")}
+    bids, against = choose_winning_bids(pinned_ensemble, names, priced, others)
+    if against is not None:
+        consent = (
+            list_sites_needing_consent(pinned_ensemble, names, offered, others, allowed) if barred else ()
+        )
+        return UpdateFit(False, (*barred, *against, *lines), consent=tuple(consent))
+    return UpdateFit(
+        bids=bids, gaps=dict(_iter_downtime_reasons(facts, deployment, pinned_ensemble, bids)) | gaps
+    )
+
+
+def _iter_downtime_reasons(
+    facts: DeploymentFacts, deployment: Deployment, pinned_ensemble: Ensemble, bids: Mapping[str, PricedBid]
+) -> Iterator[tuple[str, str]]:
+    """Yield the allocations that the machines of the bids would find in the way, each with the reason."""
+    # An instance that an earlier update has placed and that does not serve is gone by then.
+    serving = {instance.key for instance in facts.current.values() if not instance.new}
+    neighbours = Neighbours(
+        deployment, facts.version, OutdatedInstances(compute_instance_change(facts).outdated & serving)
+    )
+    for machine, terms in {winner.node.pk: winner.terms for winner in bids.values()}.items():
+        new = [
+            PlacedInstance.from_spec(name, machine, pinned_ensemble, node, name)
+            for node, bid in bids.items()
+            if bid.node.pk == machine
+            for name in pinned_ensemble.nodes[node].allocations
+        ]
+        for blockers, reason in neighbours.predict_blockers(new, terms.free):
+            yield from ((name, reason) for name in blockers)

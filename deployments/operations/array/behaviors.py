@@ -1,0 +1,237 @@
+"""Behaviors of arrays: submit, list, inspect, cancel, run the rest again, delete."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from capabilities.services import authorize
+from deployments.access.sharing.teams import require_permitted_team
+from deployments.lifecycle.array_selectors import arrays_visible_to, get_array
+from deployments.models import Allocation, Array, ArrayTask
+from deployments.operations.array import messages
+from deployments.operations.array.feeder import NEW, require_array_price_approval
+from deployments.operations.array.rules.grid import ParameterGrid
+from deployments.operations.array.rules.tasks import ArrayTaskSet
+from deployments.operations.array.services import (
+    ArrayOptions,
+    cancel_array,
+    delete_array,
+    mark_array_watched,
+    retry_array,
+    submit_array,
+)
+from deployments.placement.consent.rules import Machines
+from deployments.rules.states import ArrayState, TaskState
+from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
+from deployments.submission import gate
+from deployments.submission.submitted_file import SubmittedFile, apply_max_runtime, parse_submitted_file
+from node.actors.registry import Call, behavior
+from node.machine.rules.instances import to_public_allocation_id
+
+PATH = "/dms/node/deployment/array"
+
+
+@behavior(
+    f"{PATH}/new",
+    request=messages.NewArrayRequest,
+    response=messages.ArrayResponse,
+    changes=True,
+    audit="run an array[ called {Name}]",
+)
+def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayResponse:
+    """Run an ensemble of tasks once for each index, or for each line.
+
+    A task finds its index in DMS_ARRAY_INDEX, and its line in DMS_ARRAY_LINE. The tasks take turns in the queue.
+    """
+    _require_deploy_right(call)
+    tasks = ArrayTaskSet.parse(request.indices, request.lines, request.grid)
+    submitted = parse_submitted_file(request.ensemble)
+    machines = Machines.from_request(request.machines, call.source)
+    team = require_permitted_team(call.invoker, request.team, NEW) if request.team else None
+    task = gate.AdmissionRequest(
+        owner=call.invoker,
+        node=call.node,
+        ensemble=submitted.parsed.require_ensemble(),
+        machines=machines,
+        team=team,
+    )
+    concurrency = min(tasks.at_once or len(tasks.lines), len(tasks.lines))
+    gate.require_owner_approval(task, agreed=request.agreed, queue=True, times=concurrency)
+    options = ArrayOptions(
+        name=request.name,
+        retries=request.retries,
+        retry_pause_s=NUMBERS.array_retry_pause_s if request.retry_pause_s is None else request.retry_pause_s,
+        deadline_s=request.deadline_s,
+        max_runtime_s=request.max_runtime_s,
+        team=team,
+        machines=machines,
+        agreed=request.agreed,
+        after=request.after,
+    )
+    array = submit_array(
+        owner=call.invoker, node=call.node, submitted=submitted, tasks=tasks, options=options, now=call.now
+    )
+    return messages.ArrayResponse(array=_serialize_array(array))
+
+
+def _require_deploy_right(call: Call) -> None:
+    """Raise Refusal unless the caller may deploy: each task is a deployment."""
+    if not (decision := authorize(call.invoker, NEW)).allowed:
+        detail = f"{call.invoker} may not invoke {NEW}: {decision.why}"
+        raise Refusal("not_authorized", detail, status=403, hint="each task is a deployment", capability=NEW)
+
+
+@behavior(
+    f"{PATH}/cancel",
+    request=messages.ArrayRequest,
+    response=messages.ArrayResponse,
+    changes=True,
+    audit="cancel the array {ID}",
+)
+def array_cancel(call: Call, request: messages.ArrayRequest) -> messages.ArrayResponse:
+    """Cancel the tasks of an array that wait, and stop those that run. Logs and results stay."""
+    array = get_array(call.invoker, request.id, to=call.path)
+    return messages.ArrayResponse(array=_serialize_array(cancel_array(array, by=call.invoker)))
+
+
+@behavior(
+    f"{PATH}/retry",
+    request=messages.RetryRequest,
+    response=messages.RetryResponse,
+    changes=True,
+    audit="run the failed tasks of the array {ID} again",
+)
+def array_retry(call: Call, request: messages.RetryRequest) -> messages.RetryResponse:
+    """Run the failed and cancelled tasks of an array again."""
+    _require_deploy_right(call)
+    array = get_array(call.invoker, request.id, to=call.path)
+    # Only the owner can agree to a price above the owner's limit.
+    agreed = request.agreed and array.owner_id == call.invoker.pk
+    resized = _resize_ensemble(array, request)
+    if resized and array.owner_id != call.invoker.pk:
+        text = f"only {array.owner} may change the size or the time of {array.name}"
+        raise Refusal(
+            "not_authorized", text, status=403, hint="its tasks count against their quota and budget"
+        )
+    if (array.failed or array.cancelled or (resized and array.waiting)) and not (
+        agreed or (array.agreed and not resized)
+    ):
+        require_array_price_approval(array, resized or parse_submitted_file(array.ensemble))
+    array, retried = retry_array(
+        array, agreed=agreed, resized=resized.parsed.require_ensemble() if resized else None
+    )
+    return messages.RetryResponse(array=_serialize_array(array), again=retried)
+
+
+def _resize_ensemble(array: Array, request: messages.RetryRequest) -> SubmittedFile | None:
+    """Return the array's ensemble with the size and the time of the request; None if that names neither."""
+    sizes = {
+        "cpu": ("cores", request.cores),
+        "ram": ("size", request.ram_bytes),
+        "disk": ("size", request.disk_bytes),
+    }
+    if request.gpus is None and not (request.max_runtime_s or any(value for _, value in sizes.values())):
+        return None
+    ensemble = deserialize_ensemble(array.ensemble)
+    if request.max_runtime_s:
+        ensemble = apply_max_runtime(replace(ensemble, max_runtime_ns=0), request.max_runtime_s)
+    document = serialize_ensemble(ensemble)
+    for resources in (body["resources"] for body in document["V1"]["allocations"].values()):
+        for kind, (field, value) in sizes.items():
+            resources[kind] = resources.get(kind, {}) | ({field: value} if value else {})
+        if isinstance(request.gpus, str):
+            resources["gpus"] = request.gpus
+        elif request.gpus is not None:
+            resources["gpus"] = (resources["gpus"][:1] or [{}]) * request.gpus
+    return parse_submitted_file(document)
+
+
+@behavior(
+    f"{PATH}/delete",
+    request=messages.ArrayRequest,
+    response=messages.ArrayResponse,
+    changes=True,
+    audit="delete the array {ID}",
+)
+def array_delete(call: Call, request: messages.ArrayRequest) -> messages.ArrayResponse:
+    """Delete an ended array with the logs and results of its tasks."""
+    array = get_array(call.invoker, request.id, to=call.path)
+    delete_array(array, actor=call.invoker.did)
+    return messages.ArrayResponse(array=_serialize_array(array))
+
+
+@behavior(
+    "/dms/node/deployment/list/arrays", request=messages.ArrayListRequest, response=messages.ArrayListResponse
+)
+def array_list(call: Call, request: messages.ArrayListRequest) -> messages.ArrayListResponse:
+    """List arrays with their progress."""
+    rows = arrays_visible_to(call.invoker).select_related("owner")
+    if request.running:
+        rows = rows.filter(state=ArrayState.RUNNING)
+    page = rows[request.offset : request.offset + request.limit]
+    return messages.ArrayListResponse(arrays=[_serialize_array(row) for row in page], total=rows.count())
+
+
+@behavior(
+    "/dms/node/deployment/info/array", request=messages.ArrayInfoRequest, response=messages.ArrayInfoResponse
+)
+def array_info(call: Call, request: messages.ArrayInfoRequest) -> messages.ArrayInfoResponse:
+    """Return the progress of an array, and a page of its tasks."""
+    array = get_array(call.invoker, request.id, to=call.path)
+    if request.watching:
+        mark_array_watched(array, call.invoker, call.now)
+    rows = array.tasks.filter(index__gte=request.first).order_by("index")
+    if request.states:
+        rows = rows.filter(state__in=request.states)
+    specs = deserialize_ensemble(array.ensemble).allocations.values()
+    return messages.ArrayInfoResponse(
+        array=_serialize_array(array),
+        results={spec.name: list(spec.results) for spec in specs},
+        tasks=_serialize_tasks(list(rows[: request.limit]), ParameterGrid(array.grid)),
+    )
+
+
+def _serialize_array(array: Array) -> messages.ArrayView:
+    return messages.ArrayView(
+        id=array.pk,
+        name=array.name,
+        owner=str(array.owner),
+        state=ArrayState(array.state),
+        reason=array.reason,
+        total=array.total,
+        waiting=array.waiting,
+        running=array.running,
+        done=array.done,
+        failed=array.failed,
+        cancelled=array.cancelled,
+        at_once=array.at_once,
+        retries=array.retries,
+        created_at=array.created_at,
+        ended_at=array.ended_at,
+    )
+
+
+def _serialize_tasks(tasks: Sequence[ArrayTask], grid: ParameterGrid) -> list[messages.TaskView]:
+    placed = defaultdict[str | None, dict[str, str]](dict)
+    rows = Allocation.objects.filter(deployment__in=[task.deployment_id for task in tasks], current=True)
+    for deployment, key, machine in rows.order_by("pk").values_list("deployment", "pk", "node__name"):
+        placed[deployment][to_public_allocation_id(key)] = machine
+    return [
+        messages.TaskView(
+            index=task.index,
+            line=task.line,
+            values=grid.get_combination(task.index),
+            state=TaskState(task.state),
+            tries=task.tries,
+            exit_code=task.exit_code,
+            reason=task.reason,
+            deployment=task.deployment_id or "",
+            allocations=list(placed[task.deployment_id]),
+            machine=", ".join(dict.fromkeys(placed[task.deployment_id].values())),
+        )
+        for task in tasks
+    ]

@@ -1,0 +1,221 @@
+"""Turns the tasks of an array into deployments, a few at a time, and ends the array.
+
+A task becomes a deployment in the transaction that marks it as queued, under the lock of its array. So a try is made
+once, whichever process is killed, and a repeated call is harmless.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Final
+
+from django.db import transaction
+from django.db.models import Q, QuerySet
+from django.utils import timezone
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.access.sharing.teams import require_owner_permission
+from deployments.models import Array, ArrayTask, Deployment
+from deployments.operations.array.rules.grid import ParameterGrid
+from deployments.operations.array.rules.progress import format_task_counts
+from deployments.operations.array.rules.tasks import build_task_ensemble, format_task_name
+from deployments.operations.array.rules.tries import count_free_task_slots
+from deployments.operations.array.services import (
+    STORING,
+    WATCH_STEP,
+    broadcast_array_change,
+    lock_array,
+    recount_array_tasks,
+)
+from deployments.operations.array.task_states import PendingOutputCheck, sync_task_states
+from deployments.placement.consent.rules import Machines
+from deployments.placement.price.services import find_price_limit
+from deployments.rules import states
+from deployments.rules.references import NameOwners
+from deployments.rules.states import ArrayState, TaskState
+from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.submission import gate
+from deployments.submission.services import submit_deployment
+from deployments.submission.submitted_file import SubmittedFile, parse_submitted_file
+from node.models import Node
+from node.notice.rules.kinds import Kind
+from node.notice.services import notify_person
+
+NEW: Final = "/dms/node/deployment/new"
+
+
+def advance_array(key: str, has_pending_output: PendingOutputCheck, now: datetime) -> None:
+    """Settle the tries of an array, submit the tasks whose turn it is, and end the array if nothing is left."""
+    with transaction.atomic():
+        array = lock_array(key)
+        if array is None or array.ended:
+            return
+        if array.reason == STORING:
+            if now - (array.held_at or now) > timedelta(seconds=NUMBERS.deployment_deadline_s):
+                array.delete()  # the process that stored it has died, and nobody was told of the array
+            return
+        if array.awaits and array.waiting:
+            return
+        slots = _sync_and_count_slots(array, has_pending_output, now)
+    if not slots:
+        return
+    try:
+        submitted = parse_submitted_file(array.ensemble)
+        if not array.agreed and find_price_limit(array.owner) is not None:
+            # A price is that of the next free place, so each task needs a look of its own. It may ask other sites.
+            slots = 1
+            require_array_price_approval(array, submitted)
+        _submit_tasks(key, submitted, slots, now)
+    except Refusal as refusal:
+        _record_hold_reason(key, refusal.detail)
+
+
+def require_array_price_approval(array: Array, submitted: SubmittedFile) -> None:
+    """Raise Refusal if the tasks that may run at once cost more than the limit of the array's owner."""
+    task = gate.AdmissionRequest(
+        owner=array.owner,
+        node=array.orchestrator,
+        ensemble=submitted.parsed.require_ensemble(),
+        machines=Machines(array.machines),
+        team=array.team,
+    )
+    at_once = min(array.at_once or array.total, array.total - array.done)
+    gate.require_price_approval(task, array.owner, agreed=False, times=at_once)
+
+
+def _sync_and_count_slots(array: Array, has_pending_output: PendingOutputCheck, now: datetime) -> int:
+    """Bring a locked array up to date. Return how many tasks may be submitted now."""
+    before = _snapshot_state(array)
+    in_progress, changed = sync_task_states(array, has_pending_output, now)
+    waiting = array.tasks.filter(state=TaskState.WAITING)
+    waits = waiting.exists()
+    if waits and not in_progress and array.reason:
+        array.held_at = array.held_at or now
+    if waits and (reason := _find_give_up_reason(array, idle=not in_progress, now=now)):
+        waiting.update(state=TaskState.CANCELLED)
+        array.reason, waits, changed = reason, False, True
+    if changed:
+        recount_array_tasks(array)
+    tries = Deployment.objects.filter(series=array.series, status__in=states.UNFINISHED)
+    if not (waits or in_progress or tries.exists()):
+        _finish_array(array, now)
+    if changed or _snapshot_state(array) != before:
+        array.save()
+        broadcast_array_change(array)
+    if not waits or (array.next_at is not None and now < array.next_at):
+        return 0
+    slots = count_free_task_slots(
+        at_once=array.at_once,
+        unfinished=sum(1 for task in in_progress if task.deployment and task.deployment.completed_at is None),
+        queued=sum(1 for task in in_progress if task.state == TaskState.QUEUED),
+        nodes=Node.objects.count(),
+    )
+    return slots if slots and _select_due_tasks(array, now).exists() else 0
+
+
+def _snapshot_state(array: Array) -> tuple[object, ...]:
+    return array.state, array.started_at, array.held_at
+
+
+def _find_give_up_reason(array: Array, *, idle: bool, now: datetime) -> str:
+    """Return why the tasks that wait are given up, or ""."""
+    try:
+        require_owner_permission(array.owner, array.team, NEW)
+    except Refusal as refusal:
+        return refusal.detail
+    if not idle:
+        return ""
+    if array.started_at is None and array.next_at is not None:
+        return array.reason  # no task has ever found a machine
+    if array.held_at is not None and now > array.held_at + timedelta(seconds=NUMBERS.queue_wait_s):
+        return f"no task could start since {array.held_at:%Y-%m-%d %H:%M} UTC: {array.reason}"
+    return ""
+
+
+def _finish_array(array: Array, now: datetime) -> None:
+    array.ended_at = now
+    if array.done == array.total:
+        array.state, array.reason = ArrayState.COMPLETED, ""
+    elif array.stopping or not (array.failed or array.reason):
+        array.state = ArrayState.CANCELLED
+    else:
+        array.state = ArrayState.FAILED
+    watched = array.watched_at is not None and now < array.watched_at + 3 * WATCH_STEP
+    if not (array.stopping or watched):
+        # The reason stays on the site: it may quote an ensemble.
+        notify_person(
+            array.owner,
+            Kind.FAILED if array.state == ArrayState.FAILED else Kind.ENDED,
+            key=f"{array.series}:{now.timestamp()}",
+            title=f"The array {array.name} {'was' if array.state == ArrayState.CANCELLED else 'has'} {array.state}",
+            text=f"{format_task_counts(array.total, done=array.done, failed=array.failed, cancelled=array.cancelled)}.",
+            path=f"/deployments/arrays/{array.pk}/",
+        )
+
+
+def _select_due_tasks(array: Array, now: datetime) -> QuerySet[ArrayTask]:
+    waiting = array.tasks.filter(state=TaskState.WAITING)
+    return waiting.filter(Q(next_at=None) | Q(next_at__lte=now)).order_by("index")
+
+
+def _submit_tasks(key: str, submitted: SubmittedFile, maximum: int, now: datetime) -> None:
+    """Submit the next tasks. Raise the Refusal of the first one that is refused; those before it stay."""
+    for _ in range(maximum):
+        with transaction.atomic():
+            array = lock_array(key)
+            if (
+                array is None
+                or (task := _select_due_tasks(array, now).first()) is None
+                or not _has_free_slot(array)
+            ):
+                return
+            task.deployment = _submit_task(array, task, submitted)
+            task.state, task.tries, task.next_at = TaskState.QUEUED, task.tries + 1, None
+            task.save(update_fields=["deployment", "state", "tries", "next_at"])
+            if array.reason:
+                Array.objects.filter(pk=key).update(reason="")
+            broadcast_array_change(array)
+
+
+def _has_free_slot(array: Array) -> bool:
+    """Say whether another task may run. Another process may have submitted some since the array was settled."""
+    unfinished = array.tasks.filter(state__in=states.TASK_IN_PROGRESS, deployment__completed_at=None)
+    return not array.at_once or unfinished.count() < array.at_once
+
+
+def _submit_task(array: Array, task: ArrayTask, submitted: SubmittedFile) -> Deployment:
+    values = ParameterGrid(array.grid).get_combination(task.index)
+    ensemble = build_task_ensemble(
+        submitted.parsed.require_ensemble(),
+        index=task.index,
+        line=task.line,
+        count=array.total,
+        values=values,
+    )
+    text = json.dumps(serialize_ensemble(ensemble), ensure_ascii=False, indent=2)
+    return submit_deployment(
+        owner=array.owner,
+        node=array.orchestrator,
+        ensemble=SubmittedFile(
+            replace(submitted.parsed, ensemble=ensemble), text, NameOwners.parse(array.name_owners)
+        ),
+        now=timezone.now(),  # the queue keeps the order of arrival
+        deadline_s=array.deadline_s,
+        name=format_task_name(array.name, task.index),
+        queue=True,
+        team=array.team,
+        machines=Machines(array.machines),
+        series=array.series,
+    )
+
+
+@transaction.atomic
+def _record_hold_reason(key: str, reason: str) -> None:
+    """Note why no further task starts now. The end of a task, or the next sweep, tries again."""
+    array = lock_array(key)
+    if array is not None and not (array.ended or array.stopping) and array.reason != reason:
+        Array.objects.filter(pk=key).update(reason=reason)
+        broadcast_array_change(array)

@@ -1,0 +1,206 @@
+"""Lets waiting work go on when its predecessors have ended, or fails it. A repeated call is harmless."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from typing import Final
+
+from django.db import transaction
+from django.db.models import Q
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from deployments.lifecycle.chain.predecessors import find_current_predecessor, get_end_time
+from deployments.lifecycle.chain.selectors import (
+    ChainedWork,
+    describe_unmet_waits,
+    find_chained_work,
+    list_waits_by_waiter,
+)
+from deployments.lifecycle.chain.waits import (
+    are_results_gone,
+    build_never_met_refusal,
+    has_ended,
+    has_succeeded,
+    mount_results,
+    reopen_wait,
+    require_declared_results,
+    require_satisfiable_wait,
+)
+from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.lifecycle.version.services import add_version_if_changed
+from deployments.models import Allocation, Array, Deployment, Wait
+from deployments.operations.array import services as arrays
+from deployments.operations.array.task_states import PendingOutputCheck
+from deployments.placement.bids.services.bidding import compute_demand
+from deployments.placement.quota.services import require_within_limits
+from deployments.rules.events import EventKind
+from deployments.rules.states import Desired, TaskState
+from deployments.services.stop import ADVANCE_TASK, request_deployment_stop
+from deployments.services.timeline import (
+    broadcast_deployment_change,
+    load_last_start_time,
+    record_timeline_event,
+)
+from deployments.spec.ensemble.document import deserialize_ensemble, serialize_ensemble
+from deployments.spec.ensemble.replica_expansion import apply_replica_counts
+from deployments.submission import gate
+from node.storage.rules import UNAVAILABLE
+from node.wake import enqueue_on_commit
+
+# Stores the results of allocations, each below its folder, as one bundle of an owner. Returns its digest.
+ResultBundler = Callable[[Identity, Sequence[tuple[str, Allocation]]], str]
+# These end by themselves, so the work goes on waiting.
+TRANSIENT_CODES: Final = ("quota_exceeded", "disk_full")
+
+
+def advance_waiting_work(key: str, has_pending_output: PendingOutputCheck, gather: ResultBundler) -> None:
+    """Meet the waits of a deployment or an array whose predecessors have ended, and release it after the last one."""
+    waits, waiter = list(list_waits_by_waiter(key)), find_chained_work(key)
+    if not waits or waiter is None:
+        return
+    try:
+        for wait in waits:
+            _update_wait(waiter, wait)
+            if not wait.met:
+                _try_meet_wait(wait, waiter.owner, has_pending_output, gather)
+        if all(wait.met for wait in waits):
+            _release(waiter, waits)
+        else:
+            _set_reason(waiter, describe_unmet_waits(waits))
+    except Refusal as refusal:
+        if refusal.code in TRANSIENT_CODES:
+            _set_reason(waiter, f"it waits for room: {refusal.detail}")
+        elif refusal.code == UNAVAILABLE:
+            _set_reason(waiter, f"it waits: {refusal.detail}")
+        else:
+            _fail(waiter, f"it cannot start: {refusal.detail}")
+
+
+def _update_wait(waiter: ChainedWork, wait: Wait) -> None:
+    """Reopen a wait whose predecessor has run again, and pass it on if a failed one has been replaced."""
+    predecessor = find_chained_work(wait.after)
+    if wait.met:
+        ran_again = predecessor is not None and not wait.is_met_by(predecessor.pk, get_end_time(predecessor))
+        if not ran_again and not are_results_gone(waiter.owner, wait):
+            return
+    if predecessor is None or (
+        has_ended(predecessor) and not wait.any_end and not has_succeeded(predecessor)
+    ):
+        predecessor = find_current_predecessor(waiter, wait) or predecessor
+    if predecessor is None:
+        raise build_never_met_refusal(f"{wait.name} is deleted")
+    if wait.met or predecessor.pk != wait.after:
+        reopen_wait(waiter, wait, predecessor)
+
+
+def _try_meet_wait(
+    wait: Wait, owner: Identity, has_pending_output: PendingOutputCheck, gather: ResultBundler
+) -> None:
+    if (predecessor := find_chained_work(wait.after)) is None:
+        raise build_never_met_refusal(f"{wait.name} is deleted")
+    require_satisfiable_wait(owner, wait, predecessor)
+    if not has_ended(predecessor):
+        return
+    if wait.path:
+        require_declared_results(wait, predecessor)
+        sources = _list_result_sources(predecessor)
+        if any(has_pending_output(allocation) for _, allocation in sources):
+            return
+        bundle = gather(owner, sources)
+        afterwards = find_chained_work(predecessor.pk)
+        if afterwards is None or get_end_time(afterwards) != get_end_time(predecessor):
+            return  # it started again during the copy, which may have files of both runs
+        wait.bundle = bundle
+    wait.met, wait.after_ended_at = True, get_end_time(predecessor)
+    Wait.objects.filter(pk=wait.pk).update(
+        met=True, after=predecessor.pk, after_ended_at=wait.after_ended_at, bundle=wait.bundle
+    )
+
+
+def _list_result_sources(work: ChainedWork) -> list[tuple[str, Allocation]]:
+    """Return the allocations that have run, with their folders: the index of a task, and the name of one of several."""
+    if isinstance(work, Array):
+        ended = work.tasks.filter(state__in=(TaskState.DONE, TaskState.FAILED))
+        deleted = ended.filter(Q(deployment=None) | Q(deployment__delete_wanted=True), state=TaskState.DONE)
+        if task := deleted.order_by("index").first():
+            raise build_never_met_refusal(f"task {task.index} of {work.name} is deleted with its results")
+        indices = {key: f"{index}/" for key, index in ended.values_list("deployment", "index")}
+        rows = Allocation.objects.filter(deployment__in=ended.values("deployment"))
+    else:
+        indices, rows = {}, Allocation.objects.filter(deployment=work)
+        if not has_succeeded(work):  # a retired instance has the results of an earlier run
+            rows = rows.exclude(desired=Desired.RETIRE)
+    ran = list(rows.filter(current=True).exclude(attempt=0).select_related("node", "deployment"))
+    several = len(deserialize_ensemble(work.ensemble).allocations) > 1
+    return [(indices.get(row.deployment_id, "") + row.name * several, row) for row in ran]
+
+
+def _lock_waiter(waiter: ChainedWork) -> ChainedWork | None:
+    """Return the row of a waiter, locked until the transaction ends; None if it no longer waits."""
+    row: ChainedWork | None = type(waiter).objects.select_for_update(no_key=True).filter(pk=waiter.pk).first()
+    storing = row is not None and row.reason == arrays.STORING
+    return row if not storing and list_waits_by_waiter(waiter.pk).exists() else None
+
+
+@transaction.atomic
+def _release(waiter: ChainedWork, waits: Sequence[Wait]) -> None:
+    row = _lock_waiter(waiter)
+    if isinstance(row, Array):
+        row.ensemble = serialize_ensemble(mount_results(deserialize_ensemble(row.ensemble), waits))
+        row.awaits, row.reason = None, ""
+        arrays.save_and_wake_array(row)
+    elif row is not None:
+        _release_deployment(row, waits, timezone.now())
+
+
+def _release_deployment(deployment: Deployment, waits: Sequence[Wait], now: datetime) -> None:
+    ensemble = mount_results(load_version_ensemble(deployment.version_id), waits)
+    try:
+        require_within_limits(
+            deployment.owner, compute_demand(apply_replica_counts(ensemble)), ensemble.max_runtime_s
+        )
+    except Refusal as refusal:
+        raise build_never_met_refusal(refusal.detail) from None
+    gate.require_admission(
+        gate.AdmissionRequest.from_deployment(deployment, ensemble), now, predecessors=deployment.predecessors
+    )
+    add_version_if_changed(
+        deployment, ensemble, source=deployment.version.source, author=deployment.owner.did
+    )
+    # Its deadline and its time in the queue count from now.
+    waited = now - load_last_start_time(deployment)
+    Deployment.objects.filter(pk=deployment.pk).update(
+        awaits=None,
+        reason="",
+        updated_at=now,
+        deadline_at=deployment.deadline_at + waited,
+        queue_until=deployment.queue_until and deployment.queue_until + waited,
+    )
+    record_timeline_event(deployment, EventKind.NOTICE, ", and ".join(map(str, waits)))
+    broadcast_deployment_change(deployment)
+    enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
+
+
+@transaction.atomic
+def _set_reason(waiter: ChainedWork, reason: str) -> None:
+    if waiter.reason != reason and (row := _lock_waiter(waiter)):
+        type(row).objects.filter(pk=row.pk).update(reason=reason)
+        if isinstance(row, Array):
+            arrays.broadcast_array_change(row)
+        else:
+            broadcast_deployment_change(row)
+
+
+@transaction.atomic
+def _fail(waiter: ChainedWork, reason: str) -> None:
+    """Fail a waiter. It keeps its waits, so it waits again if somebody starts it again."""
+    row = _lock_waiter(waiter)
+    if isinstance(row, Array):
+        row.tasks.filter(state=TaskState.WAITING).update(state=TaskState.CANCELLED)
+        row.reason = reason
+        arrays.save_and_wake_array(row)
+    elif row is not None:
+        request_deployment_stop(row, reason, failed=True)

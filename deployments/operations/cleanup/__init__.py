@@ -1,0 +1,1 @@
+"""Removing deployments and what they leave behind."""

@@ -1,0 +1,154 @@
+"""A deployment's move to another machine, as its owner asks for it and follows it. The engine carries it out."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from datetime import datetime
+
+from django.db import transaction
+
+from capabilities.models import Identity
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.engine.update.changes import map_running_nodes, require_movable, start_requested_move
+from deployments.engine.update.moves import pin_nodes_to_peer
+from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.lifecycle.version.services import create_next_version
+from deployments.models import Deployment
+from deployments.operations.change.services import lock_existing_deployment
+from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.dataset.selectors import require_mountable_datasets
+from deployments.storage.transfer.moves import list_volumes_to_move, require_movable_volumes
+from deployments.storage.transfer.services import require_transferable
+from deployments.storage.volume.homes import locate_volume_homes
+from node.models import Node, Volume
+from node.peers.services.remote_nodes import resolve_any_site_node
+
+NAMES_SHOWN = 20
+
+
+@dataclass(frozen=True, slots=True)
+class MovePlan:
+    """The ensemble nodes that would move, each with the node that it leaves and the volumes that it takes along."""
+
+    origins: Mapping[str, Node]
+    volumes: Mapping[str, list[Volume]]
+    target: Node | None
+    ensemble: Ensemble  # with the target as the `peer` of what moves
+    pinned: bool  # the wanted version ties some of them to their machine, so the move needs a new version
+    idle: Mapping[str, Node]  # where the volumes of the ensemble nodes stay of which nothing runs
+
+    @property
+    def notes(self) -> list[str]:
+        """The sentences about what does not come along."""
+        nodes = [self.ensemble.nodes[name] for name in self.origins]
+        specs = [self.ensemble.allocations[name] for node in nodes for name in node.allocations]
+        conditions = {
+            "what containers wrote outside of volumes stays behind": any(
+                spec.workload.keep_container for spec in specs
+            ),
+            "public ports get the address of the new machine; web addresses stay": any(
+                node.ports for node in nodes
+            ),
+            "the move makes a version with the new `peer`: write that into your file, too": self.pinned,
+        }
+        return [text for text, holds in conditions.items() if holds] + [
+            f"nothing of {name} runs, so its volumes stay on {home.name}; {DMS} volume copy copies them"
+            for name, home in self.idle.items()
+        ]
+
+
+def plan_move(deployment: Deployment, to: str, nodes: Collection[str] = ()) -> MovePlan:
+    """Return the move of these ensemble nodes, or of all, to a machine; to any other if `to` is empty.
+
+    Raise Refusal if it cannot work. Nothing moves if all are there already.
+    """
+    require_movable(deployment)
+    ensemble, target = load_version_ensemble(deployment.version_id), resolve_any_site_node(to) if to else None
+    if unknown := sorted(set(nodes) - ensemble.nodes.keys()):
+        hint = f"its nodes are {', '.join(list(ensemble.nodes)[:NAMES_SHOWN])}"
+        raise Refusal(
+            "not_found", f"{deployment.name} has no node {unknown[0][:200]!r}", status=404, hint=hint
+        )
+    running = map_running_nodes(deployment)
+    origins = {
+        name: node
+        for name, node in running.items()
+        if name in (nodes or ensemble.nodes) and not _is_same_node(target, node)
+    }
+    pinned = any(ensemble.nodes[name].peer for name in origins)
+    if pinned and target is None:
+        text = f"`peer` ties {deployment.name} to its machine"
+        raise Refusal(
+            "pinned", text, status=409, hint=f"name the new one: {DMS} move {deployment.pk[:8]} --to MACHINE"
+        )
+    if target and target.site and (restoring := [name for name in origins if ensemble.nodes[name].restores]):
+        text = (
+            f"{restoring[0]} has `failure_recovery: restore`, which works only on the machines of this site"
+        )
+        hint = "name a machine of this site, or first apply a version without `restore`"
+        raise Refusal("not_movable", text, status=409, hint=hint)
+    require_movable_volumes(deployment, origins)
+    require_mountable_datasets(deployment.owner, ensemble)
+    volumes = list_volumes_to_move(deployment, origins)
+    for volume in (mounted for node_volumes in volumes.values() for mounted in node_volumes):
+        if target:
+            require_transferable(volume, target)
+    places = locate_volume_homes(deployment.owner, ensemble, deployment.name, deployment.pk)
+    for name in (name for name in origins if places[name].starting_on):
+        # A standby that has not begun has nothing to bring along, and the data is still elsewhere.
+        if behind := next(places[name].describe_left_behind(origins[name]), ""):
+            text = f"{name} is about to start on {origins[name].name}: {behind}"
+            raise Refusal("volumes_left_behind", text, status=409, hint="move it once it runs there")
+    homes = {name: places[name].home for name in nodes or ensemble.nodes if name not in running}
+    idle = {name: home for name, home in homes.items() if home and not _is_same_node(target, home)}
+    routed = pin_nodes_to_peer(ensemble, origins, target.peer_id) if target else ensemble
+    return MovePlan(origins, volumes, target, routed, pinned, idle)
+
+
+def _is_same_node(target: Node | None, node: Node) -> bool:
+    return target is not None and target.peer_id == node.peer_id
+
+
+def move_deployment(
+    deployment: Deployment,
+    mover: Identity,
+    to: str,
+    nodes: Collection[str],
+    *,
+    now: datetime,
+    deadline_s: float | None,
+) -> MovePlan:
+    """Begin to move a deployment, and return the route."""
+    with transaction.atomic():
+        deployment = lock_existing_deployment(deployment)
+        move_plan = plan_move(deployment, to, nodes)
+        if not move_plan.origins:
+            return move_plan
+        version, target = deployment.version, move_plan.target
+        if move_plan.pinned and target:
+            ensemble, source = load_version_ensemble(version.pk), version.source
+            pinned = [name for name in move_plan.origins if ensemble.nodes[name].peer]
+            staying = {node.peer for node in ensemble.nodes.values() if node.name not in pinned}
+            peers = {ensemble.nodes[name].peer for name in pinned}
+            ensemble = pin_nodes_to_peer(ensemble, pinned, target.peer_id)
+            if peers & staying or not all(peer in source for peer in peers):
+                source = json.dumps(serialize_ensemble(ensemble), indent=2)
+            for peer in peers - staying:
+                source = source.replace(peer, target.peer_id)
+            version = create_next_version(
+                deployment, ensemble, source=source, author=mover.did, note=f"moved to {target.name}"
+            )
+        start_requested_move(
+            deployment,
+            version,
+            move_plan.origins,
+            target.peer_id if target else "",
+            mover=mover,
+            now=now,
+            deadline_s=deadline_s,
+        )
+    return move_plan

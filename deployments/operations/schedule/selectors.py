@@ -1,0 +1,103 @@
+"""Reads schedules and their runs."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+
+from django.db.models import F, Q, QuerySet, Window
+from django.db.models.functions import RowNumber
+
+from capabilities.models import Identity
+from capabilities.people.naming import filter_by_owned_name, require_unique
+from capabilities.people.services import describe_team_denial, list_team_ids
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal, not_found
+from capabilities.services import can_see_all_deployments, get_scoped_deployment_id
+from deployments.models import PAUSED, Deployment, Schedule, ScheduleRun
+from deployments.rules import states
+from deployments.selectors import describe_access_denial, visible_to
+
+_RUN_READS = ("status", "outcome", "reason", "queued_at", "running_at", "completed_at", "delete_wanted")
+
+
+def schedules_visible_to(identity: Identity) -> QuerySet[Schedule]:
+    """Return the schedules of an identity and its teams, or all, and the hours of the deployments that it sees."""
+    if get_scoped_deployment_id(identity):
+        plain = Q(pk__in=())
+    elif can_see_all_deployments(identity):
+        plain = Q(service=None)
+    else:
+        plain = Q(service=None) & (Q(owner=identity) | Q(team__in=list_team_ids(identity)))
+    with_hours = visible_to(identity).filter(pk__in=Schedule.objects.exclude(service=None).values("service"))
+    return Schedule.objects.filter(plain | Q(service__in=with_hours)).select_related(
+        "owner", "team__organisation"
+    )
+
+
+def list_schedules(identity: Identity) -> QuerySet[Schedule]:
+    """Return those that lists show, without their long columns. Hours that will start nothing are left out."""
+    over = Q(service__status__in=states.TERMINAL) & ~Q(service__in=Deployment.objects.filter(PAUSED))
+    return schedules_visible_to(identity).exclude(over).defer("source", "ensemble", "one_off")
+
+
+def get_schedule(identity: Identity, key: str, to: str) -> Schedule:
+    """Return a schedule by id, name, `owner/name` or the id of its service; raise Refusal if `to` is not allowed."""
+    rows = schedules_visible_to(identity)
+    schedule = rows.filter(Q(pk=key) | Q(service=key)).first()
+    if schedule is None:
+        # Several deployments with hours may have one name. Those that have ended count last.
+        named = filter_by_owned_name(rows, identity, key, what="schedules").order_by("created_at")
+        active = named.filter(pk__in=list_schedules(identity).values("pk"))
+        schedule = require_unique(active, key, what="schedules", spell=lambda row: row.pk) or named.last()
+    if schedule is None:
+        refusal = not_found("schedule", key[:80])
+        refusal.hint = f"give its name, OWNER/NAME or its id; {DMS} schedule list lists them"
+        raise refusal
+    if reason := describe_schedule_denial(identity, schedule, to):
+        hint = f"ask {schedule.owner}, or an admin of the organisation for another role in the team"
+        text = f"{identity} may not invoke {to} on {schedule}: {reason}"
+        raise Refusal("not_authorized", text, status=403, hint=hint, capability=to)
+    return schedule
+
+
+def describe_schedule_denial(identity: Identity, schedule: Schedule, path: str) -> str:
+    """Return why an identity may not invoke `path` on a schedule that it sees; empty if it may."""
+    if schedule.owner_id == identity.pk or can_see_all_deployments(identity):
+        return ""
+    if schedule.service is not None:
+        return describe_access_denial(identity, schedule.service, path)
+    return describe_team_denial(identity, schedule.team_id or 0, path)
+
+
+def list_unfinished_runs(schedule: Schedule) -> QuerySet[Deployment]:
+    """Return the deployments of a schedule that have not ended."""
+    return Deployment.objects.filter(series=schedule.series, status__in=states.UNFINISHED)
+
+
+def list_waiting_runs(schedule: Schedule) -> QuerySet[ScheduleRun]:
+    """Return the runs that wait for their start, the oldest first."""
+    return schedule.runs.filter(state=states.RunState.WAITING).order_by("pk")
+
+
+def load_latest_runs(schedules: Iterable[Schedule], count: int) -> dict[str, list[ScheduleRun]]:
+    """Return the newest runs of each schedule, the newest first, with the states of their deployments."""
+    place = Window(RowNumber(), partition_by="schedule", order_by=F("pk").desc())
+    rows = (
+        ScheduleRun.objects.filter(schedule__in=[schedule.pk for schedule in schedules])
+        .select_related("deployment")
+        .only(
+            "schedule",
+            "due_at",
+            "asked_by",
+            "state",
+            "reason",
+            *(f"deployment__{column}" for column in _RUN_READS),
+        )
+        .annotate(place=place)
+        .filter(place__lte=count)
+    )
+    by_schedule = defaultdict[str, list[ScheduleRun]](list)
+    for row in rows:
+        by_schedule[row.schedule_id].append(row)
+    return by_schedule

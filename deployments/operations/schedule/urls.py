@@ -1,0 +1,13 @@
+"""Pages of schedules."""
+
+from __future__ import annotations
+
+from django.urls import path
+
+from deployments.operations.schedule import views
+
+urlpatterns = [
+    path("", views.schedule_list, name="schedules"),
+    path("<str:pk>/", views.schedule_page, name="schedule"),
+    path("<str:pk>/act/", views.schedule_act, name="schedule-act"),
+]

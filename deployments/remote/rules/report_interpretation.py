@@ -1,0 +1,87 @@
+"""Decides what an orchestrator makes of a provider's report on one instance."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from deployments.remote.rules.reports import ObservedState, RemoteInstanceReport
+from deployments.rules.failures import Cause
+from deployments.rules.states import (
+    SHUTTING_DOWN,
+    UNWANTED,
+    AllocationStatus,
+    Desired,
+    HealthState,
+    Interruption,
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredInstance:
+    """An instance as its orchestrator has it before the report."""
+
+    desired: Desired
+    desired_attempt: int
+    confirmed: bool  # its site knows its wish
+    status: str
+    attempt: int
+    reason: str
+    up_at: datetime | None = None
+    can_pause: bool = False  # it serves without a lease, and is bound to its machine
+    may_run_again: bool = True  # False for a task without retries left
+
+
+@dataclass(frozen=True, slots=True)
+class JobReport:
+    """The facts of a report about the whole job."""
+
+    status: str
+    reason: str
+    lease_over: bool
+
+
+def interpret_instance_report(
+    stored: StoredInstance, report: RemoteInstanceReport, job: JobReport, now: datetime
+) -> ObservedState | None:
+    """Return the new facts of an instance; None if the report cannot change them.
+
+    What the provider has stopped without being asked counts as failed, unless it can pause.
+    """
+    if not _is_report_applicable(stored, report.observed):
+        return None
+    observed = replace(report.observed, status=report.observed.status or stored.status)
+    if (
+        not report.tells_up
+        and observed.status == AllocationStatus.RUNNING
+        and observed.health in (HealthState.NONE, HealthState.HEALTHY)
+    ):
+        return replace(observed, up_at=stored.up_at or now)
+    stopped = observed.status in (AllocationStatus.TERMINATED, AllocationStatus.STOPPED)
+    given_back = report.given_back and observed.status == AllocationStatus.FAILED
+    if stored.desired in UNWANTED or not (stopped or given_back):
+        return observed
+    if report.round is None and job.status == SHUTTING_DOWN:
+        # A part that ends as a whole is lost only when all of it has ended.
+        return replace(observed, status=stored.status, reason=stored.reason, ended_at=None)
+    reason = report.given_back or job.reason or observed.detail or "stopped by its provider"
+    reason = reason.replace("\x00", "")[:4000]
+    if report.interruption is Interruption.SITE_OFFLINE and not stored.may_run_again:
+        return replace(observed, status=AllocationStatus.FAILED, reason=Cause.SITE_OFFLINE, detail=reason)
+    # A provider that gives a whole job back only stops its instances, and so keeps their containers.
+    kept = report.paused or (job.lease_over and not report.given_back and report.round is not None)
+    if kept and stored.can_pause:
+        return replace(observed, status=AllocationStatus.TERMINATED, reason=Cause.EVICTED, detail=reason)
+    if report.interruption is Interruption.EVICTED:
+        return replace(observed, status=AllocationStatus.FAILED, reason=Cause.EVICTED, detail=reason)
+    cause = Cause.LEASE_OVER if report.given_back or job.lease_over else Cause.STOPPED_THERE
+    return replace(observed, status=AllocationStatus.FAILED, reason=cause, detail=reason)
+
+
+def _is_report_applicable(stored: StoredInstance, observed: ObservedState) -> bool:
+    """Say whether a report counts. An earlier end does not end an attempt that has just been asked for."""
+    if stored.reason == Cause.UNCONFIRMED:
+        return observed.ended
+    unseen = not stored.confirmed and stored.desired_attempt > observed.attempt
+    earlier = stored.status == AllocationStatus.PENDING and observed.attempt < stored.attempt
+    return not observed.ended or not (unseen or earlier)

@@ -1,0 +1,49 @@
+"""Note the members that are kept, but that the owner of a node must allow."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import replace
+
+from capabilities.rules.product import DMS
+from deployments.rules.confinement import list_missing_allowances
+from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.problems import Problem
+from deployments.spec.translate.notes import ComposeSection, Translation
+from node.allowance.rules import AllowanceHint, has_allowance
+
+ALLOW = f"{DMS} allow "
+
+
+def record_needed_allowance(service: ComposeSection, key: str, allowance: str) -> None:
+    """Note that a member needs an allowance."""
+    service.record_difference(
+        key, f"{key} is kept, but the node's owner must allow it", f"{ALLOW}{allowance}"
+    )
+
+
+def parse_needed_allowance(note: Problem) -> str:
+    """Return the allowance that a note asks for; empty if it asks for none."""
+    return note.hint.removeprefix(ALLOW).partition(", or ")[0] if note.hint.startswith(ALLOW) else ""
+
+
+def merge_allowance_notes(translation: Translation, granted: Collection[str] = ()) -> Translation:
+    """Return a translation without notes on what is `granted`. The last of the others has the command for all of them."""
+    if translation.ensemble is None:
+        return translation
+    missing = list_missing_allowances(serialize_ensemble(translation.ensemble), granted)
+    rest = [note for note in translation.not_carried if not parse_needed_allowance(note)]
+    allowance_notes = [
+        note
+        for note in translation.not_carried
+        if parse_needed_allowance(note) and not has_allowance(granted, parse_needed_allowance(note))
+    ]
+    if not missing:
+        allowance_notes = []
+    elif len(missing) > 1 and allowance_notes:
+        hint = f"one command gives all {len(missing)} allowances: {AllowanceHint(whom='').format_command(missing)}"
+        allowance_notes = [
+            *(replace(note, hint="") for note in allowance_notes[:-1]),
+            replace(allowance_notes[-1], hint=hint),
+        ]
+    return replace(translation, not_carried=(*rest, *allowance_notes))

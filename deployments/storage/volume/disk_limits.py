@@ -1,0 +1,48 @@
+"""How much the volumes of one owner may still grow on a node of this site."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from capabilities.models import Identity
+from deployments.storage.volume.selectors import load_disk_quota
+from node.machine.rules.quantities import format_byte_size
+from node.machine.services.kept_containers import sum_kept_container_bytes
+from node.machine.services.ledger import ledger
+from node.models import Node
+from node.selectors import find_onboarded_resources
+from node.volume.services import sum_settled_volume_bytes
+
+
+class DiskLimit(NamedTuple):
+    """The bytes that a limit leaves, with a sentence about it. All that shares the limit has the same `scope`."""
+
+    left: int
+    reason: str
+    scope: str
+
+
+def list_free_disk_by_limit(node: Node, owner: Identity | None) -> list[tuple[int, str]]:
+    """Return the bytes that each limit leaves, with a sentence about it."""
+    return [(limit.left, limit.reason) for limit in list_owner_limits(node, owner)]
+
+
+def list_owner_limits(node: Node, owner: Identity | None) -> list[DiskLimit]:
+    """Return the limits of the volumes to which no allocation writes."""
+    limits = []
+    used, quota = load_disk_quota(owner)
+    if owner is not None and quota is not None:
+        left = max(0, quota - used)
+        reason = f"the owner's quota leaves room for {format_byte_size(left)}"
+        limits.append(DiskLimit(left, reason, f"quota:{owner.pk}"))
+    if (offer := find_onboarded_resources(node)) is not None:
+        view = ledger(node)
+        left = view.free.disk_bytes + view.spare_bytes
+        reason = f"{node.name} offers no more than {format_byte_size(left)} of free disk"
+        limits.append(DiskLimit(left, reason, f"offer:{node.pk}"))
+        if owner is not None and (percent := node.preferences.get("owner_share")):
+            held = sum_settled_volume_bytes(node, owner) + sum_kept_container_bytes(node, owner=owner)
+            left = max(0, int(offer.disk_bytes * percent / 100) - held)
+            reason = f"one owner may use {percent:g} % of {node.name}, which leaves room for {format_byte_size(left)}"
+            limits.append(DiskLimit(left, reason, f"share:{node.pk}:{owner.pk}"))
+    return limits

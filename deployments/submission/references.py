@@ -1,0 +1,66 @@
+"""Finds out whose secrets, datasets and disk images an ensemble names, so that later runs get the same ones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
+
+from capabilities.models import Identity
+from capabilities.people.naming import make_owner_key
+from capabilities.rules.refusal import Refusal
+from deployments.models import Dataset, VmImage
+from deployments.rules.references import NO_OWNERS, NameOwners
+from deployments.spec.ensemble.model import Ensemble
+from deployments.spec.ensemble.secrets import list_allocation_secrets
+from deployments.storage.dataset.selectors import get_mountable_dataset, iter_dataset_mounts
+from deployments.storage.image.services import find_disk_image, list_disk_image_names
+from deployments.storage.secret.rules.generated import is_generated_secret
+from deployments.storage.secret.selectors import load_usable_secrets
+
+
+def resolve_name_owners(
+    person: Identity, ensemble: Ensemble, stored: NameOwners = NO_OWNERS, *, reapplied: bool = False
+) -> NameOwners:
+    """Return the `stored` owners, and those of the other names in the person's ensemble.
+
+    A name that is unknown or ambiguous is left out; the checks of a submission refuse it. If the person has `reapplied`
+    the file, a name may pass to them, and a secret's name to their team. It never passes to another person.
+    """
+    secrets = _resolve_secret_owners(person, ensemble)
+    mounts = iter_dataset_mounts(ensemble.allocations.values())
+    datasets = _resolve_owners(
+        {mount.dataset.partition("@")[0] for mount in mounts if not mount.digest},
+        partial(get_mountable_dataset, person),
+    )
+    disk_images = _resolve_owners(list_disk_image_names(ensemble), partial(find_disk_image, person))
+    owners = NameOwners(secrets, datasets, disk_images) | stored
+    if reapplied:
+        owners |= NameOwners(secrets, _select_own(person, datasets), _select_own(person, disk_images))
+    return owners
+
+
+def _resolve_secret_owners(person: Identity, ensemble: Ensemble) -> dict[str, str]:
+    names: set[str] = set()
+    for spec in ensemble.allocations.values():
+        # No container sees a registry login, and any login pulls the same image.
+        names |= list_allocation_secrets(replace(spec, workload=replace(spec.workload, registry_login=None)))
+    usable = load_usable_secrets(person).found if names else {}
+    existing = {name: usable[name].owner_key for name in names & usable.keys()}
+    return existing | dict.fromkeys(filter(is_generated_secret, names), make_owner_key(person))
+
+
+def _resolve_owners(names: Iterable[str], find: Callable[[str], Dataset | VmImage | None]) -> dict[str, str]:
+    owners = {}
+    for name in names:
+        try:
+            row = find(name)
+        except Refusal:
+            continue
+        if row is not None:
+            owners[name] = make_owner_key(row.owner)
+    return owners
+
+
+def _select_own(person: Identity, owners: Mapping[str, str]) -> dict[str, str]:
+    return {name: owner for name, owner in owners.items() if owner == make_owner_key(person)}

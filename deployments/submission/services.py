@@ -1,0 +1,265 @@
+"""The submission of an ensemble as a deployment. Everything that can be checked is checked first."""
+
+from __future__ import annotations
+
+import hashlib
+import uuid
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any
+
+from django.db import transaction
+from django.db.models import Q
+from django.utils import timezone
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.models import Identity, Team
+from capabilities.rules.full_disk import require_free_disk
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.access.open.claims import claim_web_addresses, require_unclaimed_addresses
+from deployments.access.open.publishing import transfer_publications
+from deployments.billing.cost.services.coverage import require_contract_capacity, require_usable_contracts
+from deployments.lifecycle.chain.selectors import describe_unmet_waits
+from deployments.lifecycle.chain.waits import build_waits
+from deployments.lifecycle.content.services import resolve_image_tags
+from deployments.lifecycle.rights.rules import MAY_BE_TIGHT, is_affected_by_restrictions
+from deployments.lifecycle.rights.services import list_restriction_warnings, resolve_container_rights
+from deployments.lifecycle.version.hours import schedule_running_hours
+from deployments.lifecycle.version.services import create_version
+from deployments.messages import After
+from deployments.models import Deployment
+from deployments.placement.bids.rules.request import PARTS_SINCE
+from deployments.placement.bids.services.bidding import compute_demand
+from deployments.placement.bids.services.rounds import list_local_nodes, select_sites_for_bids
+from deployments.placement.consent.rules import Machines
+from deployments.placement.queue.services.queue import require_queue_capacity
+from deployments.placement.quota.services import require_within_limits
+from deployments.rules.events import EventKind
+from deployments.rules.machines import MAY_BE_APART, can_share_network
+from deployments.rules.names import derive_deployment_name, validate_deployment_name
+from deployments.rules.references import NameOwners
+from deployments.services.stop import ADVANCE_TASK
+from deployments.services.succession import lock_predecessors, record_succession
+from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
+from deployments.spec.ensemble import EnsembleParseResult, Problem
+from deployments.spec.ensemble.model import AllocationType, Ensemble
+from deployments.spec.ensemble.replica_expansion import apply_replica_counts, list_shared_writer_warnings
+from deployments.spec.ensemble.standby import list_standby_data_warnings
+from deployments.storage.files.services import require_uploaded_bundles
+from deployments.storage.recovery.notices import list_recovery_warnings
+from deployments.storage.secret.generation import generate_missing_secrets
+from deployments.storage.secret.services import require_secrets
+from deployments.storage.volume.descriptions import describe_volumes
+from deployments.storage.volume.homes import build_ensemble_bid_request
+from deployments.storage.volume.network_shares import read_versions, require_no_new_network_shares
+from deployments.storage.volume.services import require_single_writer
+from deployments.submission import gate
+from deployments.submission.references import resolve_name_owners
+from deployments.submission.submitted_file import (
+    SubmittedFile,
+    apply_max_runtime,
+    apply_site_defaults,
+    parse_submitted_file,
+)
+from node.machine.rules.succession import Predecessors
+from node.models import Node, Peer
+from node.wake import enqueue_on_commit
+
+
+def require_deployable(owner: Identity, node: Node, ensemble: Ensemble, name_owners: NameOwners) -> None:
+    """Raise Refusal if the ensemble has options that nobody would allow, or lacks files, secrets or contracts."""
+    if ensemble.timing.schedule:
+        raise Refusal(
+            "ensemble_has_schedule",
+            "the ensemble has a `schedule`, so it is no single deployment",
+            status=422,
+            hint=f"{DMS} deploy makes a schedule of it, as /dms/node/deployment/schedule/set does",
+        )
+    gate.require_allowances(gate.AdmissionRequest(owner=owner, node=node, ensemble=ensemble))
+    require_uploaded_bundles(owner, ensemble)
+    require_secrets(owner, ensemble, name_owners)
+    require_usable_contracts(ensemble.contracts, timezone.now())
+
+
+def resolve_deadline_s(requested: float | None) -> float:
+    """Return the time in which a deployment has to run, by default that of the settings; refuse impossible ones."""
+    seconds = NUMBERS.deployment_deadline_s if requested is None else requested
+    if not NUMBERS.deployment_min_time_s <= seconds <= NUMBERS.deployment_deadline_max_s or seconds <= 0:
+        raise Refusal(
+            "deadline_out_of_range",
+            f"a deadline of {seconds:g} s is not possible",
+            hint=f"give more than {NUMBERS.deployment_min_time_s:g} and at most "
+            f"{NUMBERS.deployment_deadline_max_s:g} seconds",
+        )
+    return seconds
+
+
+def submit_deployment(
+    *,
+    owner: Identity,
+    node: Node,
+    ensemble: str | Mapping[str, Any] | SubmittedFile,
+    now: datetime,
+    deadline_s: float | None = None,
+    name: str = "",
+    note: str = "",
+    queue: bool = False,
+    queue_s: float | None = None,
+    max_runtime_s: float | None = None,
+    team: Team | None = None,
+    replace_same: bool = False,
+    pull: bool = False,
+    machines: Machines = Machines.ANY,
+    series: str = "",
+    after: Sequence[After] = (),
+) -> Deployment:
+    """Store a deployment and wake its orchestrator; raise Refusal, with every reason, if it can never run.
+
+    `replace_same`: the owner's deployments of the same name are its predecessors. The engine stops them once the new
+    one is prepared. `pull`: it runs the images that the tags name in their registries now. `series`: see the field.
+    `after`: it waits for the end of these first, and then in the queue.
+    """
+    require_free_disk()
+    submitted = ensemble if isinstance(ensemble, SubmittedFile) else parse_submitted_file(ensemble)
+    config = apply_max_runtime(submitted.parsed.require_ensemble(), max_runtime_s)
+    name_owners = resolve_name_owners(owner, config, submitted.name_owners)
+    config, default_notices = apply_site_defaults(owner, config, name_owners)
+    require_deployable(owner, node, config, name_owners)
+    config = resolve_image_tags(owner, config) if pull else config
+    seconds = resolve_deadline_s(deadline_s)
+    queue = queue or bool(after)
+    wait_s = resolve_queue_timeout_s(queue_s) if queue else None
+    if queue:
+        require_queue_capacity(node, owner)
+    deployment_name = (
+        derive_deployment_name(config, name)
+        if series
+        else validate_deployment_name(derive_deployment_name(config, name))
+    )
+    waits = build_waits(owner, deployment_name, config, after)
+    if not series:  # a schedule or an array was checked when it was stored
+        replaced = Deployment.objects.filter(owner=owner, name=deployment_name) if replace_same else ()
+        require_no_new_network_shares(config, read_versions(replaced))
+    if not replace_same:
+        require_single_writer(owner, deployment_name, config)
+        require_unclaimed_addresses(owner, deployment_name, config)
+    volumes = describe_volumes(owner, config, deployment_name)
+    demand = compute_demand(apply_replica_counts(config))
+    with transaction.atomic():
+        predecessor_rows = lock_predecessors(owner, deployment_name) if replace_same else []
+        predecessors = [old.pk for old in predecessor_rows]
+        work = gate.AdmissionRequest(
+            owner=owner, node=node, ensemble=config, name=deployment_name, machines=machines, team=team
+        )
+        if waits:
+            require_within_limits(owner, demand, config.max_runtime_s)
+        else:
+            gate.require_admission(work, now, predecessors=predecessors)
+        if not any(spec.peer for spec in config.nodes.values()):
+            dids = {contract.did for contract in config.contracts.values()}
+            require_contract_capacity(dids, demand.parts, Predecessors(frozenset(predecessors)), empty=queue)
+        key = hashlib.sha256(f"{node.peer_id}{uuid.uuid1()}".encode()).hexdigest()
+        deployment = Deployment.objects.create(
+            id=key,
+            version=create_version(key, 1, config, source=submitted.text, author=owner.did, note=note),
+            predecessors=predecessors,
+            owner=owner,
+            team=team,
+            machines=machines,
+            orchestrator=node,
+            name=deployment_name,
+            name_owners=name_owners.document(),
+            series=series,
+            metadata=dict(config.metadata),
+            only_tasks=all(spec.type == AllocationType.TASK for spec in config.allocations.values()),
+            demand=demand.document(),
+            on_demand=config.on_demand,
+            awaits=True if waits else None,
+            reason=describe_unmet_waits(waits),
+            queue_wanted=queue,
+            queue_until=None if wait_s is None else now + timedelta(seconds=wait_s),
+            deadline_at=now + timedelta(seconds=seconds),
+            created_at=now,
+            updated_at=now,
+        )
+        record_timeline_event(
+            deployment, EventKind.STATUS, f"submitted by {owner}", actor=owner.did, to=deployment.status
+        )
+        deployment.waits.add(*waits, bulk=False)
+        generate_missing_secrets(deployment, config, now)
+        claim_web_addresses(deployment, config)
+        record_version_notices(deployment, config, default_notices, submitted.parsed)
+        for volume in volumes:
+            record_timeline_event(deployment, EventKind.NOTICE, volume.sentence, volume=volume.document())
+        record_succession(deployment, predecessor_rows)
+        if not predecessor_rows:
+            transfer_publications(deployment, config, replaces=replace_same, now=now)
+        if config.timing.hours:
+            schedule_running_hours(deployment, config)
+        broadcast_deployment_change(deployment)
+        enqueue_on_commit(ADVANCE_TASK, deployment.pk, queue="orchestrator")
+    return deployment
+
+
+def list_submission_warnings(
+    owner: Identity, submitted: SubmittedFile, *, own_only: bool = False
+) -> tuple[Problem, ...]:
+    """Return the warnings about an ensemble that has not been placed yet. With `own_only` it stays on this site."""
+    ensemble = submitted.parsed.require_ensemble()
+    warnings = [*submitted.parsed.all_warnings, *list_shared_writer_warnings(ensemble)]
+    if len(ensemble.nodes) > 1 and gate.may_run_elsewhere(owner, ensemble) and not _can_all_share_network():
+        warnings.append(MAY_BE_APART)
+    if any(map(is_affected_by_restrictions, ensemble.allocations.values())):
+        warnings += list_restriction_warnings(
+            [node for node in list_local_nodes() if not resolve_container_rights(node, owner).are_default],
+            owner,
+        )
+        if (
+            not own_only
+            and select_sites_for_bids(
+                build_ensemble_bid_request(owner, ensemble, derive_deployment_name(ensemble))
+            )[0]
+        ):
+            warnings.append(MAY_BE_TIGHT)
+    return tuple(warnings)
+
+
+def _can_all_share_network() -> bool:
+    """Return whether all machines can share a private network, as far as is known before their bids."""
+    nodes = Node.known.filter(Q(site="") | ~Q(router_engine=""), lost_at=None, left_at=None)
+    engines = nodes.values_list("router_engine", flat=True)
+    peers = Peer.objects.filter(blocked_at=None).only("version")
+    return can_share_network(list(engines)) and all(peer.has_min_release(PARTS_SINCE) for peer in peers)
+
+
+def resolve_queue_timeout_s(requested: float | None) -> float:
+    """Return the time that a deployment may wait in the queue, by default a day; refuse impossible ones."""
+    seconds = NUMBERS.queue_wait_s if requested is None else requested
+    if not 0 < seconds <= NUMBERS.queue_wait_max_s:
+        raise Refusal(
+            "queue_time_out_of_range",
+            f"waiting {seconds:g} s in the queue is not possible",
+            hint=f"give more than 0 and at most {NUMBERS.queue_wait_max_s:g} seconds",
+        )
+    return seconds
+
+
+def record_version_notices(
+    deployment: Deployment, ensemble: Ensemble, added: Iterable[str], parsed: EnsembleParseResult | None
+) -> None:
+    """Say on the timeline what the site has added to a version, and what will not work as one may expect."""
+    warnings = (
+        *list_standby_data_warnings(ensemble),
+        *list_shared_writer_warnings(ensemble),
+        *list_recovery_warnings(deployment, ensemble),
+    )
+    for text in (*added, *(warning.message for warning in warnings)):
+        record_timeline_event(deployment, EventKind.NOTICE, text)
+    for text in describe_ineffective_fields(parsed) if parsed else ():
+        record_timeline_event(deployment, EventKind.NOTICE, text, in_vain=True)
+
+
+def describe_ineffective_fields(parsed: EnsembleParseResult) -> list[str]:
+    """Return a sentence for each member that has no effect; `deployments/spec/ensemble/unsupported_fields.py` lists them."""
+    return [f"{problem.path}: {problem.message}" for problem in parsed.effects.idle]

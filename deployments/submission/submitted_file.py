@@ -1,0 +1,81 @@
+"""An ensemble as somebody has given it, and what the site adds to it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from capabilities.models import Identity
+from deployments.placement.quota.services import load_account_limits
+from deployments.rules.references import NO_OWNERS, NameOwners
+from deployments.rules.sleep import apply_sleep_defaults
+from deployments.spec.ensemble import EnsembleParseResult, parse_ensemble, parse_ensemble_document
+from deployments.spec.ensemble.model import Ensemble
+from deployments.storage.dataset.selectors import pin_dataset_versions
+from deployments.storage.image.services import resolve_disk_images
+from deployments.storage.secret.services import add_registry_logins
+from deployments.storage.volume.services import adopt_existing_volumes
+from node.capability.rules.preferences import GPU_SLEEP, GPU_SLEEP_MAX
+from node.selectors import host_node
+
+
+@dataclass(frozen=True, slots=True)
+class SubmittedFile:
+    """A submitted ensemble: the result of parsing it, and its text. Stored work adds the owners of its names."""
+
+    parsed: EnsembleParseResult
+    text: str
+    name_owners: NameOwners = NO_OWNERS
+
+
+def parse_submitted_file(ensemble: str | Mapping[str, Any], *, strict: bool = False) -> SubmittedFile:
+    """Parse an ensemble; raise Refusal `invalid_ensemble` with all errors and their lines.
+
+    With `strict`, raise Refusal `warnings` if there are any warnings.
+    """
+    if isinstance(ensemble, str):
+        submitted = SubmittedFile(parse_ensemble(ensemble), ensemble)
+    else:
+        text = json.dumps(ensemble, ensure_ascii=False, indent=2)
+        # An object with only V1 comes from a parser. Any other was written by a person: report lines and placeholders.
+        submitted = SubmittedFile(
+            parse_ensemble_document(ensemble) if set(ensemble) == {"V1"} else parse_ensemble(text), text
+        )
+    submitted.parsed.require_ensemble()
+    if strict:
+        submitted.parsed.require_no_warnings()
+    return submitted
+
+
+def apply_site_defaults(
+    owner: Identity, ensemble: Ensemble, name_owners: NameOwners = NO_OWNERS
+) -> tuple[Ensemble, list[str]]:
+    """Return the ensemble as a version stores it, with what the site adds for its owner, and notices about that."""
+    config = resolve_disk_images(owner, add_registry_logins(owner, ensemble), name_owners)
+    config = pin_dataset_versions(owner, config, name_owners)
+    config, runtime_notices = apply_runtime_quota(owner, adopt_existing_volumes(owner, config))
+    preferences = (
+        host_node().preferences if any(spec.resources.gpus for spec in config.allocations.values()) else {}
+    )
+    default_s, max_s = (3_600 * preferences.get(name, 0.0) for name in (GPU_SLEEP, GPU_SLEEP_MAX))
+    config, sleep_notices = apply_sleep_defaults(config, default_s=default_s, max_s=max_s)
+    return config, runtime_notices + sleep_notices
+
+
+def apply_max_runtime(ensemble: Ensemble, max_runtime_s: float | None) -> Ensemble:
+    """Return the ensemble with this `max_runtime`, unless its own is shorter."""
+    if max_runtime_s is None:
+        return ensemble
+    requested_ns = max(1, int(max_runtime_s * 10**9))
+    return replace(ensemble, max_runtime_ns=min(ensemble.max_runtime_ns or requested_ns, requested_ns))
+
+
+def apply_runtime_quota(owner: Identity, ensemble: Ensemble) -> tuple[Ensemble, list[str]]:
+    """Return the ensemble, with the owner's quota as `max_runtime` if it has none, and notices about that."""
+    limit = load_account_limits(owner)[0].running_time_s
+    if limit is None or ensemble.max_runtime_ns:
+        return ensemble, []
+    text = f"max_runtime: {limit} s, the quota of running time"
+    return replace(ensemble, max_runtime_ns=limit * 10**9), [text]

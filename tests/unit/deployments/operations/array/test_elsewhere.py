@@ -1,0 +1,109 @@
+"""Tasks on another site: its silence, its price, and the room that they leave there."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
+from deployments.engine.freed_resources import handle_freed_remote_capacity
+from deployments.models import Deployment
+from deployments.placement.price.services import set_price_limit
+from node.models import Peer
+from tests.unit.deployments import world
+from tests.unit.deployments.operations.array.batch import Batch
+from tests.unit.deployments.played_site import Provider, again, bids_in, reports, silent_for, steps, take_work
+from tests.unit.node.doorway import House
+
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+ONE = {"allocations": {"one": world.allocation()}, "nodes": {"n": {"allocations": ["one"]}}}
+SMALL = {"ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
+
+
+@pytest.fixture
+def array(here: House, there: Provider) -> Batch:
+    """An array whose only task runs on the other site."""
+    made = Batch.of(here.node, here.root, "0", Ensemble=ONE)
+    bids_in(made.task(0).deployment)
+    steps(made.task(0).deployment)
+    made.feed()
+    assert made.having("running") == [0]
+    return made
+
+
+def completes(there: Provider, deployment: Deployment) -> None:
+    there.states, there.status = {"one": "completed"}, "Completed"
+    reports(there, deployment)
+    deployment_advance(deployment.pk)
+
+
+def test_the_try_of_a_silent_site_no_longer_counts_when_the_site_is_back(
+    array: Batch, there: Provider
+) -> None:
+    first = array.task(0).deployment
+    silent_for(timedelta(minutes=2))
+    array.feed(later_s=30)
+    second = array.task(0).deployment_id
+    completes(there, first)
+    array.feed()
+    task = array.task(0)
+    assert (task.state, task.tries, task.deployment_id) == ("queued", 2, second)
+    assert second != first.pk
+
+
+def test_a_task_goes_on_elsewhere_although_this_site_was_down(array: Batch, there: Provider) -> None:
+    silent_for(timedelta(hours=1))
+    array.feed()
+    reports(there, array.task(0).deployment)
+    array.feed(later_s=60)
+    assert (array.task(0).state, array.task(0).tries) == ("running", 1)
+
+
+def test_a_task_runs_again_if_its_site_dies_with_the_results(array: Batch, there: Provider) -> None:
+    first = array.task(0).deployment
+    array.coming.add(first.pk)
+    completes(there, first)
+    array.feed(later_s=3600)
+    assert (again(first).outcome, array.having("running")) == ("completed", [0]), "a slow copy is no loss"
+    Peer.objects.update(last_error_at=timezone.now())
+    array.feed(later_s=60)
+    assert (array.task(0).state, array.task(0).losses) == ("queued", 1)
+
+
+def test_the_price_limit_counts_all_tasks_that_run_at_once(here: House, there: Provider) -> None:
+    there.price = "0.4"
+    set_price_limit(here.root, {"amount": "1", "currency": "EUR"})
+    with pytest.raises(Refusal, match=r"3 tasks at once cost 1\.20? EUR an hour"):
+        Batch.of(here.node, here.root, "0-9%3", Ensemble=ONE)
+    array = Batch.of(here.node, here.root, "0-9%2", Ensemble=ONE)
+    assert array.having("queued") == [0, 1]
+
+
+def test_an_array_waits_while_the_price_is_above_the_limit(here: House, there: Provider) -> None:
+    there.price = "2"
+    array = Batch.of(here.node, here.root, "0-99", Ensemble=ONE)
+    set_price_limit(here.root, {"amount": "1", "currency": "EUR"})
+    bids_in(array.task(0).deployment)
+    steps(array.task(0).deployment)
+    array.feed()
+    assert "your limit is 1 EUR" in array.row.reason
+    assert array.task(8).state == "waiting"
+
+
+def test_the_first_in_the_queue_asks_at_once_for_room_that_was_freed_elsewhere(
+    here: House, there: Provider
+) -> None:
+    take_work(here)
+    there.spoil = lambda bids: []
+    large = world.ensemble({"one": world.allocation(resources={"cpu": {"cores": 2}} | SMALL)})
+    array = Batch.of(here.node, here.root, "0-2", Ensemble=large)
+    for index in (0, 1, 2, 1, 2):  # two lose the race for this node, and ask again
+        bids_in(array.task(index).deployment)
+        deployment_advance(array.task(index).deployment_id)
+    waiting = [array.task(index).deployment for index in (1, 2)]
+    assert all(row.queued_at for row in waiting), [(row.status, row.reason) for row in waiting]
+    handle_freed_remote_capacity(here.node.pk)
+    assert [row.bid_requests.filter(decided=False).exists() for row in waiting] == [True, False]

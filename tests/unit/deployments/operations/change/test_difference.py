@@ -1,0 +1,100 @@
+"""The difference between two ensembles, and how the command line prints it."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Any
+
+import pytest
+
+from deployments.operations.change.rules.difference import Difference, add_downtime_reasons, diff_ensembles
+from deployments.operations.change.rules.fields import diff_fields
+from dmsweb.cli.change.differences import difference_lines
+from tests.unit.deployments import world
+from tests.unit.deployments.operations.change.conftest import service, shop
+
+
+def between(before: dict[str, Any], after: dict[str, Any]) -> Difference:
+    old, new = (world.parse_or_refuse(one)[0] for one in (before, after))
+    return add_downtime_reasons(diff_ensembles(old, new), new, {})
+
+
+def lines(before: dict[str, Any], after: dict[str, Any]) -> list[str]:
+    return list(difference_lines(asdict(between(before, after))))
+
+
+def test_each_cause_is_named_with_its_old_and_new_value() -> None:
+    old = service(environment=["A=1", "B=2", "C=3"], cmd=["run", "a b"], more={"max_runtime": "1h"})
+    new = service("web:2", environment=["A=1", "B=", "D=4"], cmd=["run", "c"], more={"max_runtime": "2h"})
+    new["resources"]["ram"]["size"] = "1GiB"
+    after = shop(new, cache=service()) | {"metadata": {"name": "shop", "stage": "live"}}
+    assert sorted(lines(shop(old, queue=service()), after)) == sorted(
+        [
+            "~ web changes",
+            "    image: web:1 -> web:2",
+            "    cmd: run 'a b' -> run c",
+            '    environment.B: 2 -> ""',
+            "    environment.C: removed, 3",
+            "    environment.D: added, 4",
+            "    resources.ram.size: 256 MiB -> 1 GiB",
+            "    max_runtime: 1 h -> 2 h",
+            "+ cache comes",
+            "- queue goes",
+            "= db stays",
+            "~ metadata.stage: added, live",
+        ]
+    )
+
+
+@pytest.mark.parametrize(
+    "params",
+    [
+        {"environment": ["POSTGRES_PASSWORD=hunter2"]},
+        {"environment": ["secret=hunter2"]},
+        {"environment": ["DATABASE_URL=postgres://app:hunter2@db/app"]},
+        {"environment": ["DSN=host=db password=hunter2"]},
+        {"environment": ["API_KEY=hunter2${secret:REST}"]},
+        {"cmd": ["redis-server", "--requirepass", "hunter2"]},
+        {"files": [{"path": "/app.conf", "content": "hunter2"}]},
+        {"registry_login": {"username": "a", "password": "hunter2"}},
+        {"build": {"context": "0" * 64, "args": {"NPM_TOKEN": "hunter2"}}},
+        {"more": {"keys": [{"type": "ssh", "file": "ssh-rsa hunter2"}]}},
+    ],
+)
+def test_what_looks_like_a_secret_is_named_without_its_value(params: dict[str, Any]) -> None:
+    for found in (between(shop(), shop(service(**params))), between(shop(service(**params)), shop())):
+        assert found.allocations[0].members
+        assert "hunter2" not in repr(found)
+
+
+def test_the_name_of_a_secret_is_shown() -> None:
+    before, after = (shop(service(environment=[f"PASSWORD=${{secret:{name}}}"])) for name in "AB")
+    assert "    secret_environment.PASSWORD: ${secret:A} -> ${secret:B}" in lines(before, after)
+
+
+def test_a_public_port_is_a_gap_that_the_order_avoids() -> None:
+    def public(web: Any) -> dict[str, Any]:
+        tree = shop(web)
+        tree["nodes"]["here"]["ports"] = [{"public": 8080, "private": 80, "allocation": "web"}]
+        return tree
+
+    def gap(**update: str) -> tuple[str, str]:
+        more = {"update": update} if update else {}
+        web = between(public(service(more=more)), public(service("web:2", more=more))).allocations[0]
+        return web.gap, web.hint
+
+    assert gap() == ("only one instance can hold its public port", "`order: start-first` avoids it")
+    assert gap(order="start-first") == ("", "")
+    assert gap(order="stop-first") == ("its order is stop-first", "")
+
+
+def test_the_order_of_allocations_is_no_difference() -> None:
+    tree = shop()
+    turned = world.ensemble(dict(reversed(tree["allocations"].items())), metadata=tree["metadata"])
+    assert not between(tree, turned)
+
+
+def test_a_long_text_shows_the_word_that_has_changed() -> None:
+    (member,) = diff_fields(*({"cmd": f"{'word ' * 100}{last} end"} for last in ("old", "new")))
+    assert member.before.endswith("word old end") and member.after.endswith("word new end")
+    assert len(member.after) < 100

@@ -1,0 +1,86 @@
+"""No request holds SQLite's write lock for long, also at the limits of its input. Heartbeats wait for that lock."""
+
+from __future__ import annotations
+
+import time
+import traceback
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from capabilities.config.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation, Array, ArrayTask, Deployment
+from deployments.operations.array import services
+from deployments.operations.array.feeder import advance_array
+from dmsweb.database.sqlite.gate import Gate
+from node.models import Onboarding
+from tests.unit.deployments import world
+from tests.unit.deployments.operations.change.conftest import service
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.django_db(transaction=True, databases="__all__"),
+    pytest.mark.sqlite,
+]
+ARRAY = "/dms/node/deployment/array"
+TASK = world.ensemble({"one": service() | {"type": "task"}})
+
+
+@pytest.fixture
+def longest(monkeypatch):
+    """Return the processor time and the place of the longest transaction. Other work on the machine does not count."""
+    held, began, acquire, release = [], [], Gate.acquire, Gate.release
+
+    def entered(gate, timeout_s):
+        acquire(gate, timeout_s)
+        began.append(time.thread_time())
+
+    def left(gate):
+        took = time.thread_time() - began.pop()
+        held.append((took, [one.name for one in traceback.extract_stack()[-14:]] if took > 0.2 else []))
+        release(gate)
+
+    monkeypatch.setattr(Gate, "acquire", entered)
+    monkeypatch.setattr(Gate, "release", left)
+    return lambda: max(held)
+
+
+@pytest.mark.long
+def test_the_largest_array_never_holds_up_a_heartbeat(scene, longest):
+    key = scene.ask(f"{ARRAY}/new", Ensemble=TASK, Indices=f"1-{NUMBERS.array_tasks_max}")["Array"]["ID"]
+    assert ArrayTask.objects.count() == NUMBERS.array_tasks_max
+    for verb in ("cancel", "retry", "cancel", "delete"):
+        scene.ask(f"{ARRAY}/{verb}", ID=key)
+        if verb == "cancel":
+            advance_array(key, lambda _: False, timezone.now())
+    assert longest()[0] < NUMBERS.node_beat_s / 2, longest()
+
+
+@pytest.mark.long
+def test_a_deployment_with_the_most_copies_never_holds_up_a_heartbeat(scene, longest):
+    tiny = {"cpu": {"cores": 0.01}, "ram": {"size": "4MiB"}, "disk": {"size": "1MiB"}}
+    Onboarding.objects.update(cpu_centicores=100_000)
+    tree = world.ensemble({f"s{n}": service() | {"resources": tiny, "replicas": 100} for n in range(10)})
+    key = scene.ask("new", Ensemble=tree)["EnsembleID"]
+    deployment_advance(key)
+    assert Allocation.objects.count() == 1_000, Deployment.objects.get().reason
+    scene.ask("shutdown", ID=key)
+    deployment_advance(key)
+    # Its commit is all or none, so that is one transaction.
+    assert longest()[0] < NUMBERS.node_beat_s, longest()
+
+
+def test_an_array_whose_process_died_while_it_stored_the_tasks_never_runs(scene, monkeypatch):
+    store = services._store_tasks
+    monkeypatch.setattr(services, "TASK_BATCH_SIZE", 2)
+    monkeypatch.setattr(
+        services, "_store_tasks", lambda *given, last: None if last else store(*given, last=last)
+    )
+    key = scene.ask(f"{ARRAY}/new", Ensemble=TASK, Indices="1-3")["Array"]["ID"]
+    assert scene.refusal(f"{ARRAY}/cancel", ID=key).status == 409
+    advance_array(key, lambda _: False, timezone.now())
+    assert (ArrayTask.objects.count(), Deployment.objects.count()) == (2, 0)
+    advance_array(key, lambda _: False, timezone.now() + timedelta(hours=1))
+    assert not Array.objects.exists()

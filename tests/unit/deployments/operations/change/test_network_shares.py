@@ -1,0 +1,77 @@
+"""An NFS or CIFS volume of a compose file is refused, except where a local volume has taken its place already."""
+
+from __future__ import annotations
+
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from deployments.models import Deployment
+from deployments.spec.ensemble.model import NETWORK_VOLUMES
+from deployments.spec.translate import translate_compose
+from tests.unit.deployments.operations.change.conftest import Scene
+from tests.unit.deployments.updating import played
+
+pytestmark = pytest.mark.slow
+COMPOSE = """
+name: shop
+services:
+  web: {image: "web:%d", cpus: 0.1, mem_limit: 32m, volumes: ["%s:/data"]}
+volumes:
+  local:
+  media: {driver_opts: {type: %s, o: addr=192.0.2.1, device: "//nas/media"}}
+"""
+
+
+def translate_project(version: int = 1, mounted: str = "media", kind: str = "nfs") -> str:
+    text = translate_compose(COMPOSE % (version, mounted, kind)).text
+    assert text
+    return text
+
+
+def translate_as_release_0_4() -> str:
+    return "\n".join(line for line in translate_project().splitlines() if NETWORK_VOLUMES not in line)
+
+
+@pytest.mark.parametrize(
+    ("kind", "behavior", "fields"),
+    [
+        ("nfs", "new", {}),
+        ("cifs", "new", {"Replace": True}),
+        ("nfs4", "schedule/set", {"When": "0 3 * * *"}),
+        ("nfs", "run", {"Service": "web"}),
+    ],
+)
+def test_new_work_is_refused_with_the_alternative(scene: Scene, kind, behavior, fields) -> None:
+    with pytest.raises(Refusal, match=r"shop_media.*NFS or CIFS") as refusal:
+        scene.ask(behavior, Ensemble=translate_project(kind=kind), **fields)
+    assert "allow host_paths" in refusal.value.hint
+    assert not Deployment.objects.exists()
+
+
+def test_share_is_refused_only_once_a_service_mounts_it(scene: Scene) -> None:
+    scene.ask("new", Ensemble=translate_project(mounted="local"))
+    played(Deployment.objects.get())
+    with pytest.raises(Refusal, match="NFS or CIFS"):
+        scene.ask("update", EnsembleID="shop", Ensemble=translate_project())
+
+
+def test_existing_deployment_is_applied_started_and_rolled_back(scene: Scene) -> None:
+    def play(behavior: str, **fields: object) -> list[tuple[str, str]]:
+        scene.ask(behavior, **fields)
+        played(deployment := Deployment.objects.get())
+        return [(row.workload.image, row.pk) for row in deployment.instances.filter(status="running")]
+
+    first = play("new", Ensemble=translate_as_release_0_4())
+    assert play("update", EnsembleID="shop", Ensemble=translate_project()) == first
+    assert not play("shutdown", ID="shop")
+    assert play("start", ID="shop") == first
+    assert play("update", EnsembleID="shop", Ensemble=translate_project(2, "local"))[0][0] == "web:2"
+    assert play("update/rollback", ID="shop")[0][0] == "web:1"
+    assert scene.ask("run", ID="shop", Service="web")["EnsembleID"]
+    assert scene.ask("new", Ensemble=translate_project(), Replace=True)["EnsembleID"]
+
+
+def test_existing_schedule_can_be_changed(scene: Scene) -> None:
+    scene.ask("schedule/set", Ensemble=translate_as_release_0_4(), When="0 3 * * *")
+    answer = scene.ask("schedule/set", Ensemble=translate_project(2), When="0 3 * * *", Replace=True)
+    assert not answer["Created"]

@@ -1,0 +1,234 @@
+"""The pages "Change", "Versions" and "Roll back", and the update on the page of a deployment."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from django.test import Client
+from django.utils import timezone
+
+from deployments.models import Part
+from deployments.spec.ensemble import parse_ensemble
+from dmsweb.accounts.models import User
+from node.models import Node, Peer, Volume
+from tests.support.random_words import without_random_words
+from tests.unit.deployments import world
+from tests.unit.deployments.operations.change.conftest import Scene, service, shop
+
+pytestmark = pytest.mark.slow
+
+
+class Pages:
+    def __init__(self, scene: Scene, name: str = "alice") -> None:
+        self.base = f"/deployments/{scene.key}/"
+        self.client = Client()
+        self.client.force_login(User.objects.get(username=name))
+
+    def get(self, path: str = "", status: int = 200) -> str:
+        answer = self.client.get(self.base + path)
+        assert answer.status_code == status
+        return answer.content.decode()
+
+    def post(self, path: str, status: int = 200, **data: Any) -> Any:
+        answer = self.client.post(self.base + path, data)
+        assert answer.status_code == status, answer.content.decode()
+        return answer
+
+
+def text(tree: dict[str, Any]) -> str:
+    return json.dumps(tree, indent=2)
+
+
+def field(name: str, before: str, after: str) -> dict[str, str]:
+    return {"service": "web", f"service.web-{name}": after, f"initial-service.web-{name}": before}
+
+
+@pytest.fixture
+def pages(scene: Scene) -> Pages:
+    scene.run(shop())
+    return Pages(scene)
+
+
+def test_a_review_changes_nothing_and_has_the_changes_of_form_and_text(scene: Scene, pages: Pages) -> None:
+    source = scene.row.source.replace("db:1", "db:2")
+    shown = pages.post("change/", source=source, base=1, **field("image", "web:1", "web:2"))
+    page = shown.content.decode()
+    assert "<del>web:1</del> → <ins>web:2</ins>" in page and "<ins>db:2</ins>" in page
+    assert "db is offline for a moment" in page
+    assert scene.history() == [(1, "up")]
+    pages.post("change/", 302, source=shown.context["draft"].text, base=1, apply=1, note="<b>both</b>")
+    assert scene.history() == [(2, "updating"), (1, "replaced")]
+    for path in ("", "versions/"):
+        assert "&lt;b&gt;both&lt;/b&gt;" in pages.get(path)
+
+
+def test_the_command_of_the_form_becomes_words_of_the_text(scene: Scene, pages: Pages) -> None:
+    shown = pages.post("change/", source=scene.row.source, base=1, **field("command", "", "sh -c 'a > b'"))
+    web = parse_ensemble(shown.context["draft"].text).require_ensemble().allocations["web"]
+    assert list(web.workload.document()["cmd"]) == ["sh", "-c", "a > b"]
+
+
+@pytest.mark.parametrize(
+    ("changed", "said"),
+    [
+        (field("variables", "", "A=1\nno value"), "is no variable"),
+        (field("command", "", "echo \\"), "The command cannot be read: no escaped character."),
+        (field("image", "web:1", ""), "Give a value."),
+        (field("copies", "1", "-1"), "greater than or equal to 0"),
+        (field("ram", "256 MiB", "plenty"), "plenty"),
+        (field("image", "web:1", "web:2") | {"source": "allocations: ["}, "The text has a problem."),
+    ],
+)
+def test_a_wrong_value_is_named_and_kept(
+    scene: Scene, pages: Pages, changed: dict[str, str], said: str
+) -> None:
+    answer = pages.client.post(pages.base + "change/", {"source": scene.row.source, "base": 1} | changed)
+    assert answer.status_code in (400, 422)
+    assert said in answer.content.decode()
+    assert list(changed.values())[1] in answer.content.decode()
+
+
+def test_a_version_that_does_not_fit_cannot_be_applied_from_its_review(pages: Pages) -> None:
+    page = pages.post("change/", source=text(shop(service(cores=900))), base=1).content.decode()
+    assert "Why it does not fit" in page and 'name="apply"' not in page
+
+
+def test_a_review_shows_a_price_only_if_another_site_takes_part(scene: Scene) -> None:
+    Node.objects.update(price={"amount": "1", "core": "4", "currency": "EUR"})
+    scene.node.refresh_from_db()
+    scene.run(shop())
+
+    def review() -> str:
+        return Pages(scene).post("change/", source=text(shop(service(cores=0.5))), base=1).content.decode()
+
+    assert "EUR" not in without_random_words(review())
+    lent = world.make_node()
+    Node.objects.filter(pk=lent.pk).update(site="did:key:zother")
+    Part.objects.create(deployment=scene.row, site="did:key:zother", epoch=1)
+    scene.row.allocations.filter(name="db").update(node=lent)
+    assert "EUR an hour" in review()
+
+
+def test_a_draft_takes_in_what_somebody_has_applied_meanwhile(scene: Scene, pages: Pages) -> None:
+    mine = scene.row.source.replace("web:1", "web:2")
+    scene.apply(json.loads(scene.row.source.replace("db:1", "db:2")), scene.root, Note="newer db")
+    shown = pages.post("change/", 409, source=mine, base=1, apply=1, note="mine")
+    page, draft = shown.content.decode(), shown.context["draft"]
+    assert "root has applied version 2" in page and "both changes" in page and 'value="mine"' in page
+    assert (draft.base, "web:2" in draft.text, "db:2" in draft.text) == (2, True, True)
+    assert scene.row.version.number == 2
+
+
+def test_a_draft_stays_as_it_is_if_somebody_has_changed_the_same_line(scene: Scene, pages: Pages) -> None:
+    mine = scene.row.source.replace("web:1", "web:2")
+    scene.apply(shop(service("web:3")), scene.root)
+    shown = pages.post("change/", source=mine, base=1)
+    assert shown.context["draft"].text == mine
+    assert "would undo" in shown.content.decode() and "<del>web:3</del>" in shown.content.decode()
+
+
+def test_a_failed_version_shows_why_until_a_later_one_comes(scene: Scene, pages: Pages) -> None:
+    scene.apply(shop(service("broken")))
+    scene.work()
+    assert "Version 2 failed, and version 1 is back" in pages.get()
+    assert "broken" in pages.get("change/?from=2")
+    scene.apply(shop(service("web:2")))
+    scene.work()
+    assert 'id="update"' not in pages.get()
+
+
+def test_a_button_for_an_earlier_update_leaves_the_newer_one_alone(scene: Scene, pages: Pages) -> None:
+    scene.apply(shop(service("web:2")))
+    scene.apply(shop(service("web:3")))
+    pages.post("update/", 302, act="cancel", version=2)
+    assert scene.history()[0] == (3, "updating")
+    pages.post("update/", 302, act="cancel", version=3)
+    assert scene.history()[0] == (3, "cancelled")
+
+
+def test_a_rollback_is_reviewed_with_a_word_about_volumes(scene: Scene, pages: Pages) -> None:
+    scene.apply(shop(service("web:2")))
+    scene.work()
+    assert "/rollback/1/" in pages.get("versions/")
+    assert "does not undo what was written to volumes" in pages.get("rollback/1/")
+    assert scene.row.version.number == 2
+    pages.post("rollback/1/", 409, base=1)
+    pages.post("rollback/1/", 302, base=2)
+    assert "web:1" in scene.row.source
+
+
+@pytest.mark.parametrize(
+    "path", ["rollback/9/", "versions/?after=9", "versions/?before=x", "change/?from=" + "9" * 30]
+)
+def test_a_version_that_is_not_there_is_not_found(pages: Pages, path: str) -> None:
+    pages.get(path, 404)
+
+
+def test_who_only_sees_a_deployment_gets_no_buttons_and_no_earlier_values(scene: Scene, pages: Pages) -> None:
+    scene.apply(shop(service(environment=["OLD=taken-out"])))
+    scene.work()
+    scene.apply(shop(service("web:2")))
+    scene.ask("share", ID=scene.key, With="bob", Level="see")
+    bob = Pages(scene, "bob")
+    assert "Update from version 2 to 3" in bob.get()
+    for page in (bob.get(), bob.get("versions/?before=2&after=3"), bob.get("versions/?after=2")):
+        assert not any(word in page for word in ("taken-out", "/change/", "/rollback/", 'value="cancel"'))
+    assert "taken-out" in pages.get("versions/?after=2")
+    bob.get("change/?from=2", 403)
+
+
+def test_no_page_has_the_value_of_a_secret(scene: Scene, pages: Pages) -> None:
+    scene.ask("secret/set", Name="KEY", Secret="open-sesame")
+    source = text(shop(service(environment=["KEY=${secret:KEY}"])))
+    review = pages.post("change/", source=source, base=1).content.decode()
+    pages.post("change/", 302, source=source, base=1, apply=1)
+    for page in (review, pages.get("settings/"), pages.get("change/"), pages.get("versions/")):
+        assert "${secret:KEY}" in page and "open-sesame" not in page
+    assert "open-sesame" not in pages.get() + pages.get("details/")
+
+
+def test_the_move_page_offers_other_sites_to_those_who_see_them(scene: Scene, pages: Pages) -> None:
+    Peer.objects.create(did="did:key:z6MkLab", name="the lab")
+    assert "the lab" not in pages.get("move/")
+    scene.key = scene.ask("new", scene.root, Ensemble=shop(), Name="other")["EnsembleID"]
+    scene.work()
+    assert "the lab" in Pages(scene, "root").get("move/")
+
+
+def test_a_move_is_reviewed_followed_and_cancelled(scene: Scene, pages: Pages) -> None:
+    Volume.objects.create(
+        node=scene.node, owner=scene.alice, folder="f", name="shop_data", mounted_at=timezone.now()
+    )
+    there = world.make_node()
+    Node.objects.filter(pk=there.pk).update(name="<there>")
+    assert "&lt;there&gt;" in pages.get("move/")
+    assert "Not moved: " in pages.post("move/", 404, to="nowhere").content.decode()
+    assert "shop_data" in pages.post("move/", to=there.peer_id).content.decode()
+    assert scene.row.update is None
+    pages.post("move/", 302, to=there.peer_id, move=1)
+    scene.work()
+    assert "Cancel the move" in pages.get()
+    pages.post("update/", 302, act="cancel")
+    scene.work()
+    assert 'id="move"' not in pages.get()
+    assert scene.history() == [(1, "up")]
+
+
+def test_the_card_leads_to_a_form_without_text_that_changes_ports_and_volumes(
+    scene: Scene, pages: Pages
+) -> None:
+    assert "change/?only=web" in pages.get()
+    form = pages.get("change/?only=web")
+    assert 'id="source"' not in form and "service.db-" not in form
+    sent = {"source": scene.row.source, "base": 1, "only": "web"}
+    wrong = pages.post("change/", 400, **sent, **field("ports", "", "eighty")).content.decode()
+    assert "such as 8080" in wrong and 'id="source"' not in wrong
+    review = pages.post(
+        "change/", **sent, **field("ports", "", "20080:80") | field("volumes", "", "up:/up:ro")
+    )
+    made = parse_ensemble(review.context["draft"].text).require_ensemble()
+    assert [(one.public, one.private) for one in made.find_allocation_node("web").ports] == [(20080, 80)]
+    assert [(one.src, one.read_only) for one in made.allocations["web"].volumes] == [("up", True)]
+    assert "Public ports</strong>" in review.text and "Volume at /up</strong>" in review.text

@@ -1,0 +1,160 @@
+"""A version runs as the deployment's owner, but its author reaches only what the deployment has."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from capabilities.key.rules.keys import PrivateKey
+from capabilities.models import Identity
+from capabilities.services import apply_api_scope
+from capabilities.token.rules.api_scope import ApiTokenScope
+from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.storage.files.services import get_upload_store
+from dmsweb.cli.files.scan import scan
+from tests.unit.deployments import world
+from tests.unit.deployments.operations.change.conftest import Scene, service, shop
+from workers.storage.files.store import Store
+
+pytestmark = pytest.mark.slow
+
+APP = "reg.example/alice/app"
+KNOWN = {"environment": ["A=${secret:SHOP}"]}
+
+
+@pytest.fixture
+def shared(scene: Scene, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Scene:
+    """Alice's shop, which bob manages. She has other secrets and another deployment."""
+    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: Store.of(tmp_path / "home", did))
+    for name in ("SHOP", "BANK", "login.reg.example", "login.docker.io"):
+        scene.ask("secret/set", Name=name, Secret="alice:value")
+    login = {"username": "alice", "password": "${secret:BANK}"}
+    diary = service("other.example/diary:1", registry_login=login, more={"volumes": ["shop_diary:/d"]})
+    scene.run(world.ensemble({"diary": diary}))
+    mounts = {"volumes": [{"type": "local", "src": "fonts", "mount_destination": "/f", "read_only": True}]}
+    scene.run(shop(service(f"{APP}:1", more=mounts, **KNOWN)))
+    scene.ask("share", ID=scene.key, With="bob", Level="manage")
+    return scene
+
+
+def uploaded(who: Identity, folder: Path, dockerfile: str) -> str:
+    (folder / "context").mkdir(exist_ok=True)
+    (folder / "context" / "Dockerfile").write_text(dockerfile)
+    store = get_upload_store(who)
+    digest = scan(folder / "context", lambda _, data: store.add_all([data])).digest
+    store.commit_bundle(digest)
+    return digest
+
+
+def volume(src: str, **more: Any) -> dict[str, Any]:
+    return {"volumes": [{"type": "local", "src": src, "mount_destination": "/x"} | more]}
+
+
+BEYOND = {
+    "the secret BANK": service(environment=["A=${secret:BANK}"]),
+    "the secret BANC": service(
+        files=[{"path": "/s", "secret": "BANC"}]
+    ),  # it does not exist, which stays unsaid
+    "the secret login.reg.example": service(environment=["A=${secret:login.reg.example}"]),
+    "the registry login login.reg.example": service(
+        "evil.example/a", registry_login={"secret": "login.reg.example"}
+    ),
+    "the volume shop_diary": service(more=volume("shop_diary")),
+    "the volume future": service(more=volume("future")),
+    "the volume fonts": service(more=volume("fonts")),
+    "the volume /etc": service(more=volume("/etc")),
+    "the image reg.example/alice/other": service("reg.example/alice/other:1"),
+    "the image docker.io/alice/private": service("index.docker.io/alice/private"),
+    "the image other.example/diary": service("other.example/diary@sha256:" + "1" * 64),
+    "the image dms-build.local/diary": service("dms-build.local/diary:abc"),
+    "the image sha256:abcd": service("sha256:abcd"),
+    "the allowance privileged": service(privileged=True),
+}
+
+
+@pytest.mark.parametrize("guest", ["bob", "root", "token"])
+def test_a_guest_adds_nothing_of_the_owner(shared: Scene, guest: str) -> None:
+    token = apply_api_scope(Identity.objects.get(pk=shared.alice.pk), ApiTokenScope(deployment=shared.key))
+    who = getattr(shared, guest, token)
+    for what, one in BEYOND.items():
+        for verb, key in (("update", "EnsembleID"), ("update/plan", "ID")):
+            refusal = shared.refusal(verb, who, Ensemble=shop(one), **{key: shared.key})
+            assert f"only alice may add {what} to shop" in [reason.message for reason in refusal.reasons]
+    assert len(shared.history()) == 1
+
+
+def test_a_guest_changes_what_the_deployment_has_and_adds_what_is_free(shared: Scene) -> None:
+    tree = shop(service(f"{APP}:2", **KNOWN), cache=service("redis:7", more=volume("shop_cache")))
+    shared.apply(tree, shared.bob)
+    shared.work()
+    rows = {row.name: row for row in shared.row.allocations}
+    assert rows["web"].workload.document()["registry_login"] == {"secret": "login.reg.example"}
+    assert {row.owner for row in rows.values()} == {shared.alice}
+    assert shared.ask("info/history", ID=shared.key)["Versions"][0]["author_name"] == "bob"
+
+
+def test_a_guest_tries_a_new_volume_again_after_a_failure(
+    shared: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shared.apply(shop(service("broken", more=volume("shop_new"))), shared.bob)
+    shared.work()
+    monkeypatch.setattr(WORKER_INTERFACES, "volumes", lambda did: ["shop_new", "shop_old"])
+    assert shared.plan(shop(service(more=volume("shop_new"))), shared.bob)["Changed"]
+    with_old = shop(service(more=volume("shop_old")))
+    assert shared.refusal("update/plan", shared.bob, ID=shared.key, Ensemble=with_old).status == 403
+
+
+def test_a_secret_that_the_owner_has_taken_out_does_not_come_back_by_a_rollback(shared: Scene) -> None:
+    shared.apply(shop(service(f"{APP}:1")))
+    shared.work()
+    assert "the secret SHOP" in shared.refusal("update/rollback", shared.bob, ID=shared.key).detail
+    assert shared.ask("update/rollback", ID=shared.key)["Changed"]
+
+
+def test_a_guest_builds_from_their_own_uploads_only(shared: Scene, tmp_path: Path) -> None:
+    hers = uploaded(shared.alice, tmp_path, "FROM alpine\nRUN echo diary")
+    refusal = shared.refusal("update", shared.bob, EnsembleID=shared.key, Ensemble=shop(service(build=hers)))
+    assert refusal.code == "files_missing"
+    his = uploaded(shared.bob, tmp_path, "FROM alpine")
+    shared.apply(shop(service(build=his)), shared.bob)
+    assert get_upload_store(shared.alice).has_bundle(his)
+
+
+@pytest.mark.parametrize(
+    "dockerfile",
+    [
+        "FROM reg.example/alice/other",
+        "FROM alpine\nCOPY --from=reg.example/alice/other / /",
+        "FR\\\n# a comment\nOM \\\n reg.example/alice/other",
+        "# escape=`\nFR`\nOM reg.example/alice/other",
+        "ARG BASE=reg.example/alice/other\nFROM $BASE",
+    ],
+)
+def test_a_dockerfile_of_a_guest_reaches_no_private_image(
+    shared: Scene, tmp_path: Path, dockerfile: str
+) -> None:
+    tree = shop(service(build=uploaded(shared.bob, tmp_path, dockerfile)))
+    refusal = shared.refusal("update", shared.bob, EnsembleID=shared.key, Ensemble=tree)
+    assert any("may add the image" in reason.message for reason in refusal.reasons)
+
+
+def test_a_version_goes_on_when_the_right_of_its_author_has_ended(shared: Scene) -> None:
+    shared.apply(shop(service(f"{APP}:2", **KNOWN)), shared.bob)
+    shared.ask("share", ID=shared.key, With="bob", Level="use")
+    for verb in ("update/cancel", "update/promote", "update/rollback", "update/plan"):
+        assert shared.refusal(verb, shared.bob, ID=shared.key).status == 403
+    shared.work()
+    assert shared.history()[0] == (2, "up")
+
+
+def test_a_guest_sends_no_volume_to_another_machine(shared: Scene) -> None:
+    def on(peer: str) -> dict[str, Any]:
+        tree = shop(service(f"{APP}:1"))
+        tree["nodes"]["here"]["peer"] = peer
+        return {"ID": shared.key, "Ensemble": tree}
+
+    assert shared.ask("update/plan", shared.bob, **on(shared.node.peer_id))["Changed"]
+    elsewhere = PrivateKey.generate().public.peer_id()
+    assert "a move of here" in shared.refusal("update/plan", shared.bob, **on(elsewhere)).detail

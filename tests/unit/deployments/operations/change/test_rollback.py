@@ -1,0 +1,48 @@
+"""A rollback says what it undoes, and can leave the copies and the completed tasks as they are."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.unit.deployments.operations.change.conftest import Scene, service, shop
+
+pytestmark = pytest.mark.slow
+
+
+def release(number):
+    migrate = service(f"web:{number}") | {"type": "task"}
+    return shop(service(f"web:{number}"), migrate=migrate)
+
+
+def scaled_after_a_release(scene: Scene) -> None:
+    scene.run(release(1))
+    scene.apply(release(2))
+    scene.work()
+    scene.ask("update/scale", ID=scene.key, Replicas={"web": 2})
+    scene.work()
+
+
+def images(scene: Scene) -> dict[str, str]:
+    scene.work()
+    return {row.name: row.workload.document()["image"] for row in scene.row.allocations.exclude(name="db")}
+
+
+def test_a_rollback_says_that_it_undoes_only_a_scale(scene: Scene) -> None:
+    scaled_after_a_release(scene)
+    assert any("--keep-copies" in note for note in scene.ask("update/plan", ID=scene.key)["Notes"])
+
+
+def test_a_rollback_goes_back_a_release_and_keeps_the_copies(scene: Scene) -> None:
+    scaled_after_a_release(scene)
+    plan = scene.ask("update/plan", ID=scene.key, KeepCopies=True)
+    assert plan["To"] == 1 and any("migrate has completed, and runs again" in note for note in plan["Notes"])
+    scene.ask("update/rollback", ID=scene.key, KeepCopies=True)
+    assert images(scene) == {"web": "web:1", "web-2": "web:1", "migrate": "web:1"}
+
+
+def test_a_rollback_can_leave_the_migration_alone(scene: Scene) -> None:
+    scaled_after_a_release(scene)
+    ran = scene.row.allocations.values_list("pk", "attempt").get(name="migrate")
+    scene.ask("update/rollback", ID=scene.key, To=1, SkipTasks=True)
+    assert images(scene) == {"web": "web:1", "migrate": "web:2"}
+    assert scene.row.allocations.values_list("pk", "attempt").get(name="migrate") == ran

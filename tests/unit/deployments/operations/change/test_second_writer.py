@@ -1,0 +1,62 @@
+"""Copies that would write to one volume are asked about, unless the file says that they get along."""
+
+from __future__ import annotations
+
+import pytest
+
+from deployments.spec.ensemble.parts import extract_ensemble_part
+from deployments.spec.ensemble.replica_expansion import list_shared_writer_warnings
+from deployments.spec.translate import translate_compose
+from tests.unit.deployments.operations.change.conftest import Scene, service, shop
+
+pytestmark = pytest.mark.slow
+
+DATA = {"type": "local", "src": "shop_data", "mount_destination": "/data"}
+
+
+def plan_of(scene: Scene, **replicas: int):
+    return scene.ask("update/plan", ID=scene.key, Replicas=replicas)
+
+
+def test_the_second_writer_is_asked_about_and_the_third_is_not(scene: Scene) -> None:
+    scene.run(shop())
+    assert not plan_of(scene, web=2)["SecondWriter"]
+    plan = plan_of(scene, db=2)
+    assert plan["SecondWriter"] and "the volume shop_data together" in plan["Notes"][-1]
+    assert "copy_of" not in str(plan["Difference"])
+    scene.ask("update/scale", ID=scene.key, Replicas={"db": 2})
+    scene.work()
+    assert scene.row.events.filter(text__contains="the volume shop_data together").count() == 1
+    assert not plan_of(scene, db=3)["SecondWriter"]
+
+
+def test_a_first_version_with_two_writers_is_asked_about(scene: Scene) -> None:
+    tree = shop(db=service(more={"volume": [DATA], "replicas": 2}))
+    assert scene.ask("update/plan", Ensemble=tree)["SecondWriter"]
+    assert "together" in str(scene.ask("new", Ensemble=tree)["Warnings"])
+
+
+def test_to_call_a_volume_shared_replaces_nothing_and_ends_the_question(scene: Scene) -> None:
+    scene.run(shop(db=service(more={"volume": [DATA]})))
+    before = scene.row.allocations.get(name="db").pk
+    scene.apply(shop(db=service(more={"volume": [DATA | {"shared": True}]})))
+    scene.work()
+    assert scene.row.allocations.get(name="db").pk == before
+    assert not plan_of(scene, db=2)["SecondWriter"]
+
+
+@pytest.mark.parametrize(
+    ("mount", "declared", "warnings"),
+    [("data:/d", "", 1), ("data:/d:ro", "", 0), ("data:/d", "x-dms: {shared: true}", 0)],
+)
+def test_a_compose_file_says_it_at_the_volume_and_no_provider_hears_of_it(mount, declared, warnings) -> None:
+    text = (
+        f"services: {{db: {{image: db, scale: 2, volumes: ['{mount}']}}}}\nvolumes: {{data: {{{declared}}}}}"
+    )
+    ensemble = translate_compose(text, project="shop").ensemble
+    assert len(list_shared_writer_warnings(ensemble)) == warnings
+    assert not any(
+        one.shared
+        for spec in extract_ensemble_part(ensemble, ensemble.nodes).allocations.values()
+        for one in spec.volumes
+    )

@@ -1,0 +1,235 @@
+"""A call of a hook makes the next version, once, with the newest commit and images."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from django.test import Client
+
+from capabilities.limits.buckets import SharedBuckets
+from deployments.access.worker_interfaces import WORKER_INTERFACES
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.version.selectors import load_version_ensemble
+from deployments.models import Allocation, Deployment, Hook
+from deployments.operations.hook import calls, redeploy
+from deployments.operations.hook.next_version import build_hook_change
+from deployments.storage.files.services import list_file_digests_in_use
+from node.notice.models import Notice
+from tests.support.git_server import git
+from tests.unit.deployments import world
+from tests.unit.deployments.operations.change.conftest import Scene, service, shop
+from tests.unit.deployments.operations.hook.conftest import TOKEN, Hooked
+from tests.unit.deployments.sleeping import fall_asleep
+from tests.unit.deployments.updating import played
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_push_replaces_only_the_service_with_the_files(hooked: Hooked) -> None:
+    scene, before = hooked.scene, hooked.scene.row.allocations.get(name="db").pk
+    hooked.commit("second")
+    assert hooked.push().status_code == 202
+    assert hooked.page() == "first"  # the answer does not wait for the fetch
+    hooked.sweep()
+    scene.work()
+    assert (hooked.page(), scene.history()[0]) == ("second", (2, "up"))
+    assert scene.row.allocations.get(name="db").pk == before
+    commit = git(hooked.folder, "rev-parse", "HEAD")[:12]
+    assert scene.row.version.note == f"by its hook, GitHub: push of main; commit {commit}"
+    assert not scene.plan(scene.row.source)["Changed"]  # type: ignore[arg-type]
+    hooked.call()
+    hooked.sweep()
+    assert [(one["State"], one.get("Version")) for one in hooked.calls()] == [
+        ("applied", 2),
+        ("unchanged", None),
+    ]
+
+
+def test_the_hook_follows_the_branch_of_the_wanted_version(hooked: Hooked) -> None:
+    git(hooked.folder, "branch", "stable")
+    assert hooked.push("stable").json()["reason"] == "the deployment follows only main"
+    tree = hooked.tree("#stable")
+    assert f"the same files, now from {hooked.url}#stable" in str(hooked.scene.plan(tree)["Difference"])
+    hooked.scene.apply(tree)
+    assert [hooked.push(branch).status_code for branch in ("main", "stable")] == [200, 202]
+
+
+def test_calls_during_an_update_wait_and_make_one_version(hooked: Hooked) -> None:
+    for text in ("second", "third", "fourth"):
+        hooked.commit(text)
+        hooked.push()
+        hooked.sweep()
+    assert hooked.states() == ["applied", "waiting", "waiting"]
+    assert hooked.calls()[-1]["Reason"] == "an update is under way"
+    hooked.scene.work()
+    hooked.sweep()
+    assert ([one["Version"] for one in hooked.calls()], hooked.page()) == ([2, 3, 3], "fourth")
+
+
+def after_fetch(monkeypatch: pytest.MonkeyPatch, happen: Any) -> None:
+    """Let something happen once, between the fetch and the version."""
+
+    def fetching(hook: Hook) -> Any:
+        found = build_hook_change(hook)
+        monkeypatch.setattr(redeploy, "build_hook_change", build_hook_change)
+        happen()
+        return found
+
+    monkeypatch.setattr(redeploy, "build_hook_change", fetching)
+
+
+def test_a_push_during_the_fetch_gets_a_try_of_its_own(
+    hooked: Hooked, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    after_fetch(monkeypatch, lambda: (hooked.commit("late"), hooked.push()))
+    hooked.push()
+    hooked.sweep()
+    hooked.sweep()
+    assert (hooked.states(), hooked.page()) == (["unchanged", "applied"], "late")
+
+
+def test_a_version_of_a_person_during_the_fetch_stays(
+    hooked: Hooked, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    scene, tree = hooked.scene, hooked.tree()
+    tree["allocations"]["cache"] = service("cache:1")
+    tree["nodes"]["here"]["allocations"].append("cache")
+    after_fetch(monkeypatch, lambda: (scene.apply(tree), scene.work()))
+    hooked.commit("second")
+    hooked.push()
+    hooked.sweep()
+    hooked.sweep()
+    assert (hooked.page(), scene.row.version.number) == ("second", 3)
+    assert "cache" in load_version_ensemble(scene.row.version_id).allocations
+
+
+def test_a_call_outlives_a_worker_that_dies(hooked: Hooked, monkeypatch: pytest.MonkeyPatch) -> None:
+    def die() -> None:
+        raise KeyboardInterrupt
+
+    after_fetch(monkeypatch, die)
+    hooked.commit("second")
+    hooked.push()
+    with pytest.raises(KeyboardInterrupt):
+        hooked.sweep()
+    hooked.sweep(later=True)
+    assert (hooked.states(), hooked.page()) == (["applied"], "second")
+
+
+def test_a_failed_call_is_tried_again_and_told_once(hooked: Hooked) -> None:
+    hooked.scene.ask("secret/set", Name=hooked.secret, Secret="expired")
+    hooked.commit("second")
+    for delivery in "ab":
+        hooked.push(delivery=delivery)
+        hooked.sweep()
+        hooked.sweep()
+        hooked.sweep(later=True)
+        assert hooked.states()[-1] == "waiting"
+        hooked.sweep(later=True)
+    assert hooked.states() == ["failed", "failed"]
+    assert f"secret set {hooked.secret}" in hooked.calls()[0]["Reason"]
+    assert Notice.objects.filter(to=hooked.scene.alice, title__contains="hook of shop").count() == 1
+    hooked.scene.ask("secret/set", Name=hooked.secret, Secret=TOKEN)
+    assert hooked.push(delivery="a").status_code == 202
+    hooked.sweep()
+    assert hooked.page() == "second"
+    assert hooked.push(delivery="a").json()["reason"] == "it repeats an earlier delivery"
+
+
+def test_a_call_waits_until_a_stopped_deployment_is_started(hooked: Hooked) -> None:
+    scene = hooked.scene
+    scene.ask("shutdown", ID=scene.key)
+    hooked.commit("second")
+    hooked.push()
+    hooked.sweep()
+    scene.work()
+    hooked.sweep()
+    assert (scene.row.outcome, hooked.calls()[0]["Reason"]) == ("stopped", "the deployment is stopped")
+    scene.ask("start", ID=scene.key)
+    hooked.sweep()
+    scene.work()
+    assert (scene.row.status, hooked.page()) == ("Running", "second")
+
+
+def test_a_call_starts_a_sleeping_deployment(hooked: Hooked) -> None:
+    scene = hooked.scene
+    scene.apply(hooked.tree() | {"sleep_after": "30m"})
+    played(scene.row)
+    fall_asleep(scene.row)
+    hooked.commit("second")
+    hooked.push()
+    hooked.sweep()
+    played(scene.row)
+    assert (hooked.states(), scene.row.status, hooked.page()) == (["applied"], "Running", "second")
+
+
+def test_a_call_runs_a_finished_task_again_within_its_time_limit(hooked: Hooked) -> None:
+    scene = hooked.scene
+    task = world.ensemble({"web": hooked.tree()["allocations"]["web"] | {"type": "task"}})
+    scene.key = world.submit(scene.node, scene.alice, task, max_runtime_s=90).pk
+    scene.work()
+    assert scene.row.outcome == "completed"
+    Hook.objects.all().delete()
+    Deployment.objects.update(status="Completed")
+    assert not list_file_digests_in_use()
+    hooked.hook()
+    assert list_file_digests_in_use()
+    hooked.commit("second")
+    hooked.call()
+    hooked.sweep()
+    assert (scene.row.outcome, hooked.page()) == ("", "second")
+    assert load_version_ensemble(scene.row.version_id).max_runtime_s == 90
+
+
+def test_each_call_takes_the_image_that_a_tag_names_then(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fixed = "db@sha256:" + "d" * 64
+    scene.run(shop(db=service(fixed)))
+    path = scene.ask("update/hook/new", ID=scene.key)["Path"]
+    for letter in "aab":
+        monkeypatch.setattr(WORKER_INTERFACES, "digest", lambda _, letter=letter: "sha256:" + letter * 64)
+        Client().post(path)
+        redeploy.process_hook_calls(Hook.objects.get().pk)
+        scene.work()
+        Allocation.objects.update(image="sha256:" + "0" * 64)
+    specs = load_version_ensemble(scene.row.version_id).allocations
+    assert [specs[name].workload.document()["image"] for name in ("web", "db")] == [
+        "web:1@sha256:" + "b" * 64,
+        fixed,
+    ]
+    assert scene.row.version.number == 3
+
+
+def test_the_rate_limit_loses_no_push(hooked: Hooked, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(calls, "CALL_RATE_LIMIT", SharedBuckets("few", 0.001, 2))
+    answers = [hooked.push(branch) for branch in ("a", "b", "c", "main", "main")]
+    assert [one.status_code for one in answers] == [200, 200, 200, 202, 200]
+    assert answers[-1].json()["reason"] == "a call that waits brings its commit"
+    assert hooked.states() == ["ignored", "ignored", "waiting"]
+
+
+def test_the_hook_passes_to_the_deployment_that_takes_over(hooked: Hooked) -> None:
+    scene, old = hooked.scene, hooked.scene.key
+    scene.key = world.submit(scene.node, scene.alice, hooked.tree(), replace_same=True).pk
+    assert Hook.objects.get().deployment_id == old
+    scene.work()
+    deployment_advance(scene.key)
+    assert Hook.objects.get().deployment_id == scene.key
+
+
+def test_after_a_rollback_only_a_newer_commit_is_applied(hooked: Hooked) -> None:
+    def called() -> tuple[str, str]:
+        hooked.call()
+        hooked.sweep()
+        hooked.scene.work()
+        return hooked.states()[-1], hooked.page()
+
+    hooked.commit("bad")
+    assert called() == ("applied", "bad")
+    hooked.scene.ask("update/rollback", ID=hooked.scene.key)
+    hooked.scene.work()
+    assert called() == ("ignored", "first")
+    hooked.commit("mended")
+    assert called() == ("applied", "mended")

@@ -1,0 +1,85 @@
+"""The login for a private repository reaches its server, and nobody else."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from deployments.spec.formats.repository import Repository
+from deployments.spec.template.library import FORM_SUFFIX
+from tests.support.git_server import git, serving
+from tests.unit.deployments.operations.hook.conftest import TOKEN, Hooked
+from workers.storage.files.git import fetched
+from workers.storage.files.store import Store
+from workers.storage.files.web import ALLOWED_VARIABLE, may_carry_login
+
+pytestmark = pytest.mark.slow
+
+LOGIN = "ada:s3cr3t"
+
+
+@pytest.fixture
+def top(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
+    git(tmp_path, "init", "-q", "-b", "main", "app")
+    git(tmp_path / "app", "commit", "-q", "--allow-empty", "-m", "Begin")
+    return tmp_path
+
+
+def fetch(top: Path, url: str, login: str) -> str:
+    repository = replace(Repository.parse(f"{url}/app/.git"), login=login.encode())
+    assert login not in repr(repository)
+    return fetched(Store(top / "store"), repository).commit
+
+
+def test_a_public_repository_gets_no_login(top: Path) -> None:
+    seen: list[str] = []
+    with serving(top, seen=seen) as url:
+        fetch(top, url, "an expired token")
+    assert seen == ["", ""]
+
+
+def test_a_login_does_not_follow_a_redirection_to_another_server(top: Path) -> None:
+    seen: list[str] = []
+    with serving(top, login=LOGIN, seen=seen) as other, serving(top, login=LOGIN, moved_to=other) as url:
+        with pytest.raises(Refusal, match="shows no repository to the login") as caught:
+            fetch(top, url, LOGIN)
+        assert seen == [""]
+        assert "s3cr3t" not in str(caught.value.to_problem())
+        assert fetch(top, other, LOGIN) == git(top / "app", "rev-parse", "HEAD")
+
+
+def test_a_login_needs_encryption_unless_the_operator_has_named_the_host(top: Path) -> None:
+    urls = ("https://example.org/a", "http://127.0.0.1:3000/a", "http://example.org/a")
+    assert list(map(may_carry_login, urls)) == [True, True, False]
+
+
+def test_the_name_of_a_secret_fits_only_one_host() -> None:
+    assert Repository.parse("https://Example.org:8443/lab/train.git#main").login_secret_names == [
+        "git.example.org_8443__lab__train",
+        "git.example.org_8443__lab",
+        "git.example.org_8443",
+    ]
+    assert Repository.parse("https://example.org__lab.other.org/train.git").login_secret_names == []
+
+
+def test_the_secret_of_a_repository_comes_before_that_of_its_host(hooked: Hooked) -> None:
+    hooked.scene.ask("secret/set", Name=hooked.secret, Secret="another")
+    hooked.scene.ask("secret/set", Name=f"{hooked.secret}__shop", Secret=f"git:{TOKEN}")
+    assert hooked.scene.ask("files/git", Address=hooked.url)["Commit"] == git(
+        hooked.folder, "rev-parse", "HEAD"
+    )
+
+
+def test_templates_come_from_a_private_repository(hooked: Hooked) -> None:
+    scene, library = hooked.scene, Path(__file__).parents[5] / "examples" / "templates"
+    form = min(library.glob(f"*{FORM_SUFFIX}"))
+    for file in library.glob(f"{form.name.removesuffix(FORM_SUFFIX)}.*"):
+        (hooked.folder / file.name).write_bytes(file.read_bytes())
+    hooked.commit("templates")
+    assert scene.refusal("/dms/node/template/add", scene.root, Address=hooked.url).code == "repository_failed"
+    scene.ask("secret/set", scene.root, Name=hooked.secret, Secret=TOKEN)
+    assert scene.ask("/dms/node/template/add", scene.root, Address=hooked.url)["Templates"]

@@ -1,0 +1,131 @@
+"""A hook can do no more than its maker, and nothing shows its secret again."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+from django.apps import apps
+from django.test import Client
+from django.utils import timezone
+
+from capabilities.models import AuditEntry, Identity
+from capabilities.services import apply_api_scope
+from capabilities.token.rules.api_scope import ApiTokenScope
+from deployments.models import Hook, Sharing
+from deployments.spec.formats.bundle import Bundle
+from deployments.spec.formats.repository import Repository
+from deployments.storage.files.services import get_upload_store
+from node.logger.rules.lines import redact_credentials
+from tests.support.git_server import git
+from tests.unit.deployments.operations.change.conftest import service, shop
+from tests.unit.deployments.operations.hook.conftest import TOKEN, Hooked
+
+pytestmark = pytest.mark.slow
+
+
+def shared(hooked: Hooked) -> None:
+    hooked.scene.ask("share", ID=hooked.scene.key, With="bob", Level="manage")
+
+
+def test_only_the_newest_address_works_and_only_with_post(hooked: Hooked) -> None:
+    scene, first = hooked.scene, hooked.path
+    assert scene.refusal("update/hook/new", ID=scene.key).code == "hook_exists"
+    hooked.hook("renew")
+    assert (Client().post(first).status_code, Client().get(hooked.path).status_code) == (404, 405)
+    assert (hooked.call().status_code, len(hooked.calls())) == (202, 1)
+    scene.ask("update/hook/remove", ID=scene.key)
+    assert hooked.call().status_code == 404
+    assert scene.refusal("update/hook/renew", ID=scene.key).code == "no_hook"
+
+
+def test_no_row_and_no_log_has_the_address_or_the_token(hooked: Hooked) -> None:
+    hooked.commit("second")
+    hooked.push()
+    hooked.sweep()
+    ours = (one for one in apps.get_models() if one._meta.app_label in ("deployments", "capabilities"))
+    stored = str([list(model._default_manager.values()) for model in ours])
+    secret = hooked.path.rpartition("/")[2]
+    assert secret not in stored + redact_credentials(f'"POST {hooked.path} HTTP/1.1" 202')
+    assert TOKEN not in stored
+    assert AuditEntry.objects.get(source="hook").actor == hooked.scene.alice.did
+
+
+def close(person: Identity) -> None:
+    assert person.user is not None
+    person.user.is_active = False
+    person.user.save()
+
+
+ENDS: dict[str, Callable[[Hooked], object]] = {
+    "share": lambda hooked: Sharing.objects.update(level="use"),
+    "role": lambda hooked: hooked.scene.ask("/dms/user/role", hooked.scene.root, Name="bob", Role="viewer"),
+    "maker": lambda hooked: close(hooked.scene.bob),
+    "owner": lambda hooked: close(hooked.scene.alice),
+    "token": lambda hooked: Hook.objects.update(expires_at=timezone.now()),
+}
+
+
+@pytest.mark.parametrize("end", ENDS)
+def test_a_hook_ends_with_its_makers_right_also_for_a_call_that_waits(hooked: Hooked, end: str) -> None:
+    shared(hooked)
+    hooked.scene.ask("secret/set", hooked.scene.bob, Name=hooked.secret, Secret=TOKEN)
+    hooked.hook("renew", hooked.scene.bob)
+    hooked.commit("second")
+    assert hooked.push().status_code == 202
+    ENDS[end](hooked)
+    hooked.sweep()
+    assert hooked.push().status_code == 403
+    assert (list(Hook.objects.get().calls.values_list("state", flat=True)), hooked.page()) == (
+        ["failed"] * 2,
+        "first",
+    )
+
+
+def test_the_hook_of_a_colleague_needs_their_own_login(hooked: Hooked) -> None:
+    shared(hooked)
+    hooked.hook("renew", hooked.scene.bob)
+    hooked.commit("second")
+    hooked.push()
+    hooked.sweep()
+    assert "there is no public repository" in hooked.calls()[0]["Reason"]
+    hooked.scene.ask("secret/set", hooked.scene.bob, Name=hooked.secret, Secret=TOKEN)
+    hooked.sweep(later=True)
+    assert (hooked.page(), hooked.scene.row.version.author) == ("second", hooked.scene.bob.did)
+
+
+def test_an_origin_that_a_colleague_wrote_gets_no_login_until_the_hook_is_renewed(hooked: Hooked) -> None:
+    scene = hooked.scene
+    git(hooked.folder, "checkout", "-qb", "private")
+    hooked.commit("not for bob")
+    shared(hooked)
+    theirs, had = (
+        get_upload_store(scene.bob),
+        hooked.tree()["allocations"]["web"]["execution"]["files"][0]["bundle"],
+    )
+    theirs.import_bundle(get_upload_store(scene.alice).root, had)
+    claimed = replace(Bundle.parse(theirs.read(had)), origin=Repository(hooked.url, "private"))
+    theirs.add_all([claimed.document()])
+    theirs.commit_bundle(claimed.digest)
+    scene.apply(shop(service(files=[{"path": "/site", "bundle": claimed.digest}])), scene.bob)
+    scene.work()
+    hooked.call()
+    hooked.sweep()
+    assert ("hook renew" in hooked.calls()[0]["Reason"], hooked.page()) == (True, "first")
+    hooked.hook("renew")
+    hooked.sweep(later=True)
+    assert hooked.page() == "not for bob"
+
+
+def test_a_token_gets_no_more_through_a_hook_or_a_login_than_it_has(hooked: Hooked) -> None:
+    scene, until = hooked.scene, timezone.now() + timedelta(days=1)
+    alice = Identity.objects.get(pk=scene.alice.pk)
+    bound = apply_api_scope(alice, ApiTokenScope(deployment=scene.key))
+    assert scene.refusal("update/hook/renew", bound, ID=scene.key).status == 403
+    assert "no public repository" in scene.refusal("files/git", bound, Address=hooked.url).detail
+    only = apply_api_scope(alice, ApiTokenScope(capabilities=("/dms/node/deployment/update/hook",)))
+    assert scene.refusal("update/hook/renew", only, ID=scene.key).status == 403
+    hooked.hook("renew", apply_api_scope(alice, ApiTokenScope(until=until)))
+    assert Hook.objects.get().expires_at == until

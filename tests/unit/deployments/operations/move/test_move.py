@@ -1,0 +1,391 @@
+"""Moves on rows, with played workers. `tests/integration` has real sites copy real volumes."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.db import transaction
+from django.utils import timezone
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance, lock_deployment
+from deployments.engine.desired_state import request_allocation_start, request_allocation_stop
+from deployments.engine.facts import RoundFailed
+from deployments.engine.observe import load_deployment_facts
+from deployments.engine.plan import RollBack
+from deployments.engine.rules.updates import abort_failing_update
+from deployments.engine.update.changes import cancel_update
+from deployments.lifecycle.nodes.services.notice import sync_eviction_notices
+from deployments.models import Deployment, Transfer, VolumeBackup
+from deployments.operations.change.services import build_version_change
+from deployments.operations.move.services import move_deployment, plan_move
+from deployments.rules.states import TransferState
+from deployments.services.stop import request_deployment_stop
+from deployments.storage.transfer.services import abort_transfer, set_transfer_state, start_transfer
+from deployments.storage.volume.leftovers import list_leftover_volumes
+from node.backup.models import Snapshot
+from node.machine.services.drain import clear_node_draining, mark_node_draining
+from node.models import Node, Reservation, Volume
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.updating import changed, played, service, tree, worked
+
+pytestmark = pytest.mark.slow
+
+DATA = {"volume": [{"type": "local", "src": "data", "mount_destination": "/data"}]}
+
+
+@pytest.fixture
+def here(monkeypatch: pytest.MonkeyPatch, db: None) -> Node:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    return world.make_node()
+
+
+def running(node: Node, given: dict[str, Any]) -> Deployment:
+    row = world.submit(node, world.make_owner(), given)
+    played(row)
+    if any("volume" in one for one in given["allocations"].values()):
+        Volume.objects.create(node=node, owner=row.owner, folder="f", name="data", mounted_at=timezone.now())
+    return row
+
+
+def shop(node: Node) -> Deployment:
+    return running(node, tree(db=service(**DATA), web=service(depends_on=["db"])))
+
+
+def another() -> Node:
+    node = world.make_node()
+    Node.objects.filter(pk=node.pk).update(name="there")
+    return Node.objects.get(pk=node.pk)
+
+
+def move(row: Deployment, to: str = "there") -> None:
+    move_deployment(row, row.owner, to, (), now=timezone.now(), deadline_s=None)
+    played(row)
+
+
+def cancel(row: Deployment) -> None:
+    with transaction.atomic():
+        cancel_update(lock_deployment(row.pk), actor="", name="alice", now=timezone.now())
+
+
+def places(row: Deployment) -> dict[str, Node]:
+    return {one.name: one.node for one in row.instances.filter(status="running")}
+
+
+def volumes() -> set[Node]:
+    return {one.node for one in Volume.objects.filter(delete_wanted=False)}
+
+
+def caught_up(row: Deployment) -> Transfer:
+    transfer = Transfer.objects.get(state=TransferState.COPYING)
+    assert set_transfer_state(transfer, TransferState.CAUGHT_UP)
+    played(row)
+    return transfer
+
+
+def copied() -> None:
+    transfer = Transfer.objects.get(state=TransferState.FINISHING)
+    copy, _ = Volume.objects.update_or_create(
+        node=transfer.target,
+        owner=transfer.owner,
+        folder="f",
+        name="data",
+        defaults={"mounted_at": timezone.now()},
+    )
+    Transfer.objects.filter(pk=transfer.pk).update(copy=copy)
+    assert set_transfer_state(transfer, TransferState.DONE)
+
+
+def state(row: Deployment) -> tuple[str, str]:
+    row.refresh_from_db()
+    return row.status, row.updates.last().state
+
+
+def test_a_move_copies_stops_copies_the_rest_starts_and_only_then_deletes(here: Node) -> None:
+    row, there = shop(here), another()
+    move(row)
+    assert places(row) == {"db": here, "web": here}
+    caught_up(row)
+    assert places(row) == {} and Transfer.objects.get().state == TransferState.FINISHING
+    copied()
+    deployment_advance(row.pk)
+    worked(row)
+    deployment_advance(row.pk)
+    assert places(row) == {"db": there} and volumes() == {here, there}
+    played(row)
+    assert places(row) == {"db": there, "web": there} and volumes() == {there}
+    assert state(row) == ("Running", "done") and row.versions.count() == 1
+    assert {one.node for one in Reservation.objects.all()} == {there}
+
+
+def test_a_service_without_volumes_moves_without_a_gap(here: Node) -> None:
+    row, there = running(here, tree(web=service())), another()
+    move_deployment(row, row.owner, "", (), now=timezone.now(), deadline_s=None)
+    deployment_advance(row.pk)
+    while worked(row):
+        deployment_advance(row.pk)
+        assert row.allocations.get().status == "running"
+    assert places(row) == {"web": there}
+
+
+@pytest.mark.parametrize("stopped", [False, True])
+def test_a_failed_copy_leaves_the_deployment_where_it_was(here: Node, stopped: bool) -> None:
+    row, _ = shop(here), another()
+    move(row)
+    if stopped:
+        caught_up(row)
+    abort_transfer(Transfer.objects.get(), TransferState.FAILED, "the disk is full")
+    played(row)
+    assert places(row) == {"db": here, "web": here} and volumes() == {here}
+    assert state(row) == ("Running", "undone") and "the disk is full" in row.updates.get().reason
+
+
+def test_a_move_that_copies_waits_for_a_silent_target_until_its_deadline(here: Node) -> None:
+    row, _ = shop(here), another()
+    move_deployment(row, row.owner, "there", (), now=timezone.now(), deadline_s=1200)
+    played(row)
+    row.refresh_from_db()
+    silence = RoundFailed(("here",), ({"check": "answer", "message": "there did not answer"},))
+
+    def given_up(after_s: float) -> bool:
+        now = timezone.now() + timedelta(seconds=after_s)
+        return any(
+            isinstance(action, RollBack)
+            for action in abort_failing_update(load_deployment_facts(row, now, silence), now)
+        )
+
+    assert (given_up(2 * NUMBERS.update_silence_s), given_up(1201)) == (False, True)
+
+
+def test_a_move_whose_work_has_failed_meanwhile_is_not_called_done(here: Node) -> None:
+    row, _ = running(here, tree(db=service(**DATA))), another()
+    move(row)
+    world.ended(row.allocations.get(), "exit_code", 1)
+    played(row)
+    assert state(row) == ("Failed", "undone") and volumes() == {here}
+    assert row.updates.get().reason.startswith("nothing is left to move: here.db failed")
+
+
+def test_what_was_written_at_the_target_comes_back_with_a_move_that_fails(here: Node) -> None:
+    row, there = shop(here), another()
+    move(row)
+    caught_up(row)
+    copied()
+    deployment_advance(row.pk)
+    worked(row)
+    deployment_advance(row.pk)
+    world.ended(row.allocations.get(name="web"), "exit_code", 1)
+    played(row)
+    back = caught_up(row)
+    assert (back.source.node, back.target, back.replace) == (there, here, True) and places(row) == {}
+    copied()
+    played(row)
+    assert places(row) == {"db": here, "web": here} and volumes() == {here}
+    assert state(row) == ("Running", "undone")
+
+
+def test_a_move_whose_first_target_passes_the_data_on_leaves_only_the_last_copy(here: Node) -> None:
+    row, there = shop(here), another()
+    move(row, to="")
+    caught_up(row)
+    copied()
+    deployment_advance(row.pk)
+    worked(row)
+    # The rows are those after a loss of the target, and its return: the work and a copy are on a third machine.
+    last = world.make_node()
+    onward = start_transfer(Volume.objects.get(node=there), last, update=row.updates.get())
+    Transfer.objects.filter(pk=onward.pk).update(state=TransferState.FINISHING)
+    copied()
+    row.instances.filter(node=there).update(node=last)
+    played(row)
+    assert state(row) == ("Running", "done")
+    assert volumes() == {last}
+
+
+def test_a_cancelled_move_touches_nothing_that_runs(here: Node) -> None:
+    row, _ = shop(here), another()
+    before = set(row.allocations.values_list("pk", "attempt"))
+    move(row)
+    with pytest.raises(Refusal, match="is being moved"):
+        changed(row, tree(db=service(2, **DATA)))
+    cancel(row)
+    played(row)
+    assert set(row.allocations.values_list("pk", "attempt")) == before
+    assert Transfer.objects.get().state == TransferState.CANCELLED and state(row) == ("Running", "cancelled")
+
+
+def test_a_stop_after_the_target_has_run_keeps_its_copy(here: Node) -> None:
+    row, there = shop(here), another()
+    move(row)
+    caught_up(row)
+    copied()
+    deployment_advance(row.pk)
+    worked(row)
+    request_deployment_stop(row, "enough")
+    played(row)
+    assert volumes() == {here, there}
+    assert Volume.objects.order_by("-mounted_at").exclude(mounted_at=None)[0].node == there
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_a_finished_copy_that_never_ran_stays_only_if_its_source_is_out_of_reach(
+    here: Node, lost: bool
+) -> None:
+    row, there = shop(here), another()
+    move(row)
+    caught_up(row)
+    copied()
+    if lost:
+        Node.objects.filter(pk=here.pk).update(lost_at=timezone.now())
+    cancel(row)
+    played(row)
+    played(row)
+    assert row.updates.get().state == "cancelled"
+    assert volumes() == ({here, there} if lost else {here})
+
+
+def test_a_move_names_the_volumes_of_a_node_of_which_nothing_runs(here: Node) -> None:
+    given = tree(db=service(**DATA), web=service())
+    given["nodes"] = {"back": {"allocations": ["db"]}, "front": {"allocations": ["web"]}}
+    row, _ = running(here, given), another()
+    request_allocation_stop(row.allocations.get(name="db"), actor="", name="alice")
+    played(row)
+    (note,) = plan_move(row, "there").notes
+    assert note.startswith(f"nothing of back runs, so its volumes stay on {here.name}")
+    assert plan_move(row, "there", ["front"]).notes == []
+
+
+def test_a_stopped_service_follows_its_volume_when_it_is_started(here: Node) -> None:
+    row, there = running(here, tree(db=service(**DATA), web=service())), another()
+    request_allocation_stop(row.allocations.get(name="db"), actor="", name="alice")
+    played(row)
+    move(row)
+    caught_up(row)
+    copied()
+    played(row)
+    assert places(row) == {"web": there} and volumes() == {there}
+    request_allocation_start(row.allocations.get(name="db"), actor="", name="alice")
+    played(row)
+    assert places(row) == {"db": there, "web": there}
+
+
+def test_another_peer_in_a_version_takes_the_volumes_along(here: Node) -> None:
+    row, there = shop(here), another()
+    given = tree(db=service(**DATA), web=service(depends_on=["db"]))
+    given["nodes"]["here"]["peer"] = there.peer_id
+    changed(row, given)
+    played(row)
+    caught_up(row)
+    copied()
+    played(row)
+    assert places(row) == {"db": there, "web": there} and volumes() == {there}
+    move(row, here.peer_id)
+    assert row.version.number == 3 and here.peer_id in row.source and there.peer_id not in row.source
+
+
+def test_a_volume_that_has_kept_a_move_away_is_not_deleted_with_the_deployment(here: Node) -> None:
+    row, there = shop(here), another()
+    Volume.objects.create(node=there, owner=row.owner, folder="f", name="data")
+    given = tree(db=service(**DATA), web=service(depends_on=["db"]))
+    given["nodes"]["here"]["peer"] = there.peer_id
+    changed(row, given)
+    played(row)
+    assert places(row) == {"db": here, "web": here}
+    assert [one.volume.node for one in list_leftover_volumes(row, [row.pk], row.owner)] == [here]
+
+
+def test_another_peer_under_another_name_of_the_node_is_refused_until_the_volumes_are_there(
+    here: Node,
+) -> None:
+    row, there = shop(here), another()
+    given = tree(db=service(**DATA), web=service(depends_on=["db"]))
+    given["nodes"] = {"renamed": given["nodes"]["here"] | {"peer": there.peer_id}}
+    ensemble, text = world.parse_or_refuse(given)
+    with pytest.raises(Refusal) as refused:
+        build_version_change(row, row.owner, ensemble, source=text)
+    assert refused.value.code == "volumes_left_behind"
+    Volume.objects.create(node=there, owner=row.owner, name="data")
+    assert build_version_change(row, row.owner, ensemble, source=text).difference
+
+
+def test_a_volume_that_another_deployment_mounts_does_not_move(here: Node) -> None:
+    row = shop(here)
+    played(world.submit(here, row.owner, tree(backup=service(**DATA))))
+    another()
+    with pytest.raises(Refusal, match="mounts the volume data, too"):
+        move(row)
+
+
+def test_a_move_may_follow_an_update_whose_old_instances_have_yet_to_end(here: Node) -> None:
+    row, there = running(here, tree(web=service())), another()
+    changed(row, tree(web=service(2)))
+    while deployment_advance(row.pk) and row.updates.get().state != "done":
+        worked(row)
+    row.refresh_from_db()
+    assert (row.status, row.reason) == ("Updating", "waiting for the end of the former here.web")
+    move(row)
+    assert places(row) == {"web": there}
+
+
+def test_an_unknown_machine_is_refused_with_the_known_ones(here: Node) -> None:
+    row, _ = shop(here), another()
+    with pytest.raises(Refusal) as refused:
+        move(row, "their")
+    assert "there" in refused.value.hint
+
+
+def test_a_drain_moves_services_and_lets_tasks_finish(here: Node) -> None:
+    row = shop(here)
+    task = world.submit(here, row.owner, world.ensemble({"job": world.allocation("task")}))
+    played(task)
+    there, now = another(), timezone.now()
+    mark_node_draining(here, reason="", actor="", now=now, move=True)
+    assert sync_eviction_notices(Node.objects.get(pk=here.pk), now) == {row.pk}
+    played(row)
+    caught_up(row)
+    copied()
+    played(row)
+    assert places(row) == {"db": there, "web": there} and places(task) == {"job": here}
+
+
+def test_work_without_another_place_runs_until_its_notice_ends(here: Node) -> None:
+    row, now = shop(here), timezone.now()
+    mark_node_draining(here, reason="", actor="", now=now, move=True, until=now + timedelta(minutes=5))
+    sync_eviction_notices(Node.objects.get(pk=here.pk), now)
+    played(row)
+    played(row)
+    assert places(row) == {"db": here, "web": here} and state(row) == ("Running", "undone")
+    Node.objects.filter(pk=here.pk).update(vacate_by=now)
+    played(row)
+    assert places(row) == {} and volumes() == {here}
+    clear_node_draining(here, actor="")
+    Deployment.objects.filter(pk=row.pk).update(updated_at=timezone.now() + timedelta(seconds=1))
+    played(row)
+    assert places(row) == {"db": here, "web": here}
+
+
+def test_a_notice_is_withdrawn_with_its_drain(here: Node) -> None:
+    row, now = shop(here), timezone.now()
+    mark_node_draining(here, reason="", actor="", now=now, move=True)
+    sync_eviction_notices(Node.objects.get(pk=here.pk), now)
+    clear_node_draining(here, actor="")
+    sync_eviction_notices(Node.objects.get(pk=here.pk), now)
+    another()
+    played(row)
+    assert not row.updates.exists()
+
+
+def test_the_backups_of_a_volume_and_the_wish_for_none_follow_its_move(here: Node) -> None:
+    row, there, source = shop(here), another(), Volume.objects.get()
+    Snapshot.objects.create(restic_id="0", volume=source, node=here, owner=row.owner, folder="f", name="data")
+    VolumeBackup.objects.create(volume=source, left_out=True)
+    move(row)
+    caught_up(row)
+    copied()
+    played(row)
+    moved, snapshot = Volume.objects.get(node=there), Snapshot.objects.get()
+    assert (snapshot.volume, snapshot.node, moved.backup.left_out) == (moved, there, True)

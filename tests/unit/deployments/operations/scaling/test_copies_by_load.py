@@ -1,0 +1,250 @@
+"""Copies follow the load of their service, without a version. Their containers are played."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from django.core.cache import cache
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.access.open.routes import resolve_service_route
+from deployments.access.open.traffic import INTERVAL_S, INTERVALS, mark_instances_busy, record_service_load
+from deployments.engine.advance import deployment_advance
+from deployments.lifecycle.allocation.rules.assignments import DesiredAction
+from deployments.lifecycle.allocation.services.assignments import list_node_assignments
+from deployments.lifecycle.allocation.services.names import resolve_drain_period_s
+from deployments.operations.scaling.services import autoscale_deployment
+from deployments.rules.sleep import InstanceActivity
+from deployments.spec.ensemble import parse_ensemble_document
+from deployments.spec.ensemble.document import serialize_ensemble
+from deployments.spec.ensemble.parts import extract_ensemble_part
+from node.capability.rules.preferences import GUEST_HOURS
+from tests.unit.deployments import world
+from tests.unit.deployments.operations.sleep.test_sleep import (
+    DATA,
+    ask,
+    foreseen,
+    running,
+    site,
+    unmeasured,
+    woken,
+)
+from tests.unit.deployments.sleeping import fall_asleep
+from tests.unit.deployments.updating import changed, played, service, tree, worked
+
+__all__ = ["foreseen", "site", "unmeasured"]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+BY_LOAD = {"max": 4, "requests": 2}
+
+
+def model(version=1, autoscale=BY_LOAD, **more):
+    return tree(llm=service(version, autoscale=autoscale, **more))
+
+
+def loaded(row, in_flight, minute=0.0, *, cpu=0, play=True):
+    """Take one look with this load, and return the names of the copies that then run."""
+    now = row.created_at + timedelta(minutes=minute)
+    for back in range(1, INTERVALS + 1):
+        for _process in range(2):
+            record_service_load(row.pk, "llm", in_flight / 2, now - timedelta(seconds=back * INTERVAL_S))
+    # The engine pauses between two rounds that find no place.
+    row.bid_requests.update(created_at=timezone.now() - timedelta(minutes=5))
+    row.refresh_from_db()
+    autoscale_deployment(row, {instance.pk: InstanceActivity(cpu) for instance in row.instances.all()}, now)
+    if play:
+        played(row)
+    return sorted(row.instances.filter(status="running").values_list("name", flat=True))
+
+
+def lines(row):
+    return list(row.events.filter(kind="scale").values_list("text", flat=True))
+
+
+@pytest.mark.parametrize("spread", [False, True])
+def test_it_grows_shrinks_and_grows_again_without_a_version(site, spread):
+    row = running(site, model(spread=spread))
+    first = row.instances.get()
+    assert loaded(row, 6) == ["llm-1", "llm-2", "llm-3"]
+    assert len(loaded(row, 1, 1)) == 3
+    assert len(loaded(row, 1, 6.9)) == 3
+    assert loaded(row, 1, 7) == ["llm-1"]
+    assert (row.status, row.reason) == ("Running", "")
+    assert len(loaded(row, 100, 8)) == 4
+    assert (row.status, row.versions.count(), row.updates.count()) == ("Running", 1, 0)
+    assert row.allocations.get(name="llm-1").execution_id == first.execution_id
+    assert lines(row)[:2] == [
+        "llm grows from 1 to 3: 6 requests are in flight, and each copy should have 2",
+        "llm shrinks from 3 to 1: no more were needed for 5 min",
+    ]
+
+
+def test_a_service_without_http_follows_its_processor(site):
+    row = running(site, model(autoscale={"max": 4, "cpu": 50}, cores=0.25))
+    assert len(loaded(row, 0, cpu=24)) == 2
+    assert len(loaded(row, 0, 1, cpu=12)) == 2
+
+
+def test_it_takes_as_many_copies_as_have_room(site):
+    row = running(site, model(cores=0.9))
+    for minute in (0, 0.2, 0.4):
+        copies = loaded(row, 100, minute)
+    assert (len(copies), row.status, row.reason) == (2, "Running", "")
+    assert "cannot be placed now" in lines(row)[-1]
+
+
+def test_it_grows_only_within_its_owners_quota(site):
+    ask(site, "/dms/node/quota/set", Identity="alice", Cores=0.5)
+    row = running(site, model())
+    assert [len(loaded(row, 100, minute)) for minute in (0, 2, 4, 6)] == [2] * 4
+    assert len(lines(row)) == 3 and "quota" in lines(row)[-1]
+
+
+def test_an_update_keeps_the_copies_that_have_a_place(site):
+    row = running(site, model(cores=0.9))
+    loaded(row, 4)
+    loaded(row, 100, 1)
+    site.ask(site.alice, "update", EnsembleID=row.pk, Ensemble=model(2, cores=0.9))
+    played(row)
+    assert [instance.workload.image for instance in row.allocations] == ["web:2"] * 2
+    assert row.updates.get().state == "done"
+
+
+def test_other_bounds_replace_no_copy(site):
+    row = running(site, tree(llm=service(replicas=2)))
+    before = set(row.instances.all())
+    for autoscale in (BY_LOAD, {"max": 9, "cpu": 70}):
+        site.ask(site.alice, "update", EnsembleID=row.pk, Ensemble=model(autoscale=autoscale))
+        played(row)
+        assert set(row.instances.all()) == set(row.instances.filter(status="running")) == before
+    assert row.version.number == 3
+
+
+def test_what_depends_on_it_waits_only_for_the_copies_that_are_wanted(site):
+    row = running(site, tree(llm=service(autoscale=BY_LOAD), chat=service(wait_for={"llm": "healthy"})))
+    assert loaded(row, 4) == ["chat", "llm-1", "llm-2"]
+    changed(row, tree(llm=service(2, autoscale=BY_LOAD), chat=service(2, wait_for={"llm": "healthy"})))
+    played(row)
+    assert row.updates.get().state == "done"
+
+
+def test_with_no_least_it_sleeps_and_wakes_with_one_copy(site):
+    row = running(site, model(autoscale=BY_LOAD | {"min": 0}))
+    loaded(row, 6)
+    assert loaded(woken(fall_asleep(row)), 0, 1) == ["llm-1"]
+
+
+def test_a_copy_that_leaves_has_its_drain_period_until_the_deployment_stops(site):
+    given = model()
+    given["allocations"]["llm"]["execution"]["drain_period"] = "5m"
+    row = running(site, given)
+    loaded(row, 4)
+    loaded(row, 0, 1)
+    loaded(row, 0, 7, play=False)
+    assert [resolve_drain_period_s(instance) for instance in row.instances.order_by("name")] == [0, 300]
+    site.ask(site.alice, "shutdown", ID=row.pk)
+    assert not any(map(resolve_drain_period_s, row.instances.all()))
+
+
+def list_routed(row):
+    return [replica.name for replica in resolve_service_route(row.pk, "llm").copies]
+
+
+@pytest.fixture
+def shrinking(site):
+    """A service that needs one of its three replicas, while the second one still answers a request."""
+    row = running(site, model())
+    loaded(row, 6)
+    loaded(row, 1, 1)
+    for minute in (7, 7.2):
+        look_while_busy(row, minute)
+    return row
+
+
+def look_while_busy(row, minute):
+    mark_instances_busy([row.allocations.get(name="llm-2").pk])
+    return loaded(row, 1, minute)
+
+
+def test_surplus_replica_gets_no_requests_and_stays_until_it_has_answered(shrinking):
+    assert look_while_busy(shrinking, 30) == ["llm-1", "llm-2"]
+    assert list_routed(shrinking) == ["llm-1"]
+    cache.delete(f"busy:{shrinking.allocations.get(name='llm-2').pk}")
+    assert loaded(shrinking, 0, 31) == ["llm-1"]
+    assert sum("llm-2 gets no new requests" in line for line in lines(shrinking)) == 1
+
+
+def test_endless_request_keeps_a_surplus_replica_for_an_hour(shrinking):
+    assert [len(look_while_busy(shrinking, minute)) for minute in (66, 68)] == [2, 1]
+
+
+def test_surplus_replica_takes_requests_again_when_the_load_returns(shrinking):
+    loaded(shrinking, 4, 8, play=False)
+    assert list_routed(shrinking) == ["llm-1", "llm-2"]
+
+
+def test_surplus_replica_takes_requests_when_no_other_is_ready(shrinking):
+    shrinking.instances.filter(name="llm-1").update(health="unhealthy")
+    assert list_routed(shrinking) == ["llm-2"]
+
+
+def test_direct_connections_get_a_default_drain_period_in_a_shrink_but_not_in_an_update(shrinking):
+    loaded(shrinking, 0, 68, play=False)
+    assert resolve_drain_period_s(shrinking.instances.get(name="llm-2")) == 300
+    played(shrinking)
+    old = shrinking.instances.filter(name="llm-1", version__number=1)
+    changed(shrinking, model(2))
+    while deployment_advance(shrinking.pk) and old.get().desired != "retire":
+        assert worked(shrinking)
+    assert (old.get().status, resolve_drain_period_s(old.get())) == ("running", 0)
+
+
+def test_a_drain_period_ends_with_the_guest_hours(site, monkeypatch):
+    given = model()
+    given["allocations"]["llm"]["execution"]["drain_period"] = "5m"
+    row = running(site, given)
+    loaded(row, 4)
+    loaded(row, 0, 1)
+    loaded(row, 0, 7, play=False)
+    leaving, now = row.instances.get(name="llm-2"), timezone.now()
+    ask(
+        site,
+        "/dms/node/preferences/set",
+        Preferences={GUEST_HOURS: {"open": [{"from": "08:00", "to": "18:00"}]}},
+    )
+    for hour, seconds, wish in ((17, 300, DesiredAction.DRAIN), (18, 0, DesiredAction.STOP)):
+        monkeypatch.setattr(timezone, "now", lambda hour=hour: now.replace(hour=hour, minute=59))
+        assert resolve_drain_period_s(leaving) == seconds
+        assert [assigned.wish for assigned in list_node_assignments(leaving.node_id, (), timezone.now())] == [
+            wish
+        ]
+
+
+def test_scale_points_to_the_bounds(site):
+    row = running(site, model())
+    with pytest.raises(Refusal, match="follow its load"):
+        site.ask(site.alice, "update/scale", ID=row.pk, Replicas={"llm": 2})
+
+
+def test_its_document_reads_back_and_a_provider_gets_none_of_it():
+    ensemble = world.parse_or_refuse(model(autoscale=BY_LOAD | {"min": 0}))[0]
+    assert parse_ensemble_document(serialize_ensemble(ensemble)).require_ensemble() == ensemble
+    assert not extract_ensemble_part(ensemble, ["here"]).on_demand
+
+
+@pytest.mark.parametrize(
+    ("given", "said"),
+    [
+        (model(volume=DATA), "write to the volume data together"),
+        (model(replicas=2), "decides the number"),
+        (model(group=True), "fixed number of copies"),
+        (model(autoscale={"max": 2}), "either `requests` or `cpu`"),
+        (model(autoscale={"requests": 2}), "max"),
+        (model(autoscale=BY_LOAD | {"min": 5}), "more than max"),
+        (tree(llm=service(autoscale=BY_LOAD | {"min": 0}), chat=service()), "the whole deployment sleeps"),
+    ],
+)
+def test_bounds_that_cannot_hold_are_refused_with_the_reason(given, said):
+    with pytest.raises(Refusal, match=said):
+        world.parse_or_refuse(given)

@@ -1,0 +1,66 @@
+"""What a schedule or an array will use counts as in use, although nothing of it runs."""
+
+from __future__ import annotations
+
+import pytest
+from django.utils import timezone
+
+from deployments.models import Schedule
+from deployments.storage.files.services import list_file_digests_in_use
+from deployments.storage.image.selectors import list_pending_images
+from node.models import Volume
+from tests.unit.deployments import world
+from tests.unit.deployments.operations.change.conftest import service, shop
+from tests.unit.deployments.operations.schedule.conftest import Clock
+
+pytestmark = pytest.mark.slow
+
+DELETE, LIST = "/dms/node/volume/delete", "/dms/node/volume/list"
+JOB = service("job:7", more={"volumes": ["shop_data:/data"]}) | {"type": "task"}
+TREE = world.ensemble({"job": JOB}, metadata={"name": "nightly"})
+
+
+@pytest.fixture
+def volume(clock: Clock) -> Volume:
+    place = {"node": clock.scene.node, "owner": clock.scene.alice, "folder": "f", "name": "shop_data"}
+    return Volume.objects.create(**place, mounted_at=timezone.now())
+
+
+@pytest.mark.parametrize("kind", ["schedule", "array"])
+def test_the_volume_and_the_image_of_later_work_stay(clock: Clock, volume: Volume, kind: str) -> None:
+    scene = clock.scene
+    clock.set(tree=TREE) if kind == "schedule" else scene.ask("array/new", Ensemble=TREE, Indices="0-9")
+    assert scene.ask(LIST)["Volumes"][0]["Later"] == [f"the {kind} nightly"]
+    refusal = scene.refusal(DELETE, Name="shop_data")
+    assert refusal.code == "volume_mounted" and f"the {kind} nightly" in refusal.detail
+    assert list_pending_images(scene.node) == {"job:7"}
+
+
+def test_the_uploads_of_a_schedule_stay(clock: Clock) -> None:
+    scene, digest = clock.scene, "0" * 64
+    Volume.objects.create(node=scene.node, owner=scene.alice, folder="f", name=".files")
+    clock.set(tree=TREE)
+    schedule = Schedule.objects.get()
+    schedule.ensemble["V1"]["allocations"]["job"]["execution"]["params"]["files"] = [
+        {"path": "/in", "bundle": digest}
+    ]
+    schedule.save()
+    assert list_file_digests_in_use() == {digest}
+    assert scene.refusal(DELETE, Name=".files").code == "volume_mounted"
+
+
+def test_an_older_copy_of_that_volume_can_go(clock: Clock, volume: Volume) -> None:
+    clock.set(tree=TREE)
+    copy = Volume.objects.create(node=world.make_node(), owner=volume.owner, folder="f", name=volume.name)
+    clock.scene.ask(DELETE, Name="shop_data", ID=copy.pk)
+    assert list(Volume.objects.filter(delete_wanted=False)) == [volume]
+
+
+def test_a_deployment_that_is_deleted_with_its_volumes_spares_that_of_a_schedule(
+    clock: Clock, volume: Volume
+) -> None:
+    scene = clock.scene
+    scene.run(shop())
+    clock.set(tree=TREE)
+    [one] = scene.ask("delete", ID=scene.key, WithVolumes=True, DryRun=True)["ItsVolumes"]
+    assert "a schedule" in one["Spared"]

@@ -1,0 +1,69 @@
+"""A provider hears when a deployment sleeps, and when that is over."""
+
+from __future__ import annotations
+
+import pytest
+from django.db import transaction
+from django.utils import timezone
+
+from capabilities.selectors import get_site_identity
+from deployments.engine.advance import deployment_advance
+from deployments.operations.cleanup import removal
+from deployments.remote.services.part_requests import find_due_part_message
+from deployments.remote.services.parts import list_due_parts
+from deployments.rules.sleep import SLEEP_SINCE
+from deployments.services.sleep import mark_asleep, set_off_hours
+from deployments.services.stop import request_deployment_stop
+from node.models import Peer
+from tests.unit.deployments.needs.test_warnings import decline
+from tests.unit.deployments.played_site import steps
+from tests.unit.deployments.remote.test_changing_parts import pair, release
+
+__all__ = ["pair", "release"]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
+
+
+def put_to_sleep(pair, there):
+    Peer.objects.update(version=SLEEP_SINCE)
+    with transaction.atomic():
+        request_deployment_stop(pair, "it sleeps")
+        mark_asleep(pair, timezone.now())
+    deployment_advance(pair.pk)
+    there.status = "Completed"
+    steps(pair)
+    assert (pair.parts.get().state, list(list_due_parts(timezone.now()))) == ("ended", [])
+
+
+def test_a_provider_hears_that_a_sleeper_is_stopped(pair, there):
+    put_to_sleep(pair, there)
+    request_deployment_stop(pair, "enough")
+    due = find_due_part_message(pair.parts.get(), timezone.now())
+    assert due is not None and "Asleep" not in due.payload
+    steps(pair)
+    assert (pair.parts.get().state, list(list_due_parts(timezone.now()))) == ("ended", [])
+
+
+def test_a_provider_hears_that_a_sleeper_without_kept_containers_is_deleted(pair, there):
+    put_to_sleep(pair, there)
+    removal.delete_ended_deployments([pair.pk], actor=pair.owner.did)
+    due = find_due_part_message(pair.parts.get(), timezone.now())
+    assert due is not None and "Asleep" not in due.payload
+
+
+def test_giving_up_a_provider_names_the_work_that_sleeps_there(pair, there):
+    put_to_sleep(pair, there)
+    for command in ("block", "end"):
+        assert "can no longer use" in decline(
+            get_site_identity(), f"node/peers/{command}", DID=Peer.objects.get().did
+        )
+    assert "has chosen" in decline(pair.owner, "node/deployment/consent/own", Only=True)
+
+
+def test_provider_keeps_a_job_outside_its_hours(pair, there):
+    Peer.objects.update(version=SLEEP_SINCE)
+    with transaction.atomic():
+        request_deployment_stop(pair, "it is outside its hours")
+        set_off_hours(pair, timezone.now())
+    deployment_advance(pair.pk)
+    pair.refresh_from_db()
+    assert find_due_part_message(pair.parts.get(), timezone.now()).payload["Asleep"]

@@ -1,0 +1,439 @@
+"""An idle deployment sleeps, a use wakes it, and nothing takes it for ended. Its containers are played."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+from django.db import connection
+from django.db.models import QuerySet
+from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
+
+from capabilities.models import Organisation, Team
+from capabilities.rules.refusal import Refusal
+from deployments.access.exec.rules import SshCommand
+from deployments.access.open.traffic import record_deployment_uses
+from deployments.billing.usage.rules import Period
+from deployments.billing.usage.selectors import sum_sleep_savings
+from deployments.engine.advance import deployment_advance
+from deployments.engine.desired_state import request_allocation_stop
+from deployments.engine.freed_resources import handle_freed_resources
+from deployments.engine.sweeps import list_advanceable_deployments
+from deployments.lifecycle.chain.selectors import list_due_waiters
+from deployments.lifecycle.notice.events import notify_of_timeline_event
+from deployments.lifecycle.version.pending_work import iter_planned_work
+from deployments.messages import After
+from deployments.models import AllocationSample, ExecSession, Schedule, Sleep
+from deployments.operations.cleanup.removal import prune_old_deployments
+from deployments.operations.schedule.clock import advance_schedule
+from deployments.operations.sleep.selectors import describe_wake_progress, load_instance_activities
+from deployments.operations.sleep.services import wake_sleeping_deployment
+from deployments.pages.form.draft import find_form_draft, start_draft
+from deployments.pages.listing import load_deployment_listing
+from deployments.rules.sleep import InstanceActivity, is_busy
+from deployments.services.stop import request_deployment_stop
+from deployments.spec.ensemble import parse_ensemble
+from deployments.submission.submitted_file import apply_site_defaults
+from node.actors.invocation import invoke
+from node.models import Node, Reservation
+from node.notice.models import Notice
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.engine.conftest import foreseen
+from tests.unit.deployments.sleeping import fall_asleep, look
+from tests.unit.deployments.test_behaviors import site
+from tests.unit.deployments.updating import changed, played, service, tree, worked
+from workers.tasks.orchestrate import demand
+
+__all__ = ["foreseen", "site"]
+pytestmark = [pytest.mark.slow, pytest.mark.django_db]
+DATA = [{"type": "local", "src": "data", "mount_destination": "/data"}]
+
+
+@pytest.fixture(autouse=True)
+def unmeasured(monkeypatch):
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+
+
+def notebook(**services):
+    return tree(**services or {"lab": service(cores=1.5)}) | {
+        "sleep_after": "30m",
+        "metadata": {"name": "lab"},
+    }
+
+
+def running(site, given=None, who=None, **asked):
+    row = world.submit(site.node, who or site.alice, given or notebook(), **asked)
+    played(row)
+    return row
+
+
+def woken(row):
+    wake_sleeping_deployment(row.pk, "bob")
+    played(row)
+    return row
+
+
+def ask(site, path, **payload):
+    return invoke(identity=site.admin, path=path, payload=payload, source="rest", node=site.node).wire()
+
+
+def test_the_owner_is_told_before_the_first_sleep_and_of_no_other(site):
+    row = running(site)
+    look(row, 23)
+    assert not Notice.objects.exists()
+    look(row, 25)
+    assert row.status == "Running"
+    look(row, 31)
+    assert (row.status, row.outcome, row.shown) == ("Completed", "stopped", "sleeping")
+    assert not Reservation.objects.exists()
+    fall_asleep(woken(row))
+    for line in row.events.filter(untold=True):
+        notify_of_timeline_event(line.pk)
+    assert Notice.objects.get().title.startswith("lab sleeps in 6 min")
+
+
+@pytest.mark.parametrize(
+    "activity",
+    [
+        InstanceActivity(60),
+        InstanceActivity(0, 1e6),
+        InstanceActivity(0, 0, [0, 80]),
+        InstanceActivity(0, 0, [None]),
+        None,
+    ],
+)
+def test_what_computes_or_is_not_measured_never_sleeps(site, activity):
+    row = running(site)
+    for hours in (1, 2, 3):
+        look(row, hours * 60, activity)
+    look(row, 200)
+    assert row.status == "Running" and not Notice.objects.exists()
+
+
+def test_a_little_traffic_counts_only_at_a_public_port():
+    spec = world.parse_or_refuse(notebook())[0].allocations["lab"]
+    assert [is_busy(spec, InstanceActivity(0, 300), cores=1, public=public) for public in (True, False)] == [
+        True,
+        False,
+    ]
+
+
+def test_an_activity_needs_two_recent_samples_of_one_attempt(site):
+    row, now = running(site), timezone.now()
+    lab = row.allocations.get()
+
+    def sample(age_s, cpu_s, attempt=1):
+        at = now - timedelta(seconds=age_s)
+        AllocationSample.objects.create(allocation=lab, at=at, attempt=attempt, cpu_ns=cpu_s * 10**9)
+
+    for figures in ((600, 0), (30, 0, 0), (20, 1)):
+        sample(*figures)
+    assert load_instance_activities([row], now) == {}
+    sample(0, 6)
+    assert load_instance_activities([row], now)[lab.pk].cpu_percent == 25
+    sample(-1, 0)  # a counter that falls says nothing
+    assert load_instance_activities([row], now) == {}
+
+
+def test_a_use_begins_the_time_anew(site):
+    row = running(site)
+    look(row, 25)
+    record_deployment_uses([row.pk], timezone.now() + timedelta(minutes=29))
+    for minutes in (30, 59):
+        look(row, minutes)
+        assert row.status == "Running"
+    look(row, 61)
+    assert row.sleeping
+
+
+def test_it_wakes_in_its_container_and_at_its_price(site):
+    row = running(site)
+    before, rounds = row.allocations.get(), list(row.bid_requests.all())
+    after = woken(fall_asleep(row)).instances.get()
+    assert (row.status, row.asleep_at, after.pk, after.attempt) == ("Running", None, before.pk, 2)
+    assert after.workload.keep_container and list(row.bid_requests.all()) == rounds
+    assert row.events.filter(text="bob woke it").exists()
+
+
+def test_without_room_it_waits_in_the_queue_and_keeps_its_container(site):
+    row = fall_asleep(running(site))
+    before = row.allocations.get()
+    other = running(site, tree(job=service(cores=1.5)), site.bob)
+    assert other.status == "Running"
+    assert woken(row).status == "Preparing"
+    assert describe_wake_progress(row.pk) == "it waits for room, at place 1 of 1 in the queue"
+    site.ask(site.bob, "shutdown", ID=other.pk)
+    played(other)
+    handle_freed_resources(site.node)
+    played(row)
+    assert (row.status, row.instances.get().pk) == ("Running", before.pk)
+    assert row.bid_requests.filter(round=before.round).exists()
+
+
+def test_a_new_version_while_it_waits_for_room_is_the_one_that_wakes(site):
+    row = fall_asleep(running(site))
+    running(site, tree(job=service(cores=1.5)), site.bob)
+    changed(woken(row), notebook(lab=service(2, cores=0.25)))
+    played(row)
+    assert (row.status, row.asleep_at, row.allocations.get().workload.image) == ("Running", None, "web:2")
+
+
+def test_after_its_time_in_the_queue_the_next_use_tries_again(site):
+    row = fall_asleep(running(site))
+    other = running(site, tree(job=service(cores=1.5)), site.bob)
+    rows, earlier = type(row).objects.filter(pk=woken(row).pk), timezone.now() - timedelta(hours=1)
+    rows.update(queue_until=earlier)
+    played(row)
+    assert (row.status, row.sleeping) == ("Failed", True)
+    with pytest.raises(Refusal, match="cannot wake: not placed"):
+        woken(row)
+    site.ask(site.bob, "shutdown", ID=other.pk)
+    played(other)
+    rows.update(completed_at=earlier)
+    assert woken(row).status == "Running"
+
+
+def test_what_may_be_redeployed_wakes_on_another_machine_if_its_own_is_full(site):
+    given = notebook()
+    given["nodes"]["here"]["failure_recovery"] = "redeploy"
+    row = fall_asleep(running(site, given))
+    running(site, tree(job=service(cores=1.5)), site.bob)
+    second = world.make_node()
+    Node.objects.update(last_seen_at=timezone.now())
+    played(woken(row))
+    assert (row.status, row.asleep_at, row.allocations.get().node) == ("Running", None, second)
+
+
+@pytest.mark.parametrize(
+    ("volumes", "cores_elsewhere"), [([], 0), ([], 1), (DATA, 2)], ids=["alone", "small", "volume"]
+)
+def test_what_cannot_run_elsewhere_waits_with_its_container(site, volumes, cores_elsewhere):
+    given = notebook(lab=service(cores=1.5, volume=volumes))
+    given["nodes"]["here"]["failure_recovery"] = "redeploy"
+    row = fall_asleep(running(site, given))
+    before = row.allocations.get()
+    other = running(site, tree(job=service(cores=1.5)), site.bob)
+    if cores_elsewhere:
+        world.make_node(cpu_centicores=cores_elsewhere * 100)
+        Node.objects.update(last_seen_at=timezone.now())
+    assert (woken(row).status, row.instances.get().desired) == ("Preparing", "run")
+    site.ask(site.bob, "shutdown", ID=other.pk)
+    played(other)
+    handle_freed_resources(site.node)
+    played(row)
+    assert (row.status, row.instances.get().pk) == ("Running", before.pk)
+
+
+def test_a_service_that_was_stopped_by_hand_stays_so(site):
+    row = running(site, notebook(lab=service(), debug=service()))
+    request_allocation_stop(row.allocations.get(name="debug"), actor="", name="alice")
+    played(row)
+    woken(fall_asleep(row))
+    assert dict(row.allocations.values_list("name", "status")) == {"lab": "running", "debug": "terminated"}
+
+
+def test_a_task_that_had_failed_stays_so(site):
+    row = running(site, notebook(lab=service(), job=service() | {"type": "task"}))
+    world.ended(row.allocations.get(name="job"), "exit_code", 1)
+    played(row)
+    for _ in range(2):
+        assert woken(fall_asleep(row)).status == "Running"
+        assert row.allocations.values_list("status", "attempt").get(name="job") == ("failed", 1)
+
+
+def test_after_a_stop_no_use_wakes_it(site):
+    row = fall_asleep(running(site))
+    site.ask(site.alice, "shutdown", ID="lab")
+    assert woken(row).shown == "stopped"
+    assert Sleep.objects.get().ended_at
+
+
+def test_a_stop_waits_for_a_wake_that_has_the_lock(site, monkeypatch):
+    row, lock = fall_asleep(running(site)), QuerySet.select_for_update
+
+    def after_a_wake(rows, **options):
+        monkeypatch.setattr(QuerySet, "select_for_update", lock)
+        wake_sleeping_deployment(row.pk, "bob")
+        return lock(rows, **options)
+
+    monkeypatch.setattr(QuerySet, "select_for_update", after_a_wake)
+    request_deployment_stop(row, "enough")
+    played(row)
+    assert row.events.filter(text="bob woke it").exists()
+    assert (row.desired, row.asleep_at) == ("stop", None)
+
+
+def test_it_wakes_only_within_its_owners_quota(site):
+    row = fall_asleep(running(site))
+    ask(site, "/dms/node/quota/set", Identity="alice", Deployments=1)
+    running(site, tree(other=service()))
+    with pytest.raises(Refusal, match=r"cannot wake.*quota"):
+        woken(row)
+    row.refresh_from_db()
+    assert row.sleeping and Notice.objects.filter(title="lab cannot wake").count() == 1
+
+
+def test_the_work_of_a_closed_account_does_not_wake(site):
+    row = fall_asleep(running(site))
+    type(site.alice.user).objects.filter(pk=site.alice.user_id).update(is_active=False)
+    with pytest.raises(Refusal, match="is closed"):
+        woken(row)
+
+
+def test_a_terminal_wakes_it_and_a_stranger_does_not(site):
+    row = fall_asleep(running(site))
+    for who, code, sleeping in ((site.bob, "not_found", True), (site.alice, "waking", False)):
+        with pytest.raises(Refusal) as refused:
+            invoke(
+                identity=who, path="/dms/node/allocation/exec", payload={"EnsembleID": row.pk}, source="rest"
+            )
+        row.refresh_from_db()
+        assert (refused.value.code, row.sleeping) == (code, sleeping)
+
+
+def test_nothing_takes_it_for_ended(site):
+    given = notebook(lab=service(volume=DATA))
+    row = running(site, given)
+    after = [After(name=row.pk, any_end=True)]
+    world.submit(site.node, site.alice, world.ensemble({"next": world.allocation()}), after=after)
+    fall_asleep(row)
+    assert site.ask(site.alice, "prune", All=True)["Total"] == 0
+    assert prune_old_deployments(timezone.now() + timedelta(days=4_000)) == 0
+    assert not list_due_waiters()
+    assert [work.by for work in iter_planned_work()] == [row]
+    with pytest.raises(Refusal, match="writes to the same volume"):
+        running(site, given)
+
+
+def test_the_list_tells_it_from_what_is_stopped(site):
+    row, other = fall_asleep(running(site)), running(site, tree(other=service()))
+    site.ask(site.alice, "shutdown", ID=other.pk)
+    played(other)
+    assert load_deployment_listing(site.alice, {}).totals == {"sleeping": 1, "stopped": 1}
+    for state, expected in (("sleeping", row), ("stopped", other)):
+        assert [line.deployment for line in load_deployment_listing(site.alice, {"status": state}).rows] == [
+            expected
+        ]
+
+
+def test_a_replacement_ends_the_sleep_once_it_is_prepared(site):
+    old = fall_asleep(running(site))
+    new = world.submit(site.node, site.alice, notebook(), replace_same=True)
+    old.refresh_from_db()
+    assert old.sleeping
+    with CaptureQueriesContext(connection):  # the plan cannot foresee that a predecessor has ended already
+        played(new)
+    played(new)
+    assert (new.status, woken(old).shown) == ("Running", "stopped")
+
+
+def test_it_wakes_while_its_successor_waits_and_only_one_of_them_writes(site):
+    given = notebook(lab=service(volume=DATA))
+    old = fall_asleep(running(site, given))
+    new = world.submit(site.node, site.alice, given, replace_same=True)
+    deployment_advance(new.pk)
+    assert woken(old).status == "Running"
+    worked(new)
+    played(new)
+    assert (old.instances.get().status, new.instances.get().execution_id) == ("running", "")
+    played(old)
+    played(new)
+    assert (new.status, woken(old).shown) == ("Running", "stopped")
+    with pytest.raises(Refusal, match="writes to the same volume"):
+        site.ask(site.alice, "start", ID=old.pk)
+
+
+def test_a_new_version_starts_it(site):
+    row = fall_asleep(running(site))
+    changed(row, notebook(lab=service(2)))
+    played(row)
+    assert (row.status, row.asleep_at, row.allocations.get().workload.image) == ("Running", None, "web:2")
+
+
+def test_outside_its_hours_no_use_wakes_it(site):
+    row = fall_asleep(running(site, notebook() | {"hours": "mon-sun 08:00-18:00"}))
+    evening = timezone.now().replace(hour=20) + timedelta(days=1)
+    advance_schedule(Schedule.objects.get().pk, evening)
+    assert woken(row).shown == "stopped"
+    advance_schedule(Schedule.objects.get().pk, evening + timedelta(hours=13))
+    played(row)
+    assert row.status == "Running"
+
+
+def test_usage_has_the_hours_that_sleep_has_freed(site):
+    row = fall_asleep(running(site))
+    later = row.asleep_at + timedelta(hours=4)
+    assert sum_sleep_savings(site.alice, Period.DAY, later).figures()["cores_held"] == 6
+    assert sum_sleep_savings(site.alice, Period.NOW, later).figures()["cores_held"] == 1.5
+    assert sum_sleep_savings(site.bob, Period.DAY, later).figures()["cores_held"] == 0
+
+
+def test_the_periodic_looks_read_nothing_of_what_sleeps(site):
+    def queries():
+        with CaptureQueriesContext(connection) as asked:
+            demand()
+            assert list_advanceable_deployments(site.node, timezone.now()) == []
+        return len(asked)
+
+    before = queries()
+    for _ in range(3):
+        fall_asleep(running(site))
+    assert queries() <= before
+
+
+@pytest.mark.parametrize(("asked", "hours"), [(None, 1), ("30m", 0.5), ("2d", 8), ("never", 8)])
+def test_an_operator_sets_the_default_and_the_longest_time_for_gpus(site, asked, hours):
+    ask(site, "/dms/node/preferences/set", Preferences={"gpu_sleep_after": 1, "gpu_sleep_after_max": 8})
+    given = tree(lab=service()) | ({"sleep_after": asked} if asked else {})
+    assert apply_site_defaults(site.alice, world.parse_or_refuse(given)[0])[1] == []
+    given["allocations"]["lab"]["resources"]["gpus"] = [{}]
+    ensemble, notices = apply_site_defaults(site.alice, world.parse_or_refuse(given)[0])
+    assert (ensemble.sleep_after_s, bool(notices)) == (hours * 3_600, asked != "30m")
+
+
+@pytest.mark.parametrize(
+    ("given", "said"),
+    [
+        (world.ensemble({"job": world.allocation()}, sleep_after="1h"), "only services sleep"),
+        (world.ensemble({"box": world.allocation("service")}, sleep_after="1h"), "only containers keep"),
+        (notebook() | {"sleep_after": 30}, "alone means nanoseconds"),
+    ],
+)
+def test_what_cannot_sleep_is_refused_with_the_reason(given, said):
+    with pytest.raises(Refusal, match=f"sleep_after: .*{said}"):
+        world.parse_or_refuse(given)
+
+
+def test_the_form_writes_the_time_into_the_ensemble_and_finds_it_again(site):
+    text = replace(start_draft(site.alice, "jupyterlab"), sleep_after="45m").ensemble()
+    assert parse_ensemble(text).require_ensemble().sleep_after_s == 2_700
+    again = find_form_draft(site.alice, text)
+    assert (again.template.name, again.sleep_after) == ("jupyterlab", "45m")
+
+
+def test_owner_needs_no_role_in_the_team_to_wake_their_service(site):
+    row = running(site)
+    row.team = Team.objects.create(name="a", organisation=Organisation.objects.create(name="lab"))
+    row.save()
+    fall_asleep(row)
+    assert woken(row).status == "Running"
+
+
+@pytest.mark.parametrize(("tty", "status"), [(False, "Running"), (True, "Completed")])
+def test_quiet_ssh_command_keeps_it_awake_unless_it_has_a_terminal(site, tty, status):
+    row = running(site)
+    later = timezone.now() + timedelta(hours=2)
+    ExecSession.objects.create(
+        allocation=row.allocations.get(),
+        owner=site.alice,
+        command=SshCommand("sleep 9999").argv,
+        tty=tty,
+        expires_at=later,
+        seen_at=later,
+    )
+    for minutes in (25, 60):
+        look(row, minutes)
+    assert row.status == status
