@@ -31,11 +31,11 @@ from capabilities.token.rules import tokens
 from node.actors.rules.envelope import Envelope, compose_envelope
 from node.actors.rules.handle import EMPTY, Handle
 from tests.support.services import free_port
-from workers.p2p.control import Control
+from workers.p2p.control import HostControlClient
 from workers.p2p.loop import main
-from workers.p2p.loop.host import build_host, quiet_logs
-from workers.p2p.loop.outside import Said, Wanted
-from workers.p2p.rules.settings import Plan, announced_addresses
+from workers.p2p.loop.host import build_host, silence_library_logs
+from workers.p2p.loop.outside import SiteResponse, WantedPeer
+from workers.p2p.rules.settings import HostSettings, list_announced_addresses
 
 TOPIC = "/nunet/hello"
 AT_ONCE = 8
@@ -52,20 +52,20 @@ class Site:
     addresses: tuple[str, ...] = ()
     up: trio.Event = field(default_factory=trio.Event)
     scope: trio.CancelScope | None = None
-    plan: Plan | None = None
+    plan: HostSettings | None = None
     nonce: int = 0
 
-    def receive(self, data: bytes, peer_id: str) -> Said:
+    def receive(self, data: bytes, peer_id: str) -> SiteResponse:
         """Answer what asks for an answer."""
         question = Envelope.parse(data)
         reply = question.reply({}, nonce=time.time_ns(), source=Handle.from_key(self.key.public))
-        return Said(answer=reply.sign(self.key).to_json())
+        return SiteResponse(answer=reply.sign(self.key).to_json())
 
-    def gossip(self, data: bytes, peer_id: str) -> None:
+    def receive_gossip(self, data: bytes, peer_id: str) -> None:
         """Note when it came."""
         self.heard.setdefault(data, time.perf_counter())
 
-    def wanted(self) -> Sequence[Wanted]:
+    def wanted(self) -> Sequence[WantedPeer]:
         """Want nobody but the bootstrap list."""
         return ()
 
@@ -73,10 +73,10 @@ class Site:
         """Say nothing to who is met."""
         return False
 
-    def changed(self) -> None:
+    def notify_peers_changed(self) -> None:
         """Tell nobody."""
 
-    def listening(self, addresses: Sequence[str]) -> None:
+    def record_addresses(self, addresses: Sequence[str]) -> None:
         """Note where it listens."""
         self.addresses = tuple(addresses)
         trio.from_thread.run_sync(self.up.set)
@@ -87,9 +87,9 @@ class Site:
         return self.key.public.peer_id()
 
     @functools.cached_property
-    def control(self) -> Control:
+    def control(self) -> HostControlClient:
         """The connections to the host, which a site's processes keep, too."""
-        return Control(self.folder / str(self.number))
+        return HostControlClient(self.folder / str(self.number))
 
     async def ask(self, what: str, body: bytes = b"", **more: Any) -> Any:
         """Ask the host, as another process of a site does."""
@@ -157,7 +157,7 @@ class Sites:
         """Return a host that is up."""
         seed, number = secrets.token_bytes(32), len(self.all)
         site = Site(number, self.folder, PrivateKey(KeyType.Ed25519, seed))
-        site.plan = Plan(seed, (f"/ip4/127.0.0.1/tcp/{free_port()}",), bootstrap=tuple(bootstrap))
+        site.plan = HostSettings(seed, (f"/ip4/127.0.0.1/tcp/{free_port()}",), bootstrap=tuple(bootstrap))
         self.all.append(site)
         await self.start(site)
         return site
@@ -179,7 +179,7 @@ class Sites:
         """Give all links back."""
         self._apart = set()
 
-    def _built(self, plan: Plan) -> Any:
+    def _built(self, plan: HostSettings) -> Any:
         """Return the parts of a host, dialling nobody who is cut off."""
         parts = build_host(plan)
         network: Any = parts.host.get_network()
@@ -206,7 +206,7 @@ class Sites:
                 plan,
                 site,
                 self.folder / str(site.number),
-                lambda peer: announced_addresses(plan.listen, peer, []),
+                lambda peer: list_announced_addresses(plan.listen, peer, []),
             )
 
 
@@ -234,13 +234,13 @@ async def bare(count: int, neighbours: int) -> AsyncIterator[list[Any]]:
     from libp2p.pubsub.pubsub import Pubsub
     from libp2p.pubsub.pubsub_notifee import PubsubNotifee
 
-    quiet_logs()
+    silence_library_logs()
     draw = random.Random(1)  # noqa: S311 - a graph of a bench
     async with AsyncExitStack() as stack:
         found: list[Any] = []
         for _ in range(count):
             where = f"/ip4/127.0.0.1/tcp/{free_port()}"
-            parts = build_host(Plan(secrets.token_bytes(32), (where,)))
+            parts = build_host(HostSettings(secrets.token_bytes(32), (where,)))
             network = parts.host.get_network()
             # Our own part does not run here, and would have whoever connects wait for it.
             network.notifees = [one for one in network.notifees if not isinstance(one, PubsubNotifee)]

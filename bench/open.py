@@ -30,7 +30,7 @@ from bench.result import Result
 from bench.site import BenchSite
 from tests.support.services import free_port
 from tests.support.web_service import web_layer
-from workers.images.base_files import libraries
+from workers.images.base_files import list_shared_libraries
 
 FILE_MIB, ROUNDS, ASKED, NOTEBOOKS = 1024, 5, 200, 200
 TAG = "dms-bench/open:1"
@@ -56,13 +56,13 @@ def _image() -> Iterator[None]:
     layer = web_layer()
     program = Path("/usr/sbin/nginx")
     layer.copy(program, "opt/nginx")
-    for library in libraries([program]):
+    for library in list_shared_libraries([program]):
         layer.copy(library)
     layer.add("opt/nginx.conf", SERVER.encode())
     engine = docker.from_env(timeout=300)
     repository, _, version = TAG.rpartition(":")
     changes = ["ENV PYTHONPATH=/opt/lib", f"EXPOSE {WEB} {SOCKETS}"]
-    engine.api.import_image_from_data(layer.tar(), repository=repository, tag=version, changes=changes)
+    engine.api.import_image_from_data(layer.build_tar(), repository=repository, tag=version, changes=changes)
     try:
         yield
     finally:

@@ -20,9 +20,9 @@ from bench.site import BenchSite
 from deployments.spec.ensemble.workload.model import Workload
 from tests.support import guest
 from workers.executors.order import ExecutionRequest
-from workers.executors.vm.guest import qemu
+from workers.executors.vm.guest import build_qemu_command
 from workers.executors.vm.image import REFERENCE
-from workers.probes.kvm import group_of_kvm
+from workers.probes.kvm import find_kvm_group
 
 ROUNDS = 10
 MEMORY_BAR_MIB = 160.0
@@ -107,8 +107,8 @@ class Guests:
         for name in ("monitor.in", "monitor.out", "agent.in", "agent.out"):
             (self.folder / name).unlink(missing_ok=True)
             os.mkfifo(self.folder / name)
-        kvm = group_of_kvm() is not None
-        line = qemu(request, kvm=kvm, seeded=False, folder=str(self.folder))
+        kvm = find_kvm_group() is not None
+        line = build_qemu_command(request, kvm=kvm, seeded=False, folder=str(self.folder))
         begun = time.perf_counter()
         with subprocess.Popen(line, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as process:
             assert process.stdout is not None

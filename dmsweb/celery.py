@@ -15,7 +15,7 @@ from django.conf import settings
 from capabilities.config.numbers import NUMBERS
 from dmsweb.home import Home
 from dmsweb.launch import shared
-from workers.runtime.queues import OF_THE_SITE
+from workers.runtime.queues import SITE_QUEUES
 from workers.runtime.schedule import BEAT_SCHEDULE
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
@@ -31,7 +31,7 @@ app.conf.update(
     task_acks_late=False,
     task_default_queue="orchestrator",
     # `celery purge` empties only the queues that are named here.
-    task_queues={name: {"exchange": name, "routing_key": name} for name in OF_THE_SITE},
+    task_queues={name: {"exchange": name, "routing_key": name} for name in SITE_QUEUES},
     task_create_missing_queues=True,
     # Tasks mostly wait for Docker, Redis and the database, and threads share one copy of Django.
     worker_pool="threads",

@@ -16,46 +16,46 @@ class WorkersConfig(AppConfig):
         from deployments.access.worker_interfaces import WORKER_INTERFACES
         from node.outside import OUTSIDE as NODE
         from node.selectors import has_onboarded_gpus
-        from workers.executors.registry import container_name
-        from workers.images.tags import digest_of, image_id_of
+        from workers.executors.registry import resolve_container_name
+        from workers.images.tags import find_local_image_id, resolve_tag_digest
         from workers.p2p.control import SOCKET
         from workers.probes import MachineProbe
-        from workers.probes.network import address_of, is_shared_folder
-        from workers.probes.ports import port_holder, site_ports
+        from workers.probes.network import is_shared_folder, resolve_host_address
+        from workers.probes.ports import describe_port_holder, list_site_ports
         from workers.remote.results import AllocationResults
-        from workers.storage.backup.access import repository_open
-        from workers.storage.backup.volumes.restoring import entries_in
-        from workers.storage.dataset.store import original_of
-        from workers.storage.files.git import fetched
-        from workers.storage.files.store import Store
-        from workers.storage.site.access import storage_try
+        from workers.storage.backup.access import ensure_repository
+        from workers.storage.backup.volumes.restore import list_snapshot_folder
+        from workers.storage.dataset.store import require_original_store
+        from workers.storage.files.git import fetch_git_commit
+        from workers.storage.files.store import BundleStore
+        from workers.storage.site.access import verify_storage_access
         from workers.storage.site.templates import StoredTemplates
-        from workers.storage.volume.folders import volume_names
+        from workers.storage.volume.folders import list_owner_volume_names
         from workers.streams.connection.source import AllocationConnections
         from workers.streams.log.source import AllocationLogs
         from workers.streams.terminals import AllocationTerminals
-        from workers.transport.https import Https
-        from workers.transport.libp2p import Libp2p
-        from workers.transport.local import Local
+        from workers.transport.https import HttpsTransport
+        from workers.transport.libp2p import Libp2pTransport
+        from workers.transport.local import LocalTransport
 
-        libp2p = Libp2p(settings.DMS_HOME.socket(SOCKET))
-        NODE.transports = {"local": Local(), "https": Https(), "libp2p": libp2p}
+        libp2p = Libp2pTransport(settings.DMS_HOME.socket(SOCKET))
+        NODE.transports = {"local": LocalTransport(), "https": HttpsTransport(), "libp2p": libp2p}
         NODE.network = libp2p
         NODE.probe = MachineProbe(settings.DMS_HOME.path("work"), has_onboarded_gpus)
-        NODE.site_ports, NODE.port_holder = site_ports, port_holder
-        NODE.repository_open, NODE.storage_try = repository_open, storage_try
-        NODE.is_shared_folder, NODE.address_of = is_shared_folder, address_of
+        NODE.site_ports, NODE.port_holder = list_site_ports, describe_port_holder
+        NODE.repository_open, NODE.storage_try = ensure_repository, verify_storage_access
+        NODE.is_shared_folder, NODE.address_of = is_shared_folder, resolve_host_address
         WORKER_INTERFACES.logs = AllocationLogs()
-        WORKER_INTERFACES.container_name = container_name
+        WORKER_INTERFACES.container_name = resolve_container_name
         WORKER_INTERFACES.terminals = AllocationTerminals()
         WORKER_INTERFACES.connections = AllocationConnections()
         WORKER_INTERFACES.results = AllocationResults()
         WORKER_INTERFACES.templates = StoredTemplates()
-        WORKER_INTERFACES.original = original_of
-        WORKER_INTERFACES.files = lambda did: Store.of(settings.DMS_HOME.root, did)
-        WORKER_INTERFACES.repository = lambda did, named: fetched(
-            Store.of(settings.DMS_HOME.root, did), named
+        WORKER_INTERFACES.original = require_original_store
+        WORKER_INTERFACES.files = lambda did: BundleStore.for_owner(settings.DMS_HOME.root, did)
+        WORKER_INTERFACES.repository = lambda did, named: fetch_git_commit(
+            BundleStore.for_owner(settings.DMS_HOME.root, did), named
         )
-        WORKER_INTERFACES.backed_up = entries_in
-        WORKER_INTERFACES.digest, WORKER_INTERFACES.image_id = digest_of, image_id_of
-        WORKER_INTERFACES.volumes = lambda did: volume_names(settings.DMS_HOME.root, did)
+        WORKER_INTERFACES.backed_up = list_snapshot_folder
+        WORKER_INTERFACES.digest, WORKER_INTERFACES.image_id = resolve_tag_digest, find_local_image_id
+        WORKER_INTERFACES.volumes = lambda did: list_owner_volume_names(settings.DMS_HOME.root, did)

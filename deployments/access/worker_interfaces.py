@@ -186,8 +186,8 @@ class FileStore(Protocol):
     def commit_bundle(self, digest: str) -> Bundle:
         """Check that a bundle is here with all its parts, and keep it."""
 
-    def file(self, digest: str, path: str, most_bytes: int) -> bytes | None:
-        """Return the content of a file in a bundle; None if there is none, or it has more than `most_bytes`."""
+    def file(self, digest: str, path: str, max_bytes: int) -> bytes | None:
+        """Return the content of a file in a bundle; None if there is none, or it has more than `max_bytes`."""
 
     def read_entries(self, digest: str) -> Iterator[BundleEntry]:
         """Yield what a bundle has."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 from celery import shared_task
 
 from dmsweb.accounts.roles import roles_ensure
-from workers.runtime.alone import alone
+from workers.runtime.task_locks import run_exclusively
 
 
 @shared_task
-@alone
+@run_exclusively
 def keep_roles() -> None:
     """Renew the tokens of roles whose lifetime is more than half over."""
     roles_ensure()

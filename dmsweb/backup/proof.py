@@ -17,15 +17,20 @@ from node.backup.selectors import require_backup_repository
 from node.machine.rules.quantities import format_byte_size
 from node.models import Volume
 from node.pages.rules.formats import format_count
-from workers.storage.backup.access import backup_folder, compared, scratch, site_restic
+from workers.storage.backup.access import (
+    get_backup_work_path,
+    open_site_repository,
+    reconcile_snapshots,
+    use_scratch_folder,
+)
 from workers.storage.backup.restic import Restic
 
 
 def prove(say: Callable[[str], None]) -> tuple[str, list[str]]:
     """Do a proof, and return its summary and its faults. Raises Refusal for one that concerns the whole site."""
     say("opening the repository")
-    restic = site_restic()
-    _, faults = compared(restic)
+    restic = open_site_repository()
+    _, faults = reconcile_snapshots(restic)
     site = Snapshot.objects.filter(name="").first()
     if site is None:
         raise Refusal(
@@ -42,7 +47,7 @@ def prove(say: Callable[[str], None]) -> tuple[str, list[str]]:
     proved, total = 0, 0
     for snapshot, size in volumes:
         # Workloads need the disk more than a proof does.
-        fits = size <= shutil.disk_usage(backup_folder()).free // 2
+        fits = size <= shutil.disk_usage(get_backup_work_path()).free // 2
         if not fits or (total and total + size > NUMBERS.backup_proof_bytes):
             continue
         say(f"restoring the volume {snapshot.name}")
@@ -72,7 +77,7 @@ def _newest_of_volumes() -> Iterator[tuple[Snapshot, int]]:
 
 def _restore(restic: Restic, snapshot: Snapshot) -> None:
     """Restore a snapshot, and compare each file with the checksums that the backup took."""
-    with scratch("proof") as folder:
+    with use_scratch_folder("proof") as folder:
         restic.restore(snapshot.restic_id, folder, verify=True)
         if not snapshot.name:
             archive.read_folder(folder / snapshot.root)

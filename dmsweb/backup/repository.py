@@ -26,9 +26,9 @@ from node.backup.services import read_site_did_column, record_snapshot
 from node.backup.snapshots import expire_snapshots
 from node.machine.rules.quantities import format_byte_size
 from node.pages.rules.formats import format_count
-from workers.storage.backup.access import compared, scratch, site_restic
+from workers.storage.backup.access import open_site_repository, reconcile_snapshots, use_scratch_folder
 from workers.storage.backup.restic import Restic
-from workers.storage.backup.volumes.saving import volumes_save
+from workers.storage.backup.volumes.snapshots import back_up_volumes
 
 
 def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]:
@@ -37,8 +37,8 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
     A run that continues does not save again what it has saved.
     """
     say("opening the repository")
-    restic = site_restic()
-    listed, faults = compared(restic)
+    restic = open_site_repository()
+    listed, faults = reconcile_snapshots(restic)
     reason = Snapshot.Reason.SCHEDULE
     # The site may have been down for days in the middle of the run, and its clock may have been ahead.
     now, long = timezone.now(), timedelta(seconds=NUMBERS.backup_late_s)
@@ -56,13 +56,13 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
             restic.forget(expire_snapshots(require_backup_repository(), listed, now=timezone.now()))
             restic.prune()
             faults += _site_save(restic)
-            listed = restic.snapshots()
+            listed = restic.list_snapshots()
     # The volumes that stand in for a missing dump are saved after it, so an interrupted run may lack them.
     done = set(made.filter(incomplete="").values_list("volume", flat=True))
     volumes = [one for one in list_volumes_to_back_up() if one.pk not in done]
     say(f"saving {format_count(len(volumes), 'volume')}")
     failed = 0
-    for number, outcome in enumerate(volumes_save(volumes, reason=reason), 1):
+    for number, outcome in enumerate(back_up_volumes(volumes, reason=reason), 1):
         if outcome.fault:
             failed += outcome.snapshot is None
             faults.append(f"{outcome.volume.name} of {outcome.volume.owner}: {outcome.fault}")
@@ -91,7 +91,7 @@ def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]
 
 def _site_save(restic: Restic) -> list[str]:
     """Save the files of `dms backup FILE` and the uploads, each as it is, so that restic finds what it has."""
-    with scratch("site") as folder:
+    with use_scratch_folder("site") as folder:
         manifest, files = gathered(settings.DMS_HOME, folder, for_repository=True)
         top = folder / archive.TOP
         files = {name: top / name for name, path in files.items() if _linked(path, top / name)}

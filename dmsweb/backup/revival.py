@@ -25,8 +25,8 @@ from node.models import Volume
 from node.selectors import host_node
 from node.wake import suppress_wakeups
 from workers.storage.backup.restic import Restic
-from workers.storage.backup.volumes.restoring import snapshot_restore
-from workers.storage.volume.folders import folder_of
+from workers.storage.backup.volumes.restore import restore_snapshot_to_folder
+from workers.storage.volume.folders import get_volume_folder
 
 LOST: Final = "the site was restored from a backup"
 
@@ -81,7 +81,7 @@ def volumes_restore(
     """Restore the volumes that the home lacks. One that fails does not hold up the others."""
     found = []
     for volume in _volumes().select_related("owner"):
-        folder, snapshot = folder_of(home.root, volume.folder, volume.name), snapshots.get(volume.pk)
+        folder, snapshot = get_volume_folder(home.root, volume.folder, volume.name), snapshots.get(volume.pk)
         if os.path.lexists(folder):
             state, detail = "kept", "the home has its files, and they stay"
         elif snapshot is None:
@@ -91,7 +91,7 @@ def volumes_restore(
             state, detail = "restored", f"as of {snapshot.created_at:%Y-%m-%d %H:%M} UTC"
             try:
                 folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-                snapshot_restore(restic, snapshot, folder)
+                restore_snapshot_to_folder(restic, snapshot, folder)
             except Refusal as refusal:
                 state, detail = "failed", refusal.detail
         found.append(Restored(name=volume.name, owner=str(volume.owner or ""), state=state, detail=detail))

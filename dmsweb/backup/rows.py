@@ -24,13 +24,13 @@ from node.models import SiteStorage
 from node.pages.rules.formats import format_count
 from node.volume.person_keys import extract_owner_folder
 from workers.storage.dataset.store import DatasetStore
-from workers.storage.files.results import results_of
-from workers.storage.files.store import Store, stores
+from workers.storage.files.results import find_results_archive
+from workers.storage.files.store import BundleStore, list_store_folders
 from workers.storage.site import attempts
-from workers.storage.site.chunks import guest_folders
-from workers.storage.site.objects import compare
+from workers.storage.site.chunks import list_guest_folders
+from workers.storage.site.objects import reconcile_stored_objects
 from workers.streams.log.files import MISSING
-from workers.streams.log.storage import RESULTS, attempt_folder
+from workers.streams.log.storage import RESULTS, get_attempt_folder
 
 NOT_HELD: Final = "not in the backup from which this site was restored"
 IN_STORAGE: Final = "the uploads, datasets, VM images, results, logs and templates in the storage"
@@ -43,10 +43,14 @@ def image_files(home: Path) -> dict[str, Path]:
     if VmImage._meta.db_table not in connection.introspection.table_names():
         return {}  # the database of release 0.1
     store, bundles = (
-        Store.of(home, read_site_did_column()),
+        BundleStore.for_owner(home, read_site_did_column()),
         VmImage.objects.exclude(bundle="").values_list("bundle", flat=True),
     )
-    return {path.relative_to(home).as_posix(): path for bundle in bundles for path in store.files_of(bundle)}
+    return {
+        path.relative_to(home).as_posix(): path
+        for bundle in bundles
+        for path in store.list_bundle_files(bundle)
+    }
 
 
 def upload_files(home: Path) -> dict[str, Path]:
@@ -54,11 +58,13 @@ def upload_files(home: Path) -> dict[str, Path]:
 
     Those of guests are left out: their own sites send them again.
     """
-    needed, guests = list_file_digests_in_use() | list_rollback_file_digests(), guest_folders()
+    needed, guests = list_file_digests_in_use() | list_rollback_file_digests(), list_guest_folders()
     paths: list[Path] = []
-    for root in (one for one in stores(home) if extract_owner_folder(one.parent.name) not in guests):
+    for root in (
+        one for one in list_store_folders(home) if extract_owner_folder(one.parent.name) not in guests
+    ):
         bundles = needed.intersection(path.name for path in root.glob("bundles/*"))
-        paths += [path for bundle in bundles for path in Store(root).files_of(bundle)]
+        paths += [path for bundle in bundles for path in BundleStore(root).list_bundle_files(bundle)]
         paths += root.glob("begun/*")
     return {path.relative_to(home).as_posix(): path for path in paths}
 
@@ -80,7 +86,7 @@ def _compare_storages() -> list[LeftOut]:
     lacking = []
     for storage in SiteStorage.objects.order_by("pk"):
         try:
-            if lost := compare(storage):
+            if lost := reconcile_stored_objects(storage):
                 lacking.append(f"{format_count(lost, 'file')} that {storage} no longer has")
         except Refusal as refusal:
             lacking.append(f"perhaps files of {storage}, which was not checked: {refusal.detail}")
@@ -88,8 +94,8 @@ def _compare_storages() -> list[LeftOut]:
     return [LeftOut(what=what, paths=[]) for what in lacking]
 
 
-def _is_stored(store: Store, digest: str) -> bool:
-    return bool((stored := store.stored) and stored.lists(digest))
+def _is_stored(store: BundleStore, digest: str) -> bool:
+    return bool((stored := store.site_storage) and stored.has_bundle_row(digest))
 
 
 def mark_missing(homes: Sequence[Path], *, logs: bool) -> list[LeftOut]:
@@ -104,11 +110,13 @@ def mark_missing(homes: Sequence[Path], *, logs: bool) -> list[LeftOut]:
         _mark_logs()
     VmImage.objects.filter(bundle="", state=VmImage.State.HERE).update(state=VmImage.State.FETCHING)
     uploaded = VmImage.objects.exclude(bundle="").select_related("owner")
-    places = [Store.of(home, read_site_did_column()) for home in homes]
+    places = [BundleStore.for_owner(home, read_site_did_column()) for home in homes]
     lost = [
         image
         for image in uploaded
-        if not any(store.files_of(image.bundle) or _is_stored(store, image.bundle) for store in places)
+        if not any(
+            store.list_bundle_files(image.bundle) or _is_stored(store, image.bundle) for store in places
+        )
     ]
     VmImage.objects.filter(pk__in=[one.pk for one in lost]).update(
         state=VmImage.State.FAILED, progress=NO_IMAGE
@@ -124,7 +132,7 @@ def _mark_datasets(homes: Sequence[Path]) -> list[LeftOut]:
         "dataset__owner"
     ):
         owner = version.dataset.owner
-        places = [DatasetStore.originals(owner.did, home) for home in homes]
+        places = [DatasetStore.for_originals(owner.did, home) for home in homes]
         if not any(_is_stored(store, version.digest) or store.has_bundle(version.digest) for store in places):
             version.state, version.note = DatasetVersion.State.FAILED, NO_DATASET
             version.save(update_fields=["state", "note"])
@@ -139,7 +147,7 @@ def _mark_results() -> None:
         if (
             row
             and any(event.data.get("places", ()))
-            and not (attempts.stored(row, RESULTS) or results_of(row))
+            and not (attempts.load_stored_attempts(row, RESULTS) or find_results_archive(row))
         ):
             said = f"they were {NOT_HELD}"
             changed = {"text": f"{event.text}; {said}", "data": asdict(AttemptResults(left_out=(said,)))}
@@ -150,7 +158,9 @@ def _mark_logs() -> None:
     """Say in the log of each ended allocation, and on the timeline, that the log is missing and not empty."""
     ended = Allocation.objects.filter(status__in=states.ALLOCATION_TERMINAL, attempt__gt=0, node__site="")
     lacking = [
-        row for row in ended.defer("spec").iterator() if row.attempt not in attempts.stored(row, attempts.LOG)
+        row
+        for row in ended.defer("spec").iterator()
+        if row.attempt not in attempts.load_stored_attempts(row, attempts.LOG)
     ]
     DeploymentEvent.objects.bulk_create(
         DeploymentEvent(
@@ -159,6 +169,6 @@ def _mark_logs() -> None:
         for key in {row.deployment_id for row in lacking}
     )
     for allocation in lacking:
-        folder = attempt_folder(allocation, allocation.attempt)
+        folder = get_attempt_folder(allocation, allocation.attempt)
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         (folder / MISSING).write_bytes(build_log_notice(f"log not kept: it was {NOT_HELD}")[2])

@@ -64,7 +64,7 @@ class Repository:
         folder = staged / "work" / "backups"
         restic = Restic(self.location, folder / "restic", locks=False)
         restic.identity()
-        listed = restic.snapshots()
+        listed = restic.list_snapshots()
         chosen = select_site_snapshot(listed, self.wanted)
         self._opened = (restic, listed, chosen)
         restic.restore(chosen.id, folder)

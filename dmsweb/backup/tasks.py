@@ -25,8 +25,8 @@ from node.backup.runs import (
 )
 from node.backup.selectors import list_unfinished_backup_runs
 from node.workers.stopping import Interrupted
-from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, send_once
+from workers.runtime.task_locks import run_exclusively
 
 logger = logging.getLogger(__name__)
 RUNS: Final = Lane("backups of the site", 1)
@@ -34,7 +34,7 @@ TRIES_MAX: Final = 3
 
 
 @shared_task
-@alone
+@run_exclusively
 def look() -> None:
     """Ask for the backup and the proof that are due, and continue a run whose worker has ended."""
     request_due_backup_runs(timezone.now())
@@ -44,7 +44,7 @@ def look() -> None:
 
 @shared_task(name=WORK)
 @RUNS()
-@alone
+@run_exclusively
 def work() -> None:
     """Do the runs that wait, one after the other."""
     while run := start_next_backup_run():

@@ -45,7 +45,7 @@ from dmsweb.proxy.rules.headers import (
 from dmsweb.proxy.rules.hosts import LOCAL, location, service_named, split
 from dmsweb.proxy.rules.use import WAITING, Sender
 from dmsweb.proxy.websocket import carry
-from workers.streams.connection.copies import UPDATING, Way, service_port
+from workers.streams.connection.replicas import UPDATING, ReplicaConnector, get_service_port
 
 # Paths below this one are the site's, also on the origin of a service.
 OWN = "/.dms/"
@@ -188,8 +188,8 @@ class Request:
         work = carry if self.socket else exchange
         caller = TrafficKey(target.deployment, target.service, target.token_key)
         metered = Metered(caller, self.scope, self.receive, self.send)
-        way = Way(
-            service_port(target.deployment, target.service, target.port),
+        way = ReplicaConnector(
+            get_service_port(target.deployment, target.service, target.port),
             preferred="" if self.token else cookie(self.headers, cookie_name(self.secure, "copy")),
             visit=key.cookie if target.visitor else "",  # all who have a link have the same cookie
             waker=target.visitor_name if metered.sender.wakes else "",
@@ -199,9 +199,15 @@ class Request:
         early = not target.public and b"text/html" in dict(self.headers).get(b"accept", b"")
 
         async def send(message: Message) -> None:
-            moved = "headers" in message and not self.token and way.copy and way.copy.name != way.preferred
-            if moved and way.copy and (early or way.copy.name != target.service or len(way.route.copies) > 1):
-                message["headers"] = [*message["headers"], self._cookie("copy", way.copy.name)]
+            moved = (
+                "headers" in message and not self.token and way.replica and way.replica.name != way.preferred
+            )
+            if (
+                moved
+                and way.replica
+                and (early or way.replica.name != target.service or len(way.route.copies) > 1)
+            ):
+                message["headers"] = [*message["headers"], self._cookie("copy", way.replica.name)]
             if "headers" in message and self.called and not target.public:
                 message["headers"] = calls.despite_the_cookie(self.headers, message["headers"])
             if "headers" in message and not self.name:

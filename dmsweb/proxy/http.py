@@ -15,7 +15,7 @@ from deployments.access.worker_interfaces import OpenFailedError
 from dmsweb.proxy.connection import ServiceConnection
 from dmsweb.proxy.rules.headers import SAFE, Headers, to_browser
 from dmsweb.sockets.watch import Lapsed
-from workers.streams.connection.copies import ServicePort, Way, connect_to
+from workers.streams.connection.replicas import ReplicaConnector, ServicePort, connect_to_instance
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -97,7 +97,7 @@ def target_of(scope: Scope) -> bytes:
 
 
 async def exchange(
-    way: Way, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch
+    way: ReplicaConnector, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch
 ) -> None:
     """Pass on the request with these headers, and the answer. Raises OpenFailedError before the answer has begun.
 
@@ -118,7 +118,9 @@ async def exchange(
             raise
 
 
-async def _exchange(way: Way, scope: Scope, headers: Headers, receive: Receive, send: Send) -> None:
+async def _exchange(
+    way: ReplicaConnector, scope: Scope, headers: Headers, receive: Receive, send: Send
+) -> None:
     given = dict(scope["headers"])
     has_body = b"transfer-encoding" in given or given.get(b"content-length", b"0") != b"0"
     if has_body and b"content-length" not in given:
@@ -132,7 +134,7 @@ async def _exchange(way: Way, scope: Scope, headers: Headers, receive: Receive, 
         idle_s = NUMBERS.visit_connection_kept_s if repeatable else NUMBERS.visit_connection_warm_s * copy.far
         if reuse and (kept := POOL.take(port, copy, idle_s)):
             return copy, kept, True
-        _, made = await connect_to(copy.key, port.number, ServiceConnection)
+        _, made = await connect_to_instance(copy.key, port.number, ServiceConnection)
         assert isinstance(made, ServiceConnection)
         return copy, made, False
 
@@ -147,7 +149,7 @@ async def _exchange(way: Way, scope: Scope, headers: Headers, receive: Receive, 
                 status, found = await connection.head()
             except OSError as fault:
                 reuse, waits = False, sending is None or not sending.done()
-                if repeatable and waits and (reused or await way.again()):
+                if repeatable and waits and (reused or await way.should_retry()):
                     continue
                 raise OpenFailedError("bad_answer", f"port {port.number} gave no answer: {fault}") from None
             await send(

@@ -25,8 +25,8 @@ from deployments.access.open.traffic import (
     record_service_load,
     record_traffic,
 )
-from workers.streams.connection.copies import list_busy_instances
-from workers.streams.connection.threads import in_thread
+from workers.streams.connection.replicas import list_busy_instances
+from workers.streams.connection.threads import run_in_connection_thread
 
 logger = logging.getLogger(__name__)
 # The sums reach the database after so many intervals.
@@ -95,7 +95,7 @@ class Meter:
             await asyncio.sleep(INTERVAL_S * 1.01 - time.time() % INTERVAL_S)
             seconds, read_at = max(time.monotonic() - read_at, INTERVAL_S), time.monotonic()
             try:
-                await in_thread(self._reading(seconds, with_sums=turn % STORED_AFTER == 0))
+                await run_in_connection_thread(self._reading(seconds, with_sums=turn % STORED_AFTER == 0))
             except DatabaseError as fault:
                 logger.warning("the requests of some seconds are not counted: %s", fault)
             if not (self._used or self._flights or self._sums):

@@ -20,7 +20,7 @@ from dmsweb.proxy.http import Client, Receive, Scope, Send, Watch, target_of
 from dmsweb.proxy.rules.answers import NotHttp, head_end, head_of
 from dmsweb.proxy.rules.headers import SUBPROTOCOLS, Headers, items_of, to_browser
 from dmsweb.sockets.watch import ACCESS_ENDED, Lapsed
-from workers.streams.connection.copies import Way, connect_to
+from workers.streams.connection.replicas import ReplicaConnector, connect_to_instance
 
 # The client library writes these itself.
 OF_THE_HANDSHAKE = frozenset((b"host", b"origin", b"user-agent"))
@@ -46,7 +46,9 @@ class ServiceSocket(ClientConnection):
         super().data_received(data)
 
 
-async def carry(way: Way, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch) -> None:
+async def carry(
+    way: ReplicaConnector, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch
+) -> None:
     """Open a WebSocket to the service and pass messages on until either side closes. Raises OpenFailedError before that."""
     client = Client(receive)
     service = await _opened(way, scope, headers, client, send)
@@ -70,7 +72,7 @@ async def carry(way: Way, scope: Scope, headers: Headers, receive: Receive, send
 
 
 async def _opened(
-    way: Way, scope: Scope, headers: Headers, client: Client, send: Send
+    way: ReplicaConnector, scope: Scope, headers: Headers, client: Client, send: Send
 ) -> ClientConnection | None:
     """Shake hands with the service, then with the browser. Return None if the service refuses."""
     given = dict(scope["headers"])
@@ -87,7 +89,7 @@ async def _opened(
             subprotocols=offered or None,
             max_size=NUMBERS.visit_message_max_bytes,
         )
-        _, made = await connect_to(
+        _, made = await connect_to_instance(
             copy.key,
             way.port.number,
             lambda: ServiceSocket(protocol, ping_interval=None, close_timeout=1.0, max_queue=4),
@@ -112,7 +114,7 @@ async def _opened(
             return None
         except (InvalidHandshake, OSError, EOFError, TimeoutError) as fault:
             service.transport.abort()
-            if isinstance(fault, TimeoutError) or not await way.again():
+            if isinstance(fault, TimeoutError) or not await way.should_retry():
                 raise OpenFailedError(
                     "bad_answer", f"port {way.port.number} opened no WebSocket: {fault}"
                 ) from None

@@ -29,9 +29,9 @@ def worker_prepare(app: Celery, options: Mapping[str, Any]) -> None:
         # A worker node compares releases with each heartbeat instead.
         if not is_on_worker_node():
             refuse_incomplete()
-        node = lifecycle.own_node()
+        node = lifecycle.load_own_node()
         identity_note(node)
-        queues.offer(app, node.pk, asked=options.get("queues") or ())
+        queues.configure_worker_queues(app, node.pk, requested=options.get("queues") or ())
         site_enter("worker+beat" if options.get("beat") else "worker")
     except Refusal as refusal:
         raise SystemExit(refusal.detail_with_hint) from None

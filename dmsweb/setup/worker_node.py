@@ -35,7 +35,7 @@ from node.machine.services.hardware import record_node_event
 from node.models import Node
 from node.selectors import host_node
 from node.workers import services as presence
-from workers.runner.reconciliation import unwanted_remove
+from workers.runner.reconciliation import remove_orphaned_executions
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
@@ -96,7 +96,9 @@ def leave_site() -> str:
     call = Call(invoker=node.identity, node=node, now=now, source="cli")
     if onboarding.is_onboarded(node):
         onboarding.offboard_machine(call)
-    unwanted_remove(node)  # the worker is stopped next, maybe before it has removed the kept containers
+    remove_orphaned_executions(
+        node
+    )  # the worker is stopped next, maybe before it has removed the kept containers
     remove_host(node)
     presence.mark_node_offline(node, now)
     record_node_event(node, "presence", "has left the site")

@@ -30,7 +30,7 @@ from node.peers.rules.delivery import classify_connection_error
 from node.peers.services.peers import read_own_tls_fingerprint
 from node.selectors import get_own_site_name, host_node
 from node.site.rules import extract_address_host, find_loopback_only_host
-from workers.transport.https import ERRNO, trust_of
+from workers.transport.https import ERRNO, build_site_tls_context
 
 BODY_MAX_BYTES = 4_096
 HANDLE = "/api/v1/actor/handle"
@@ -71,7 +71,7 @@ def try_address(values: Values) -> Finding:
     try:
         with httpx.Client(
             base_url=address,
-            verify=trust_of(read_own_tls_fingerprint()),
+            verify=build_site_tls_context(read_own_tls_fingerprint()),
             timeout=NUMBERS.settings_test_timeout_s,
             trust_env=False,
         ) as client:

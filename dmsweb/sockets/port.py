@@ -24,9 +24,9 @@ from deployments.models import Allocation
 from dmsweb.proxy.meter import METER
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
 from dmsweb.sockets.watch import ACCESS_ENDED, Watched, look_at
-from workers.streams.connection.copies import Way, connect_to, service_port
+from workers.streams.connection.replicas import ReplicaConnector, connect_to_instance, get_service_port
 from workers.streams.connection.source import Connected, Factory
-from workers.streams.connection.streams import Streams, Unconnected, splice
+from workers.streams.connection.streams import StreamPair, StreamPairProtocol, splice
 from workers.streams.connection.transport import CarriedTransport
 
 ENDED, REFUSED = 1000, 4403
@@ -80,10 +80,10 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         """Return the ticket; Refusal if it is not valid."""
         return parse_port_ticket(self.scope["url_route"]["kwargs"]["ticket"])
 
-    async def _connected(self, person: str) -> Streams:
-        protocol = Unconnected()
+    async def _connected(self, person: str) -> StreamPair:
+        protocol = StreamPairProtocol()
         transport, _ = await self.reach(lambda: protocol, person)
-        return protocol.streams(transport)
+        return protocol.build_streams(transport)
 
     async def reach(self, factory: Factory, person: str) -> Connected:
         """Connect to the instance that serves now. All connections of a ticket go to the same copy."""
@@ -92,17 +92,17 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         self.deployment_id, name = await database_sync_to_async(rows.get)()
         METER.use(self.deployment_id)
         if ticket.site or ticket.host:  # these have chosen their instance
-            return await connect_to(ticket.allocation, ticket.port, factory, ticket.host)
-        port = service_port(self.deployment_id, ticket.service or name, ticket.port)
-        with closing(Way(port, preferred=name, visit=ticket.allocation, waker=person)) as way:
-            return await way.open(lambda copy: connect_to(copy.key, ticket.port, factory))
+            return await connect_to_instance(ticket.allocation, ticket.port, factory, ticket.host)
+        port = get_service_port(self.deployment_id, ticket.service or name, ticket.port)
+        with closing(ReplicaConnector(port, preferred=name, visit=ticket.allocation, waker=person)) as way:
+            return await way.open(lambda copy: connect_to_instance(copy.key, ticket.port, factory))
 
-    async def _carry(self, allocation: Streams) -> None:
+    async def _carry(self, allocation: StreamPair) -> None:
         """Copy between the socket and the allocation until the connection ends."""
         try:
-            client = Unconnected()
+            client = StreamPairProtocol()
             transport = CarriedTransport(Messages(self), client, NUMBERS.open_window_bytes)
-            await splice(allocation, client.streams(transport))
+            await splice(allocation, client.build_streams(transport))
         finally:
             allocation.writer.close()
 

@@ -167,7 +167,7 @@ def _forget_dead(path: Path, settings: str) -> None:
 def _give_image(site: SitePlan) -> None:
     try:
         with _client(site) as client:
-            base_image.ensure(client, timeout_s=NUMBERS.testbed_engine_timeout_s)
+            base_image.ensure_base_image(client, timeout_s=NUMBERS.testbed_engine_timeout_s)
     except DockerException as error:
         raise Refusal(
             "testbed_failed", f"{site.name}: the base image cannot be built: {error}", status=500

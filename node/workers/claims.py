@@ -2,7 +2,7 @@
 
 All workers that can claim the same work share a home, and a lock on a file in its `run/claims` shows who lives: the
 kernel frees it when its process ends. Work on a `Leased` row is claimed in the row, for a time and with a token that
-names such a file. Other work holds a lock itself (`workers.runtime.alone`).
+names such a file. Other work holds a lock itself (`workers.runtime.task_locks`).
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ from tests.support.envelopes import Signer, client_of
 from tests.support.require import ROOT, require
 from tests.support.services import postgres_cluster, wait_for
 from tests.support.site import Site, running_site
-from workers.storage.files.store import Store, stores
+from workers.storage.files.store import BundleStore, list_store_folders
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -167,10 +167,10 @@ def test_a_backup_has_all_of_a_used_home_or_names_it(tmp_path: Path) -> None:
         assert site.json("restore", str(file))["left_out"] == answer["left_out"]
         for name in held - {archive.MANIFEST} - {name for name in held if name.startswith("db/")}:
             assert (site.home / name).read_bytes() == (site.home.with_name("lost") / name).read_bytes()
-        (store,) = stores(site.home)
+        (store,) = list_store_folders(site.home)
         (bundle,) = (store / "bundles").iterdir()
-        (entry,) = Store(store).read_entries(bundle.name)
-        assert b"".join(Store(store).content(entry)) == (tmp_path / "disk.raw").read_bytes()
+        (entry,) = BundleStore(store).read_entries(bundle.name)
+        assert b"".join(BundleStore(store).content(entry)) == (tmp_path / "disk.raw").read_bytes()
         site.up()
         assert image_states(site) == ["here"]
         for verb in (("logs", ran), ("cp", f"{ran}/main:/out", str(tmp_path / "back"))):

@@ -34,7 +34,7 @@ def test_the_socket_is_refused_allowed_and_withdrawn(tmp_path):
         running_site({"DOCKER_HOST": engine.address}) as site,
     ):
         with docker.APIClient(engine.address, version="auto") as client:
-            base.ensure(client, timeout_s=120)
+            base.ensure_base_image(client, timeout_s=120)
         site.cli("onboard")
         refused = site.cli("deploy", "-f", str(file), "--wait", check=False)
         assert refused.returncode == 1

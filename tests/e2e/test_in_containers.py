@@ -24,7 +24,7 @@ from tests.support.require import ROOT, require
 from tests.support.services import free_port, wait_for
 from tests.support.stock import PASSWORD
 from tests.support.wheel import listed_versions, locked_versions
-from workers.executors.docker.causes import engine_began
+from workers.executors.docker.causes import find_engine_start_time
 
 pytestmark = [pytest.mark.timeout(1800), pytest.mark.xdist_group("in-containers")]
 
@@ -176,11 +176,11 @@ def test_postgresql_and_redis_have_no_network(stack: Stack) -> None:
 
 
 def test_the_worker_sees_when_the_engine_began(stack: Stack) -> None:
-    ask = (
-        f"import dmsweb; from {engine_began.__module__} import engine_began; print(engine_began('{ENGINE}'))"
-    )
+    ask = f"import dmsweb; from {find_engine_start_time.__module__} import engine_began; print(engine_began('{ENGINE}'))"
     inside = datetime.fromisoformat(stack.compose("exec", "-T", "worker", "python", "-c", ask).strip())
-    assert abs(inside - engine_began(f"unix://{stack.variables['DOCKER_SOCKET']}")) < timedelta(seconds=2)
+    assert abs(inside - find_engine_start_time(f"unix://{stack.variables['DOCKER_SOCKET']}")) < timedelta(
+        seconds=2
+    )
 
 
 def test_a_path_of_the_machine_is_mounted_only_if_the_worker_sees_it(stack: Stack) -> None:

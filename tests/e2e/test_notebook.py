@@ -16,7 +16,7 @@ from tests.e2e.working import onboard_when_free, shut_down
 from tests.support.engine import client
 from tests.support.services import wait_for
 from tests.support.site import Site
-from workers.images.base_files import libraries, machine_layer
+from workers.images.base_files import build_host_tools_layer, list_shared_libraries
 
 pytestmark = [pytest.mark.xdist_group("open_elsewhere"), pytest.mark.timeout(900)]
 # The image that the template names.
@@ -63,9 +63,9 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     done = subprocess.run(install, capture_output=True, text=True, timeout=600)
     if done.returncode:
         pytest.skip(f"no package registry can be reached: {done.stderr[-300:]}")
-    layer = machine_layer()
+    layer = build_host_tools_layer()
     assert layer is not None
-    for library in libraries(packages.rglob("*.so*")):
+    for library in list_shared_libraries(packages.rglob("*.so*")):
         if packages not in library.parents:
             layer.copy(library)
     engine = client()
@@ -74,7 +74,7 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     (folder / "start-notebook.py").write_text(START)
     (folder / "start-notebook.py").chmod(0o755)
     try:
-        engine.api.import_image_from_data(layer.tar(), repository=base, tag="1")
+        engine.api.import_image_from_data(layer.build_tar(), repository=base, tag="1")
         engine.images.build(path=str(folder), tag=TAG, rm=True, pull=False)
         yield TAG
     finally:

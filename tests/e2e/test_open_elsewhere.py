@@ -22,7 +22,7 @@ from tests.support.envelopes import client_of
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
-from workers.images.base_files import libraries, machine_layer
+from workers.images.base_files import build_host_tools_layer, list_shared_libraries
 
 pytestmark = pytest.mark.xdist_group("open_elsewhere")
 BLOB_BYTES = 20 << 20
@@ -88,12 +88,12 @@ def postgres() -> Iterator[str]:
     """An image with this machine's PostgreSQL."""
     binaries = Path(require("postgres")).resolve().parent
     version = binaries.parent.name
-    layer = machine_layer()
+    layer = build_host_tools_layer()
     assert layer is not None
     programs = [binaries / name for name in ("initdb", "postgres")]
     modules = [*Path(f"/usr/lib/postgresql/{version}/lib").glob("*.so")]
     shared = [file for file in Path(f"/usr/share/postgresql/{version}").rglob("*") if file.is_file()]
-    for file in {*programs, *modules, *shared, *libraries([*programs, *modules])}:
+    for file in {*programs, *modules, *shared, *list_shared_libraries([*programs, *modules])}:
         layer.copy(file)
     layer.add("etc/passwd", b"root:x:0:0:root:/:/bin/sh\npostgres:x:1000:1000::/tmp:/bin/sh\n")
     engine = client()
@@ -107,7 +107,7 @@ def postgres() -> Iterator[str]:
         f"CMD {json.dumps(['sh', '-c', f'echo host all all all trust >/tmp/hba; {start}'])}",
     ]
     engine.api.import_image_from_data(
-        layer.tar(), repository="dms-test/remote-postgres", tag="1", changes=changes
+        layer.build_tar(), repository="dms-test/remote-postgres", tag="1", changes=changes
     )
     yield "dms-test/remote-postgres:1"
     engine.images.remove("dms-test/remote-postgres:1", force=True)

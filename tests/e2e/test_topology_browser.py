@@ -20,7 +20,7 @@ from dmsweb.home import Home
 from tests.e2e.browser import Visitor, chromium, log_in, visitor
 from tests.support.services import wait_for
 from tests.support.site import ROOT, Site, running_site
-from workers.p2p.control import SOCKET, packed
+from workers.p2p.control import SOCKET, encode_control_message
 from workers.p2p.rules.framing import LENGTH_BYTES
 
 MAKE = """
@@ -54,7 +54,7 @@ class Asked(socketserver.StreamRequestHandler):
         while head := self._frame():
             self._frame()
             what = json.loads(head)["ask"]
-            self.wfile.write(packed({what: self.answers.get(what, {})}))
+            self.wfile.write(encode_control_message({what: self.answers.get(what, {})}))
 
     def _frame(self) -> bytes:
         return self.rfile.read(int.from_bytes(self.rfile.read(LENGTH_BYTES), "little"))

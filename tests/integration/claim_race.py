@@ -33,7 +33,7 @@ from node.workers.claims import detect_ended_workers
 from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import wait_for
 from tests.unit.deployments import world
-from workers.runtime.alone import alone
+from workers.runtime.task_locks import run_exclusively
 
 FORKS = multiprocessing.get_context("fork")
 WORKERS = 4
@@ -134,7 +134,7 @@ def only_the_claims_of_an_ended_worker_are_dropped(node: Node) -> None:
 def work_for_one_key_is_repeated_by_the_worker_that_has_it() -> None:
     runs, pauses = FORKS.Value("i", 0), list[Callable[[], None]]()
 
-    @alone
+    @run_exclusively
     def work(key: str) -> None:
         runs.value += 1
         if pauses:

@@ -15,16 +15,16 @@ from dmsweb.cli.files.scan import scan
 from tests.integration.docker_rig import Rig
 from workers.executors.order import ExecutionRequest
 from workers.images.access import OWNER
-from workers.images.building.steps import label_of
-from workers.storage.files.context import Folder
-from workers.storage.files.store import Store
+from workers.images.building.steps import compute_owner_label
+from workers.storage.files.context import BundleBuildContext
+from workers.storage.files.store import BundleStore
 
 
 class Build:
     """Makes the request for an image from a Dockerfile and a file `a.txt`."""
 
     def __init__(self, rig: Rig, folder: Path) -> None:
-        self._rig, self._store, self.top = rig, Store(folder / "store"), folder / "top"
+        self._rig, self._store, self.top = rig, BundleStore(folder / "store"), folder / "top"
         self.top.mkdir()
         (self.top / "a.txt").write_text("from the folder\n")
         # Other tests build images on the same engine at the same time.
@@ -34,7 +34,9 @@ class Build:
         (self.top / "Dockerfile").write_text(text)
         digest = scan(self.top, lambda _, data: self._store.add(data), for_image=True).digest
         params = {"image": "team/My_App:2", "build": {"context": digest} | changes.pop("build", {})}
-        folder = Folder(self._store, digest, lambda: self._store.verify(digest), again=False)
+        folder = BundleBuildContext(
+            self._store, digest, lambda: self._store.verify(digest), refetchable=False
+        )
         return self._rig.request(
             *command, params=params, context=folder, **{"owner_did": self.owner} | changes
         )
@@ -53,5 +55,5 @@ def build(rig: Rig, docker_client: DockerClient, tmp_path: Path) -> Iterator[Bui
     yield made
     rig.clean(docker_client)
     for owner in (made.owner, made.second):
-        for image in docker_client.images.list(filters={"label": f"{OWNER}={label_of(owner)}"}):
+        for image in docker_client.images.list(filters={"label": f"{OWNER}={compute_owner_label(owner)}"}):
             docker_client.images.remove(str(image.id), force=True)

@@ -13,12 +13,12 @@ from docker import DockerClient
 
 from deployments.spec.ensemble.workload.model import Workload
 from tests.support import services
-from workers.executors.base import Execution, ExecutorError, State
+from workers.executors.base import Execution, ExecutionState, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.order import ExecutionRequest
 from workers.images.base import REFERENCE
-from workers.images.base_files import machine_layer
+from workers.images.base_files import build_host_tools_layer
 
 WAIT_S = 30.0
 T = TypeVar("T")
@@ -72,7 +72,7 @@ class Rig:
 
         def look() -> Execution | None:
             found = self.docker.inspect(execution_id)
-            return found if found.state is State.EXITED else None
+            return found if found.state is ExecutionState.EXITED else None
 
         found = wait_for(look, f"end of {execution_id}")
         assert found is not None
@@ -80,7 +80,7 @@ class Rig:
 
     def text(self, execution_id: str, stream: str = "both") -> str:
         """Return the log of an execution as text."""
-        return b"".join(self.docker.logs(execution_id, stream=stream)).decode()
+        return b"".join(self.docker.read_logs(execution_id, stream=stream)).decode()
 
     def run(self, *command: str, **changes: Any) -> tuple[Execution, str]:
         """Start `command`, wait for its end; return what is known, and its log."""
@@ -89,7 +89,7 @@ class Rig:
 
     def running(self, execution_id: str) -> bool:
         """Say whether the execution runs."""
-        return self.docker.inspect(execution_id).state is State.RUNNING
+        return self.docker.inspect(execution_id).state is ExecutionState.RUNNING
 
     def clean(self, client: DockerClient) -> None:
         """Remove every container and network with the node's label."""
@@ -103,14 +103,16 @@ class Rig:
         for volume in client.volumes.list(filters=marks):
             volume.remove()
         deadline = time.monotonic() + WAIT_S
-        while left := [found for found in self.docker.deployments(self.node) if not self._removed(found)]:
+        while left := [
+            found for found in self.docker.list_deployments(self.node) if not self._removed(found)
+        ]:
             if time.monotonic() > deadline:
                 # An engine that made and removed many ends at once may count one too many until it is restarted.
                 kept = client.networks.list(filters=marks, greedy=True)
                 assert not any(network.attrs["Containers"] for network in kept), f"networks in use: {left}"
                 return
             time.sleep(0.1)
-        self.docker.stand_by(wanted=False)
+        self.docker.keep_spare_network(wanted=False)
 
     def _removed(self, deployment: str) -> bool:
         """Remove a deployment's network; False while the engine is still letting go of its containers."""
@@ -142,11 +144,11 @@ def other(docker_client: DockerClient, tmp_path: Path) -> Iterator[Rig]:
 @pytest.fixture(scope="module")
 def machine_image(docker_client: DockerClient) -> Iterator[str]:
     """The base image as it is on a machine without busybox: the shell, tools and Python of this one."""
-    layer = machine_layer()
+    layer = build_host_tools_layer()
     assert layer is not None
     name = f"dms-test/machine-{uuid.uuid4().hex}"
     docker_client.api.import_image_from_data(
-        layer.tar(), repository=name, tag="1", changes=['CMD ["/bin/sh"]']
+        layer.build_tar(), repository=name, tag="1", changes=['CMD ["/bin/sh"]']
     )
     yield f"{name}:1"
     docker_client.images.remove(f"{name}:1", force=True)

@@ -58,7 +58,7 @@ class GuardedRig(Rig):
         super().__init__(home, self.engine, "")
         self.place = place
         self.firewall = self.docker.firewall
-        self.table = f"inet {rules.table_of(self.node)}"
+        self.table = f"inet {rules.format_table_name(self.node)}"
 
     def serve(self, egress: Egress, name: str = "app", deployment: str = "", **changes: Any) -> str:
         """Start a web server, and return its execution."""

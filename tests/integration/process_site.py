@@ -15,7 +15,7 @@ from typing import Any
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.model import Workload
 from tests.support.services import wait_for
-from workers.executors.base import Execution, State
+from workers.executors.base import Execution, ExecutionState
 from workers.executors.order import ExecutionRequest
 from workers.executors.process import ProcessExecutor
 
@@ -62,7 +62,9 @@ class Bench:
     def ended(self, name: str, within_s: float = 30.0) -> Execution:
         """Return the execution once it has ended."""
         wait_for(
-            lambda: self.executor.inspect(name).state is State.EXITED, timeout_s=within_s, what="the end"
+            lambda: self.executor.inspect(name).state is ExecutionState.EXITED,
+            timeout_s=within_s,
+            what="the end",
         )
         return self.executor.inspect(name)
 
@@ -89,7 +91,7 @@ class Bench:
 
     def log(self, name: str, stream: str = "both", **how: Any) -> str:
         """Return the log."""
-        return b"".join(self.executor.logs(name, stream=stream, **how)).decode()
+        return b"".join(self.executor.read_logs(name, stream=stream, **how)).decode()
 
 
 @contextmanager
@@ -101,7 +103,7 @@ def process_bench(backend: str, **numbers: Any) -> Iterator[Bench]:
     try:
         yield Bench(executor, home, did)
     finally:
-        for execution in executor.executions(did):
+        for execution in executor.list_executions(did):
             executor.remove(execution.execution_id)
         shutil.rmtree(home, ignore_errors=True)
         assert not list(Path("/sys/fs/cgroup").glob(f"*/{executor.groups.name}"))

@@ -18,7 +18,7 @@ from tests.integration.docker_rig import rig as rig  # noqa: PLC0414 - a fixture
 from tests.integration.process_site import process_bench
 from tests.support.require import require
 from workers.executors.docker import browse
-from workers.executors.docker.browse import Beside
+from workers.executors.docker.browse import SidecarTerminal
 
 PREPARED = (
     "mkdir -p /tmp/out/empty; echo result > /tmp/out/a; chmod 640 /tmp/out/a; ln -s /tmp/out/a /tmp/out/way; "
@@ -66,9 +66,9 @@ def work(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
     rig: Rig = request.getfixturevalue("rig")
     name = rig.start("sh", "-c", PREPARED)
     if request.param == "beside":
-        monkeypatch.setattr(browse, "is_in", lambda *_: False)
+        monkeypatch.setattr(browse, "is_pid_in_container", lambda *_: False)
         first = rig.docker.open_terminal(name, ExecCommand(files="look", argv=("/", "0", "0")))
-        assert isinstance(first, Beside)
+        assert isinstance(first, SidecarTerminal)
         first.close()
     yield until_ready(lambda command: rig.docker.open_terminal(name, command))
 

@@ -15,7 +15,7 @@ from tests.integration.test_docker_build import run
 from workers.executors.base import ExecutorError
 from workers.images.base import REFERENCE
 from workers.images.building import caches
-from workers.storage.volume.folders import found_folders
+from workers.storage.volume.folders import scan_volume_folders
 
 FILLS = f"FROM {REFERENCE}\nRUN --mount=type=cache,target=/c "
 
@@ -28,12 +28,12 @@ def test_a_cache_serves_the_next_build_of_its_owner_only_until_it_is_cleaned(rig
 
     assert seen("a") == ["a"]
     assert seen("b", owner_did=build.second) == ["b"]
-    assert caches.clean(rig.home, 3600) == 0
+    assert caches.delete_unused_caches(rig.home, 3600) == 0
     assert seen("c") == ["a", "c"]
     # The node measures them, and counts them for their owners, like any volume.
-    assert [name for _, name in found_folders(rig.home)] == [CACHES_VOLUME] * 2
-    assert caches.clean(rig.home, 0) > 0
-    assert not found_folders(rig.home)
+    assert [name for _, name in scan_volume_folders(rig.home)] == [CACHES_VOLUME] * 2
+    assert caches.delete_unused_caches(rig.home, 0) > 0
+    assert not scan_volume_folders(rig.home)
 
 
 def test_a_cache_that_outgrows_the_room_ends_the_build(rig: Rig, build: Build) -> None:
@@ -49,15 +49,17 @@ def test_a_cache_in_use_is_not_cleaned_and_a_locked_one_makes_the_next_build_wai
     def fill(folder: Path) -> None:
         (folder / caches.FILES).mkdir()
 
-    first, second = (caches.Caches(tmp_path, "did:key:owner", waits) for _ in range(2))
-    with first.held("key", fill, shared=True, anew=False) as folder:
+    first, second = (caches.BuildCaches(tmp_path, "did:key:owner", waits) for _ in range(2))
+    with first.acquire("key", fill, shared=True, anew=False) as folder:
         (folder / "file").touch()
-        caches.clean(tmp_path, 0)
-        with second.held("key", fill, shared=True, anew=False) as same:
+        caches.delete_unused_caches(tmp_path, 0)
+        with second.acquire("key", fill, shared=True, anew=False) as same:
             assert (same / "file").exists()
-        with pytest.raises(TimeoutError), second.held("key", fill, shared=False, anew=False):
+        with pytest.raises(TimeoutError), second.acquire("key", fill, shared=False, anew=False):
             pass
-    with caches.Caches(tmp_path, "did:key:owner", waits).held("key", fill, shared=True, anew=True) as folder:
+    with caches.BuildCaches(tmp_path, "did:key:owner", waits).acquire(
+        "key", fill, shared=True, anew=True
+    ) as folder:
         assert not any(folder.iterdir())
 
 

@@ -106,7 +106,7 @@ def test_the_image_is_that_of_buildkit(
     if "root/" in text:
         add_links(build.top)
     for client in (theirs, ours):
-        base.ensure(client, timeout_s=60)
+        base.ensure_base_image(client, timeout_s=60)
     with_volume = f"dms-test/volume-{rig.deployment}:1"
     if WITH_VOLUME in text:
         text = text.replace(WITH_VOLUME, with_volume)

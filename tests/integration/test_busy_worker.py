@@ -27,7 +27,7 @@ from tests.support.migrated import tables_give
 from tests.support.services import wait_for
 from tests.support.stock import Stock, ending
 from workers.images.access import OWNER
-from workers.images.building.steps import label_of
+from workers.images.building.steps import compute_owner_label
 
 pytestmark = pytest.mark.timeout(900)
 ENGINE = Path("/var/run/docker.sock")
@@ -52,7 +52,7 @@ def stock(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient)
         working.onboard_when_free(made.site)
         yield made
         for (did,) in sql(made, "SELECT did FROM capabilities_identity"):
-            for image in docker_client.images.list(filters={"label": f"{OWNER}={label_of(did)}"}):
+            for image in docker_client.images.list(filters={"label": f"{OWNER}={compute_owner_label(did)}"}):
                 with suppress(APIError):
                     image.remove(force=True)
 

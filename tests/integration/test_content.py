@@ -27,7 +27,7 @@ from tests.support.site import Site
 from tests.support.testbed import Bed
 from tests.support.workers import machines
 from workers.executors.base import LABEL
-from workers.images.base_files import busybox_layer
+from workers.images.base_files import build_busybox_layer
 
 pytestmark = pytest.mark.timeout(1200)
 LOGIN = {"username": "user", "password": "secret"}
@@ -48,11 +48,13 @@ class Shop:
 
     def push(self, release: str) -> None:
         """Move the tag in the registry, and leave the engine as it was."""
-        layer, (repository, _, tag) = busybox_layer(), self.image.rpartition(":")
+        layer, (repository, _, tag) = build_busybox_layer(), self.image.rpartition(":")
         assert layer is not None
         had = self.engine.images.list(self.image)
         changes = [f"ENV RELEASE={release} PATH=/bin"]
-        self.engine.api.import_image_from_data(layer.tar(), repository=repository, tag=tag, changes=changes)
+        self.engine.api.import_image_from_data(
+            layer.build_tar(), repository=repository, tag=tag, changes=changes
+        )
         lines = self.engine.api.push(repository, tag, stream=True, decode=True, auth_config=LOGIN)
         assert not [line for line in lines if "error" in line]
         self.engine.images.remove(self.image)

@@ -13,8 +13,8 @@ import pytest
 
 from tests.support.require import require
 from tests.support.services import wait_for
-from workers.executors.process.cgroups import SITE, make_room
-from workers.executors.usage import mounts
+from workers.executors.process.cgroups import SITE, enable_child_limits
+from workers.executors.usage import read_cgroup_mounts
 
 # Of these the kernel refuses to limit children while processes are in the group; which ones version 2 has depends on
 # what version 1 has taken.
@@ -25,7 +25,7 @@ DOMAIN = ("memory", "io", "hugetlb", "rdma", "misc")
 def unit() -> Iterator[tuple[Path, str, subprocess.Popen[bytes]]]:
     """Give a group with a process in it, a controller that it may hand on, and the process."""
     require("root")
-    mount = mounts().unified
+    mount = read_cgroup_mounts().unified
     offered = (mount / "cgroup.controllers").read_text().split() if mount else []
     controller = next((name for name in DOMAIN if name in offered), "")
     if mount is None or not controller:
@@ -63,10 +63,10 @@ def test_a_group_with_processes_limits_its_children_once_they_are_moved_down(
 ) -> None:
     folder, controller, process = unit
     with pytest.raises(OSError, match="busy") as refused:
-        make_room(folder, folder / "elsewhere", (controller,))
+        enable_child_limits(folder, folder / "elsewhere", (controller,))
     assert refused.value.errno == errno.EBUSY
 
-    make_room(folder, folder, (controller,))
+    enable_child_limits(folder, folder, (controller,))
     assert controller in (folder / "cgroup.subtree_control").read_text().split()
     assert (folder / "cgroup.procs").read_text() == ""
     assert (folder / SITE / "cgroup.procs").read_text().split() == [str(process.pid)]
@@ -75,5 +75,5 @@ def test_a_group_with_processes_limits_its_children_once_they_are_moved_down(
     sandbox.mkdir()
     assert controller in (sandbox / "cgroup.controllers").read_text().split()
     # The next sandbox finds room, and so does a worker that is in the lower group itself.
-    make_room(folder, folder / SITE, (controller,))
+    enable_child_limits(folder, folder / SITE, (controller,))
     assert process.poll() is None

@@ -21,7 +21,7 @@ from workers.executors.docker.engine import Engine
 from workers.images import base as base_image
 from workers.images import base_files, pull
 from workers.images.programs import ProgramImage
-from workers.network.names.tool import Tool
+from workers.network.names.tool import NetlinkTool
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def reserved(monkeypatch: pytest.MonkeyPatch, docker_client: DockerClient) -> It
 
 
 def obtain(name: str, home: Path) -> None:
-    pull.obtain(
+    pull.obtain_image(
         Engine(),
         name,
         lock_path=home / "run" / "lock",
@@ -54,11 +54,11 @@ def test_it_is_built_once_by_many_and_replaced_when_stale(
     built = docker_client.images.get(reserved)
     obtain(reserved, tmp_path)
     assert docker_client.images.get(reserved).id == built.id
-    layer = base_files.busybox_layer() or base_files.machine_layer()
+    layer = base_files.build_busybox_layer() or base_files.build_host_tools_layer()
     assert layer is not None and built.labels["dms.content"] == layer.digest()
     # Somebody's older one under the name.
     repository, _, tag = reserved.rpartition(":")
-    stale = base_files.Layer().tar()
+    stale = base_files.BaseImageLayer().build_tar()
     docker_client.api.import_image_from_data(stale, repository=repository, tag=tag)
     old = docker_client.images.get(reserved).id
     obtain(reserved, tmp_path)
@@ -99,25 +99,25 @@ def test_a_helper_image_that_timed_out_is_built_at_the_next_try(
     monkeypatch.setattr(base_image, "WITH_PYTHON", reserved)
     engine = Engine()
     engine.client()  # it keeps the usual time limit
-    tool = Tool(engine, rig.node, tmp_path / "lock")
+    tool = NetlinkTool(engine, rig.node, tmp_path / "lock")
     (tmp_path / "ldd").write_text("#!/bin/sh\nexec sleep 60\n")
     (tmp_path / "ldd").chmod(0o755)
     with monkeypatch.context() as busy:
         busy.setenv("PATH", str(tmp_path), prepend=os.pathsep)
         busy.setattr(base_files, "NUMBERS", replace(NUMBERS, docker_timeout_s=0.1))
         with pytest.raises(ExecutorError) as late:
-            tool.lacking(rig.deployment)
+            tool.describe_unavailability(rig.deployment)
     # With this cause an allocation waits, and its version does not fail.
     assert (late.value.cause, late.value.transient) == (Cause.ENGINE_UNREACHABLE, True)
     assert "/" not in late.value.detail
-    assert tool.lacking(rig.deployment) == ""
+    assert tool.describe_unavailability(rig.deployment) == ""
 
 
 def test_the_registry_of_executors_gives_one_instance_a_process() -> None:
-    first = registry.executors("did:key:registry-test")
-    assert registry.executors("did:key:registry-test") is first
+    first = registry.get_executors("did:key:registry-test")
+    assert registry.get_executors("did:key:registry-test") is first
     assert {"docker", "process", "vm"} == set(first)
-    assert registry.executors("did:key:another") is not first
+    assert registry.get_executors("did:key:another") is not first
     report = registry.availability_report("did:key:registry-test")
     assert report["docker"].available and report["docker"].version
 
@@ -130,19 +130,23 @@ def test_an_image_of_the_machines_programs_is_built_at_its_first_use(
     def create() -> str:
         return str(docker_client.containers.create(reserved, ["sh", "-c", "seq 2"], network_mode="none").id)
 
-    container = docker_client.containers.get(image.using(Engine(), tmp_path / "lock", create))
+    container = docker_client.containers.get(image.run_with_image(Engine(), tmp_path / "lock", create))
     try:
         container.start()
         assert (container.wait()["StatusCode"], container.logs()) == (0, b"1\n2\n")
     finally:
         container.remove(force=True)
-    assert image.missing_packages() == []
-    assert ProgramImage(reserved, {"no-such-program": "its-package"}).missing_packages() == ["its-package"]
+    assert image.list_missing_packages() == []
+    assert ProgramImage(reserved, {"no-such-program": "its-package"}).list_missing_packages() == [
+        "its-package"
+    ]
 
 
 def test_outdated_image_of_fill_is_replaced_at_its_next_start(rig, reserved, docker_client, monkeypatch):
     monkeypatch.setattr(launch, "FETCH", reserved)
     repository, _, tag = reserved.rpartition(":")
-    docker_client.api.import_image_from_data(base_files.Layer().tar(), repository=repository, tag=tag)
+    docker_client.api.import_image_from_data(
+        base_files.BaseImageLayer().build_tar(), repository=repository, tag=tag
+    )
     _, log = rig.run(params={"image": reserved, "cmd": ["echo", "current"]})
     assert log == "current\n"

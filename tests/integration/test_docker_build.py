@@ -14,10 +14,10 @@ from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import is_podman
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.rules.container import BUILDS
+from workers.executors.docker.rules.container import BUILD_SUFFIX
 from workers.executors.order import ExecutionRequest
 from workers.images.base import REFERENCE
-from workers.images.checks import look
+from workers.images.checks import find_engine_image
 
 STEPS = """
 ARG WORD=none
@@ -50,7 +50,7 @@ def test_the_folder_becomes_the_image_which_is_used_again_while_nothing_changes(
     again, _ = run(rig, build(text, show, build={"args": {"WORD": "one"}}))
     assert again == ""
     # They count as images that the site has brought, so it deletes them when nothing uses them.
-    brought = [one for one in rig.docker.stock.look() if one.names and one.brought]
+    brought = [one for one in rig.docker.stock.list_images() if one.names and one.brought]
     (mine,) = [one for one in brought if one.names[0].startswith(BUILT)]
     assert mine.brought and mine.brought.owner == request.owner_did
     (name,) = mine.names
@@ -90,7 +90,7 @@ def test_a_command_has_the_limits_rights_and_network_of_the_allocation_and_ends_
 
     def steps() -> list[Any]:
         found = docker_client.containers.list(filters={"network": network})
-        return [one for one in found if str(one.name).endswith(BUILDS)]
+        return [one for one in found if str(one.name).endswith(BUILD_SUFFIX)]
 
     network = rig.docker._networks.ensure(rig.deployment)
     try:
@@ -103,7 +103,7 @@ def test_a_command_has_the_limits_rights_and_network_of_the_allocation_and_ends_
             and ("SYS_CHROOT" if is_podman() else "NET_RAW") in host["CapDrop"]
             and host["SecurityOpt"] == ["no-new-privileges"]
         )
-        assert container.name not in {one.name for one in rig.docker.external_containers(rig.node)}
+        assert container.name not in {one.name for one in rig.docker.list_external_containers(rig.node)}
         # Who reads the log now sees the command and its output.
         wait_for(lambda: rig.text(request.execution_id).endswith("sleep 100\nslow\n"), "the output")
     finally:
@@ -134,9 +134,9 @@ def test_the_health_check_of_an_image_is_known(rig: Rig, build: Build) -> None:
     run(rig, build(f"FROM {REFERENCE}\nHEALTHCHECK CMD true\nRUN true\n", "true"))
     (name,) = [
         name
-        for one in rig.docker.stock.look()
+        for one in rig.docker.stock.list_images()
         for name in one.names
         if name.startswith(BUILT) and one.brought
     ]
-    found = look(rig.docker._engine, name)
+    found = find_engine_image(rig.docker._engine, name)
     assert found and found["Config"]["Healthcheck"]["Test"] == ["CMD-SHELL", "true"]

@@ -13,10 +13,10 @@ from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.model import KeySpec
 from tests.support.nvidia import UUIDS, emulated
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.launch import Launch, LeftOverError
-from workers.executors.docker.starting.resuming import Resumptions
+from workers.executors.docker.launch import ContainerLaunch, LeftOverError
+from workers.executors.docker.starting.resumptions import Resumptions
 from workers.executors.order import Mount
-from workers.storage.secret.keys import SSH, copies_of
+from workers.storage.secret.keys import SSH, build_key_copies
 
 MIB = 1 << 20
 COUNT = "echo x >> /starts; grep -c x /starts"
@@ -44,7 +44,7 @@ def attempt(rig, number, script=COUNT, *, port=0, params=None, **changes):
 def ran(rig, request):
     rig.docker.start(request)
     rig.ended(request.execution_id)
-    return b"".join(rig.docker.logs(request.execution_id, stream="both")).decode(errors="replace")
+    return b"".join(rig.docker.read_logs(request.execution_id, stream="both")).decode(errors="replace")
 
 
 def containers(rig, client):
@@ -82,7 +82,7 @@ def test_another_gpu_leaves_one_container_of_the_same_image_whose_files_count(ri
     for number, gpu in enumerate((*UUIDS, UUIDS[0]), 1):
         granted = {"gpus": ({"vendor": "NVIDIA", "uuid": gpu},), "ports": (), "port": 1}
         assert ran(rig, request := attempt(rig, number, script, **granted)).split() == [str(number), gpu]
-        assert rig.docker.disk_used_bytes(request.execution_id) // MIB == 2
+        assert rig.docker.measure_disk_usage(request.execution_id) // MIB == 2
         assert rig.docker.inspect(request.execution_id).notes == ()
         (container,) = containers(rig, docker_client)
         images.add(container["ImageID"])
@@ -137,7 +137,7 @@ def test_a_worker_that_dies_during_the_copy_loses_nothing(rig, docker_client, go
 def test_an_outdated_container_that_a_worker_left_never_runs_again(rig, docker_client, monkeypatch):
     ran(rig, first := attempt(rig, 1))
     with monkeypatch.context() as patch, pytest.raises(SystemExit):  # noqa: PT012
-        patch.setattr(Resumptions, "release", die)
+        patch.setattr(Resumptions, "remove_predecessor", die)
         rig.docker.start(second := attempt(rig, 2))
     rig.ended(second.execution_id)
     assert ran(rig, attempt(rig, 3, port=first.ports[0].public)) == "3\n"
@@ -164,7 +164,7 @@ def test_secrets_and_keys_are_written_anew(rig, image, afterwards):
             number,
             script,
             params={"image": image, "files": [{"path": path, "content": f"{value}\n"} for path in paths]},
-            copies=copies_of([KeySpec(type=SSH, secret="key")], {"key": value.encode()}),
+            copies=build_key_copies([KeySpec(type=SSH, secret="key")], {"key": value.encode()}),
             secret_places=frozenset({*paths, SSH}),
         )
         assert ran(rig, request).split() == [str(number), value, value, value]
@@ -173,13 +173,13 @@ def test_secrets_and_keys_are_written_anew(rig, image, afterwards):
 def test_container_that_a_killed_engine_cannot_start_passes_its_files_on(rig, docker_client, monkeypatch):
     ran(rig, first := attempt(rig, 1))
     (blocked,) = containers(rig, docker_client)
-    let_run = Launch._let_run
+    let_run = ContainerLaunch._start_behind_firewall
 
     def refuse_blocked(launch, container):
         if container == blocked["Id"]:
             raise LeftOverError(Cause.START_FAILED, "task already exists")
         let_run(launch, container)
 
-    monkeypatch.setattr(Launch, "_let_run", refuse_blocked)
+    monkeypatch.setattr(ContainerLaunch, "_start_behind_firewall", refuse_blocked)
     assert ran(rig, attempt(rig, 2, port=first.ports[0].public)) == "2\n"
     assert len(containers(rig, docker_client)) == 1

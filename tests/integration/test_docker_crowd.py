@@ -5,7 +5,7 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.integration.docker_rig import Rig
-from workers.executors.base import State
+from workers.executors.base import ExecutionState
 
 
 def test_fifty_starts_from_eight_threads(rig: Rig) -> None:
@@ -13,8 +13,8 @@ def test_fifty_starts_from_eight_threads(rig: Rig) -> None:
     rig.docker.start(requests[0])
     with ThreadPoolExecutor(8) as pool:
         found = list(pool.map(rig.docker.start, requests))
-    assert {execution.state for execution in found} == {State.RUNNING}
+    assert {execution.state for execution in found} == {ExecutionState.RUNNING}
     assert len({execution.priv_addr for execution in found}) == 50
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda request: rig.docker.remove(request.execution_id), requests))
-    assert rig.docker.executions(rig.node) == []
+    assert rig.docker.list_executions(rig.node) == []

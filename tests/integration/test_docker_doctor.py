@@ -37,8 +37,8 @@ def test_trial_has_a_guests_restrictions_and_nodes_ignore_it(home, rig, docker_c
         output = pool.submit(run_trial_container, home.root, script)
         [marker] = wait_for(lambda: list(home.root.rglob("up")), "the file in the volume")
         [container] = list_trials(docker_client, home)
-        external = [other.container_id for other in rig.docker.external_containers(rig.node)]
-        executions = rig.docker.executions(rig.node)
+        external = [other.container_id for other in rig.docker.list_external_containers(rig.node)]
+        executions = rig.docker.list_executions(rig.node)
         marker.with_name("go").touch()
     assert output.result().split() == ["NoNewPrivs:", "1"]
     assert container["Id"] not in external

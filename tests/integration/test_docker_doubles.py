@@ -13,8 +13,8 @@ from tests.support.engine import unless_podman
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.executor import DockerExecutor
-from workers.network.names.subnets import Subnets
-from workers.network.router.container import Outside
+from workers.network.names.subnets import SubnetAllocator
+from workers.network.router.container import UplinkNetwork
 
 pytestmark = unless_podman("refuses a second network of one name")
 
@@ -30,7 +30,7 @@ def networks_of(rig: Rig, client: DockerClient) -> list[dict]:
 
 
 def double(network: dict, client: DockerClient) -> None:
-    pool = IPAMPool(str(Subnets(Engine(), str, list).free(())))
+    pool = IPAMPool(str(SubnetAllocator(Engine(), str, list).find_free(())))
     client.api.create_network(
         network["Name"], labels=network["Labels"], check_duplicate=False, ipam=IPAMConfig(pool_configs=[pool])
     )
@@ -70,14 +70,14 @@ def test_a_start_keeps_the_network_that_has_containers(rig, docker_client, resta
 def test_the_end_of_a_deployment_removes_both_networks(rig, docker_client):
     rig.docker.prepare_deployment(rig.deployment)
     double(*networks_of(rig, docker_client), docker_client)
-    rig.docker.stand_by(wanted=False)
+    rig.docker.keep_spare_network(wanted=False)
     rig.docker.remove_deployment(rig.deployment)
     assert networks_of(rig, docker_client) == []
 
 
-@pytest.mark.parametrize(("verb", "left"), [(Outside.ensure, 1), (Outside.remove, 0)])
+@pytest.mark.parametrize(("verb", "left"), [(UplinkNetwork.ensure, 1), (UplinkNetwork.remove, 0)])
 def test_the_network_of_the_routers_loses_its_double(rig, docker_client, verb, left):
-    outside = Outside(Engine(), rig.node)
+    outside = UplinkNetwork(Engine(), rig.node)
     outside.ensure()
     try:
         double(*networks_of(rig, docker_client), docker_client)

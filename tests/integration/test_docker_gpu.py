@@ -22,7 +22,7 @@ from tests.support.nvidia import UUIDS, emulated
 from tests.support.require import require
 from workers.executors.base import ExecutorError
 from workers.executors.docker import nvidia
-from workers.executors.docker.rules.container import container_name
+from workers.executors.docker.rules.container import format_container_name
 
 LOOK = """ls /dev | grep nvidia; cat /usr/local/nvidia/lib64/libcuda.so.1; echo; env | grep -e VISIBLE -e LIBRARY | sort
 echo > /dev/nvidia0 && echo written"""
@@ -61,7 +61,7 @@ def test_an_image_that_asks_for_all_gpus_gets_none(rig: Rig) -> None:
 def updates(rig: Rig, client: DockerClient, **changes: Any) -> int:
     """Start a container with half a core; return how often the engine has changed it since its creation."""
     since = int(time.time()) - 1
-    name = container_name(rig.node, rig.start("sleep", "600", **changes))
+    name = format_container_name(rig.node, rig.start("sleep", "600", **changes))
     assert client.containers.get(name).attrs["HostConfig"]["NanoCpus"] == 500_000_000
     asked = {"container": name, "event": "update"}
     return len(list(client.events(since=since, until=int(time.time()) + 1, filters=asked, decode=True)))
@@ -103,7 +103,7 @@ def test_a_gpu_comes_by_its_cdi_name_or_else_from_the_node(
 
 def test_wsl2_gives_its_device_and_keeps_cuda_to_the_granted_card(rig, tmp_path, monkeypatch):
     monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: False)
-    rig.docker.driver = nvidia.Driver.from_root(Simulation(tmp_path, MACHINES["WSL2"]).root)
+    rig.docker.driver = nvidia.NvidiaDriver.from_root(Simulation(tmp_path, MACHINES["WSL2"]).root)
     script = "ls /dev/dxg $LD_LIBRARY_PATH/libcuda.so.1; echo $CUDA_VISIBLE_DEVICES"
     _, output = rig.run("sh", "-c", script, gpus=({"vendor": "NVIDIA", "uuid": UUIDS[1]},))
     assert output.split() == ["/dev/dxg", f"{nvidia.LIBRARIES}/libcuda.so.1", UUIDS[1]]

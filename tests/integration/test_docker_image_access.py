@@ -19,7 +19,7 @@ from tests.integration.docker_rig import Rig
 from tests.support.engine import is_podman
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
-from workers.images import checks, marks, stock, supply
+from workers.images import checks, inventory, marks, supply
 from workers.images.base import REFERENCE
 
 LOGIN = {"username": "user", "password": "secret"}
@@ -97,7 +97,7 @@ def test_what_a_failed_build_leaves_is_its_owners_and_counts(
         rig.docker.start(request)
     (left,) = docker_client.images.list(filters={"label": f"left={word}"})
     assert is_hidden(rig, str(left.id))
-    (seen,) = [one for one in rig.docker.stock.look() if one.image_id == left.id]
+    (seen,) = [one for one in rig.docker.stock.list_images() if one.image_id == left.id]
     assert seen.brought and seen.brought.owner == request.owner_did
 
 
@@ -124,7 +124,7 @@ def private(
     for volume in docker_client.volumes.list(filters={"label": f"{marks.REPOSITORY}={repository}"}):
         with suppress(APIError):
             volume.remove()
-    rig.docker.stock.look()
+    rig.docker.stock.list_images()
 
 
 def pull(rig: Rig, image: str, **more: str) -> None:
@@ -155,9 +155,9 @@ def test_a_private_pull_serves_nobody_else_before_its_record_is_written(
         raise SystemExit
 
     with monkeypatch.context() as patch, pytest.raises(SystemExit):
-        patch.setattr(checks, "_public", die)
+        patch.setattr(checks, "_is_public", die)
         pull(rig, private)
-    rig.docker.stock.look()
+    rig.docker.stock.list_images()
     assert "is on this machine" in refusal(rig, private).detail
 
 
@@ -195,8 +195,8 @@ def test_a_record_stays_while_a_build_rests_on_its_image(
 ) -> None:
     request = build(f"FROM {REFERENCE}\nRUN true\nENV A=b\n", "true")
     step = steps_of(rig, docker_client, request)[1]
-    monkeypatch.setattr(stock, "SETTLED_S", -1)
-    rig.docker.stock.look()
+    monkeypatch.setattr(inventory, "SETTLED_S", -1)
+    rig.docker.stock.list_images()
     rig.docker.stock.pull(rig.request(params={"image": step}, owner_did=request.owner_did))
     assert is_hidden(rig, step)
 
@@ -241,11 +241,11 @@ def test_a_name_that_moves_after_its_check_starts_nothing(
     docker_client.images.get(REFERENCE).tag(*parse_repository_tag(private))
 
     def ready_and_moved(*given: Any) -> dict[str, Any]:
-        found = checks.ready(*given)
+        found = checks.ensure_image_ready(*given)
         pull(rig, private, pull_policy="always")
         return found
 
-    monkeypatch.setattr(supply, "ready", ready_and_moved)
+    monkeypatch.setattr(supply, "ensure_image_ready", ready_and_moved)
     with pytest.raises(ExecutorError, match="changed during the start") as refused:
         rig.start(params={"image": private, "cmd": []}, owner_did=STRANGER)
-    assert refused.value.transient and len(rig.docker.executions(rig.node)) == 1
+    assert refused.value.transient and len(rig.docker.list_executions(rig.node)) == 1

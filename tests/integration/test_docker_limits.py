@@ -17,7 +17,7 @@ import pytest
 
 from dmsweb.launch.doctor.containers import engine_socket
 from tests.integration.docker_rig import Rig
-from workers.executors.base import State
+from workers.executors.base import ExecutionState
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.executor import DockerExecutor
 
@@ -99,18 +99,18 @@ def limited(path: Path, **facts: bool) -> Iterator[Engine]:
 def test_a_kernel_without_cpu_quota_runs_containers(rig: Rig, tmp_path: Path, says_so: bool) -> None:
     with limited(tmp_path / "engine.sock", **({"CpuCfsQuota": False} if says_so else {})) as engine:
         docker = DockerExecutor(rig.node, rig.home, engine=engine)
-        assert docker.availability().unlimited == (["CPU"] if says_so else [])
+        assert docker.check_availability().unlimited == (["CPU"] if says_so else [])
         found = docker.start(rig.request("sleep", "600", type="service"))
-        assert found.state is State.RUNNING
+        assert found.state is ExecutionState.RUNNING
         assert [note.partition(":")[0] for note in found.notes] == ["the container engine cannot limit CPU"]
-        assert docker.availability().unlimited == ["CPU"]
+        assert docker.check_availability().unlimited == ["CPU"]
 
 
 def test_a_kernel_without_a_memory_controller_runs_containers(rig: Rig, tmp_path: Path) -> None:
     with limited(tmp_path / "engine.sock", MemoryLimit=False, CpuCfsQuota=False) as engine:
         docker = DockerExecutor(rig.node, rig.home, engine=engine)
         found = docker.start(rig.request("sleep", "600", type="service"))
-        assert found.state is State.RUNNING
+        assert found.state is ExecutionState.RUNNING
         assert "it may use more memory than it was granted" in found.notes[1]
         (container,) = engine.client().containers(filters={"label": f"dms.node={rig.node}"})
         limits = engine.client().inspect_container(container["Id"])["HostConfig"]
@@ -122,7 +122,7 @@ def test_an_engine_that_may_not_raise_limits_runs_containers(rig: Rig, tmp_path:
         docker = DockerExecutor(rig.node, rig.home, engine=engine)
         many = {"nofile": {"soft": 262144, "hard": 262144}}
         found = docker.start(rig.request("sleep", "600", type="service", params={"ulimits": many}))
-        assert found.state is State.RUNNING
+        assert found.state is ExecutionState.RUNNING
         assert "cannot limit `ulimits`: those of the engine hold" in found.notes[1]
 
 

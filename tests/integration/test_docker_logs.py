@@ -18,7 +18,7 @@ from tests.integration.docker_registry import relay
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import unless_podman
 from tests.support.services import free_port
-from workers.executors.base import Cause, ExecutorError, State
+from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.executor import DockerExecutor
 
@@ -35,16 +35,16 @@ def test_streams_are_separate_and_the_tail_is_the_end(rig: Rig) -> None:
     assert sorted(rig.text(execution_id, "both").split("\n"))[1:] == sorted(
         [f"{stream} {i}" for stream in ("out", "err") for i in (1, 2, 3)]
     )
-    tail = b"".join(rig.docker.logs(execution_id, stream="stdout", tail=1))
+    tail = b"".join(rig.docker.read_logs(execution_id, stream="stdout", tail=1))
     assert tail == b"out 3\n"
-    tail = b"".join(rig.docker.logs(execution_id, stream="stdout", tail=2, follow=True))
+    tail = b"".join(rig.docker.read_logs(execution_id, stream="stdout", tail=2, follow=True))
     assert tail == b"out 2\nout 3\n"
-    assert list(rig.docker.logs(execution_id, stream="stderr", tail=0)) == []
-    assert len(b"".join(rig.docker.logs(execution_id, stream="stderr", tail=99)).splitlines()) == 3
+    assert list(rig.docker.read_logs(execution_id, stream="stderr", tail=0)) == []
+    assert len(b"".join(rig.docker.read_logs(execution_id, stream="stderr", tail=99)).splitlines()) == 3
     with pytest.raises(ExecutorError, match="stdout, stderr, both"):
-        list(rig.docker.logs(execution_id, stream="all"))
+        list(rig.docker.read_logs(execution_id, stream="all"))
     with pytest.raises(ExecutorError) as refusal:
-        list(rig.docker.logs("no-such-execution", stream="both"))
+        list(rig.docker.read_logs("no-such-execution", stream="both"))
     assert refusal.value.cause is Cause.GONE
 
 
@@ -56,22 +56,22 @@ def test_follow_gets_every_byte_up_to_the_last_line(rig: Rig, kind: str) -> None
     # Many lines, one longer than the engine's buffer, bytes that are no text, the end right after the last one.
     script = "seq 20000; head -c 100000 /dev/zero | tr '\\0' x; printf '\\377\\0last'"
     execution_id = rig.start("sh", "-c", f"sleep 0.3; {script}", type=kind)
-    followed = b"".join(rig.docker.logs(execution_id, stream="stdout", follow=True))
+    followed = b"".join(rig.docker.read_logs(execution_id, stream="stdout", follow=True))
     expected = b"".join(b"%d\n" % number for number in range(1, 20001)) + b"x" * 100_000 + b"\xff\0last"
     assert hashlib.sha256(followed).digest() == hashlib.sha256(expected).digest()
-    assert b"".join(rig.docker.logs(execution_id, stream="stdout")) == expected
-    assert rig.docker.inspect(execution_id).state is State.EXITED
+    assert b"".join(rig.docker.read_logs(execution_id, stream="stdout")) == expected
+    assert rig.docker.inspect(execution_id).state is ExecutionState.EXITED
 
 
 def test_follow_ends_when_nobody_wants_it_any_more(rig: Rig) -> None:
     execution_id = rig.start("sh", "-c", "echo first; sleep 600")
     threads = threading.active_count()
     given_up = threading.Event()
-    chunks = rig.docker.logs(execution_id, stream="both", follow=True, stopped=given_up.is_set)
+    chunks = rig.docker.read_logs(execution_id, stream="both", follow=True, stopped=given_up.is_set)
     assert next(chunks) == b"first\n"
     threading.Timer(0.1, given_up.set).start()
     assert list(chunks) == []
-    abandoned: Iterator[bytes] = rig.docker.logs(execution_id, stream="both", follow=True)
+    abandoned: Iterator[bytes] = rig.docker.read_logs(execution_id, stream="both", follow=True)
     assert next(abandoned) == b"first\n"
     abandoned.close()  # type: ignore[attr-defined]
     wait_for(lambda: threading.active_count() <= threads, "no thread left behind")
@@ -81,20 +81,20 @@ def test_follow_ends_when_nobody_wants_it_any_more(rig: Rig) -> None:
 def test_availability_follows_the_engine_and_the_watch_finds_it_again(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Engine, "availability", uncached(Engine.availability))
+    monkeypatch.setattr(Engine, "check_availability", uncached(Engine.check_availability))
     seen: list[str] = []
     stop = threading.Event()
     with relay(SOCKET, port=free_port()) as first:
         engine = Engine({"DOCKER_HOST": f"tcp://{first.host}"})
         far = DockerExecutor(rig.node, rig.home, engine=engine)
-        assert far.availability().available and far.availability().version == engine.traits.title
+        assert far.check_availability().available and far.check_availability().version == engine.traits.title
         watcher = threading.Thread(target=far.watch, args=(rig.node, seen.append, stop))
         watcher.start()
         before = rig.start("true")
         wait_for(lambda: before in seen, "an end over the first connection")
         port = first.port
     try:
-        lost = far.availability()
+        lost = far.check_availability()
         assert not lost.available and lost.hint
         with pytest.raises(ExecutorError) as refusal:
             far.inspect(before)
@@ -103,7 +103,7 @@ def test_availability_follows_the_engine_and_the_watch_finds_it_again(
         rig.ended(meanwhile)
         with relay(SOCKET, port=port):
             wait_for(lambda: meanwhile in seen, "the end that nobody saw")
-            assert far.availability().available
+            assert far.check_availability().available
             assert far.inspect(before).cause is Cause.COMPLETED
             stop.set()
             watcher.join(10)
@@ -116,7 +116,7 @@ def test_availability_follows_the_engine_and_the_watch_finds_it_again(
 
 def uncached(availability):
     def fresh(self: Engine):
-        self._seen = None
+        self._cached_availability = None
         return availability(self)
 
     return fresh
@@ -125,13 +125,13 @@ def uncached(availability):
 def test_since_until_and_times(rig: Rig) -> None:
     execution_id = rig.start("sh", "-c", "echo one; sleep 0.6; echo two >&2; sleep 0.6; echo three")
     rig.ended(execution_id)
-    pieces = [piece for batch in rig.docker.pieces(execution_id, LogQuery()) for piece in batch]
+    pieces = [piece for batch in rig.docker.read_log_pieces(execution_id, LogQuery()) for piece in batch]
     assert [(stream, text) for _, stream, text in pieces] == [(1, b"one\n"), (2, b"two\n"), (1, b"three\n")]
     times = [at_ns for at_ns, _, _ in pieces]
     assert times == sorted(times)
     # A busy engine notes a line late, and the next one soon after it.
     before, after = (datetime.fromtimestamp(sum(pair) / 2e9, UTC) for pair in pairwise(times))
     later = LogQuery(since=after)
-    assert b"".join(iter_raw_log_text(rig.docker.pieces(execution_id, later))) == b"three\n"
+    assert b"".join(iter_raw_log_text(rig.docker.read_log_pieces(execution_id, later))) == b"three\n"
     earlier = LogQuery(until=before)
-    assert b"".join(iter_raw_log_text(rig.docker.pieces(execution_id, earlier))) == b"one\n"
+    assert b"".join(iter_raw_log_text(rig.docker.read_log_pieces(execution_id, earlier))) == b"one\n"

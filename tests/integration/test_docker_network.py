@@ -18,7 +18,7 @@ from tests.integration.turns import Site, site
 from tests.support import runner as run
 from tests.support.engine import unless_podman
 from tests.support.services import free_port
-from workers.executors.base import Cause, ExecutorError, State
+from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.docker.rules import container
 from workers.executors.order import ExecutionRequest
 from workers.executors.registry import BIND_DEFAULT
@@ -95,7 +95,7 @@ def test_a_taken_port_is_named_and_may_be_tried_again(rig: Rig) -> None:
         with pytest.raises(ExecutorError, match=str(port)) as refusal:
             rig.docker.start(request)
         assert (refusal.value.cause, refusal.value.transient) == (Cause.START_FAILED, True)
-    assert rig.docker.start(request).state in (State.RUNNING, State.EXITED)
+    assert rig.docker.start(request).state in (ExecutionState.RUNNING, ExecutionState.EXITED)
 
 
 def test_allocations_of_a_deployment_find_each_other_and_no_others(rig: Rig, other: Rig) -> None:
@@ -123,7 +123,7 @@ def test_an_end_of_a_container_that_is_gone_does_not_keep_the_network(
     with monkeypatch.context() as patch:
         patch.setattr(APIClient, "containers", lambda *_, **__: [])
         rig.docker.remove_deployment(rig.deployment)
-    assert rig.docker.deployments(rig.node) == []
+    assert rig.docker.list_deployments(rig.node) == []
 
 
 def test_what_comes_into_the_network_while_it_is_removed_is_waited_for(
@@ -131,7 +131,7 @@ def test_what_comes_into_the_network_while_it_is_removed_is_waited_for(
 ) -> None:
     """The engine refuses twice: the second time for what was not there, or not yet gone, at the look between."""
     rig.start("sleep", "600")
-    monkeypatch.setattr(network.Networks, "_forgotten_disconnect", lambda *_: True)
+    monkeypatch.setattr(network.NetworkPool, "_disconnect_stale_endpoints", lambda *_: True)
     with pytest.raises(ExecutorError, match="in use: .*; no execution is in it: .* restarted") as refusal:
         rig.docker.remove_deployment(rig.deployment)
     assert refusal.value.transient
@@ -141,23 +141,23 @@ def test_what_comes_into_the_network_while_it_is_removed_is_waited_for(
 def test_a_leftover_network_that_a_stranger_uses_keeps_no_other(
     site: Site, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    base.ensure(docker_client.api, timeout_s=60)
+    base.ensure_base_image(docker_client.api, timeout_s=60)
     did = site.node.identity.did
     for name in ("used", "free"):
         labels = {"dms.node": did, "dms.deployment": name}
-        docker_client.networks.create(network.network_name(did, name), labels=labels)
-    assert sorted(site.docker.deployments(did)) == ["free", "used"]
-    used = network.network_name(did, "used")
+        docker_client.networks.create(network.format_network_name(did, name), labels=labels)
+    assert sorted(site.docker.list_deployments(did)) == ["free", "used"]
+    used = network.format_network_name(did, "used")
     stranger = docker_client.containers.run(REFERENCE, ["sleep", "600"], network=used, detach=True)
     try:
         with monkeypatch.context() as patch:
-            patch.setattr(site.docker, "deployments", lambda _: ["used", "free"])
+            patch.setattr(site.docker, "list_deployments", lambda _: ["used", "free"])
             run.compare(site.node)
-        assert site.docker.deployments(did) == ["used"]
+        assert site.docker.list_deployments(did) == ["used"]
     finally:
         stranger.remove(force=True)
     run.compare(site.node)
-    assert site.docker.deployments(did) == []
+    assert site.docker.list_deployments(did) == []
 
 
 def test_the_network_is_made_once_and_stays_while_it_is_used(rig: Rig, docker_client: DockerClient) -> None:
@@ -168,7 +168,7 @@ def test_the_network_is_made_once_and_stays_while_it_is_used(rig: Rig, docker_cl
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda pair: pair[0].start(pair[1]), zip(twins, requests, strict=True)))
     assert len(docker_client.networks.list(filters=marks)) == 1
-    assert rig.docker.deployments(rig.node) == [rig.deployment]
+    assert rig.docker.list_deployments(rig.node) == [rig.deployment]
     with pytest.raises(ExecutorError, match="in use: .*; remove its executions first") as refusal:
         rig.docker.remove_deployment(rig.deployment)
     assert refusal.value.transient
@@ -176,11 +176,11 @@ def test_the_network_is_made_once_and_stays_while_it_is_used(rig: Rig, docker_cl
         rig.docker.remove(request.execution_id)
     rig.docker.remove_deployment(rig.deployment)
     rig.docker.remove_deployment(rig.deployment)
-    rig.docker.stand_by(wanted=False)
-    assert docker_client.networks.list(filters=marks) == [] == rig.docker.deployments(rig.node)
+    rig.docker.keep_spare_network(wanted=False)
+    assert docker_client.networks.list(filters=marks) == [] == rig.docker.list_deployments(rig.node)
     # It is remembered as made by the twins, and made again when the start shows that it has gone.
     request = rig.request("sleep", "600")
-    assert twins[0].start(request).state is State.RUNNING
+    assert twins[0].start(request).state is ExecutionState.RUNNING
 
 
 def networks_of(rig: Rig, client: DockerClient) -> list[str]:
@@ -204,14 +204,14 @@ def network_of(rig: Rig, client: DockerClient, request: ExecutionRequest) -> str
 
 
 def test_the_next_deployment_gets_the_network_that_is_ready(rig: Rig, docker_client: DockerClient) -> None:
-    rig.docker.stand_by(wanted=True)
+    rig.docker.keep_spare_network(wanted=True)
     assert networks_of(rig, docker_client) == []  # nobody has needed one yet
     rig.start("sleep", "600")
     (own,) = networks_of(rig, docker_client)
-    rig.docker.stand_by(wanted=True)
-    rig.docker.stand_by(wanted=True)
+    rig.docker.keep_spare_network(wanted=True)
+    rig.docker.keep_spare_network(wanted=True)
     (ready,) = set(networks_of(rig, docker_client)) - {own}
-    assert rig.docker.deployments(rig.node) == [rig.deployment]
+    assert rig.docker.list_deployments(rig.node) == [rig.deployment]
 
     # Executors of several processes start the containers of the next deployment at once.
     twins = [type(rig.docker)(rig.node, rig.home) for _ in range(4)]
@@ -220,7 +220,7 @@ def test_the_next_deployment_gets_the_network_that_is_ready(rig: Rig, docker_cli
         list(pool.map(lambda pair: pair[0].start(pair[1]), zip(twins, requests, strict=True)))
     assert {network_of(rig, docker_client, request) for request in requests} == {ready}
     assert networks_of(rig, docker_client) == sorted([own, ready])
-    assert sorted(rig.docker.deployments(rig.node)) == sorted([rig.deployment, "next"])
+    assert sorted(rig.docker.list_deployments(rig.node)) == sorted([rig.deployment, "next"])
     with pytest.raises(ExecutorError, match="in use"):
         rig.docker.remove_deployment("next")
 
@@ -234,7 +234,7 @@ def test_the_next_deployment_gets_the_network_that_is_ready(rig: Rig, docker_cli
     for request in (*requests, late):
         rig.docker.remove(request.execution_id)
     rig.docker.remove_deployment("next")
-    assert rig.docker.deployments(rig.node) == [rig.deployment]
+    assert rig.docker.list_deployments(rig.node) == [rig.deployment]
     after = rig.request("sleep", "600", deployment_id="after")
     rig.docker.start(after)
     assert network_of(rig, docker_client, after) == ready
@@ -245,7 +245,7 @@ def test_the_next_deployment_gets_the_network_that_is_ready(rig: Rig, docker_cli
     last = rig.request("sleep", "600", deployment_id="last")
     rig.docker.start(last)
     assert networks_of(rig, docker_client) == sorted([own, ready])
-    rig.docker.stand_by(wanted=False)
+    rig.docker.keep_spare_network(wanted=False)
     rig.docker.remove(last.execution_id)
     rig.docker.remove_deployment("last")
     assert networks_of(rig, docker_client) == [own]
@@ -258,7 +258,7 @@ def test_a_deployment_that_waits_for_its_turn_gets_a_network_that_has_become_fre
     first = networks.ensure("ends")
 
     def ended_meanwhile(path: Path) -> Any:
-        if path == networks._turn:
+        if path == networks._create_lock:
             networks.remove("ends")
         return genuine(path)
 
@@ -277,8 +277,8 @@ def test_a_busy_node_keeps_a_few_empty_networks_and_an_idle_one_keeps_one(
         rig.docker.prepare_deployment(name)
     for name in "abc":
         rig.docker.remove_deployment(name)
-    assert (len(networks_of(rig, docker_client)), rig.docker.deployments(rig.node)) == (2, [])
-    rig.docker.stand_by(wanted=True)
+    assert (len(networks_of(rig, docker_client)), rig.docker.list_deployments(rig.node)) == (2, [])
+    rig.docker.keep_spare_network(wanted=True)
     assert len(networks_of(rig, docker_client)) == 1
 
 
@@ -293,9 +293,9 @@ def test_a_second_clean_up_leaves_the_network_to_the_next_deployment(
         monkeypatch.undo()
         networks.remove("ended")
         assert networks.ensure("next") == name
-        return networks._keep(*args)
+        return networks._recycle(*args)
 
-    monkeypatch.setattr(networks, "_keep", overtaken)
+    monkeypatch.setattr(networks, "_recycle", overtaken)
     networks.remove("ended")
     assert networks_of(rig, docker_client) == [name] == [networks.name("next")]
     assert networks.ensure("third") != name
@@ -307,7 +307,7 @@ def test_a_deployment_of_an_earlier_release_keeps_its_network_to_itself(
 ) -> None:
     (rig.home / "work").mkdir(parents=True, exist_ok=True)
     (rig.home / "work" / "networks.json").write_text(stored)
-    name = network.network_name(rig.node, "old")
+    name = network.format_network_name(rig.node, "old")
     docker_client.networks.create(name, labels={"dms.node": rig.node, "dms.deployment": "old"})
     assert rig.docker._networks.ensure("old") == name
     rig.docker.remove_deployment("old")
@@ -325,11 +325,11 @@ def test_a_deployment_keeps_its_network_although_the_file_is_damaged(
 def test_a_ready_network_that_has_vanished_is_made_again(rig: Rig, docker_client: DockerClient) -> None:
     rig.start("sleep", "600")
     (own,) = networks_of(rig, docker_client)
-    rig.docker.stand_by(wanted=True)
+    rig.docker.keep_spare_network(wanted=True)
     (ready,) = set(networks_of(rig, docker_client)) - {own}
     docker_client.api.remove_network(ready)
     request = rig.request("sleep", "600", deployment_id="next")
-    assert rig.docker.start(request).state is State.RUNNING
+    assert rig.docker.start(request).state is ExecutionState.RUNNING
     assert network_of(rig, docker_client, request) == ready
 
 
@@ -338,7 +338,7 @@ def test_a_container_that_comes_too_late_does_not_join_the_next_deployment(
 ) -> None:
     """Its deployment ends while the engine creates it, and the next one gets the network."""
     rig.start("sleep", "600")
-    rig.docker.stand_by(wanted=True)
+    rig.docker.keep_spare_network(wanted=True)
     late, following = (rig.request("sleep", "600", deployment_id=name) for name in ("ended", "following"))
     client = rig.docker._engine.client()
     create = client.create_container_from_config
@@ -426,8 +426,8 @@ def test_with_a_route_to_the_private_pool_the_networks_share_one_of_the_engines_
 
 
 def test_names_differ_between_nodes() -> None:
-    assert container.container_name("did:a", "x") != container.container_name("did:b", "x")
-    assert network.network_name("did:a", "x") != network.network_name("did:b", "x")
+    assert container.format_container_name("did:a", "x") != container.format_container_name("did:b", "x")
+    assert network.format_network_name("did:a", "x") != network.format_network_name("did:b", "x")
 
 
 def test_a_container_whose_network_cannot_be_made_does_not_stay(
@@ -439,4 +439,4 @@ def test_a_container_whose_network_cannot_be_made_does_not_stay(
     monkeypatch.setattr(rig.docker._networks, "ensure", refused)
     with pytest.raises(ExecutorError, match="no addresses"):
         rig.start("true")
-    assert rig.docker.executions(rig.node) == []
+    assert rig.docker.list_executions(rig.node) == []

@@ -68,7 +68,7 @@ def test_own_variable_replaces_both_spellings(rig, configure):
 
 
 def test_helper_container_gets_no_proxy(docker_client, configure):
-    helper = browse.Beside(Engine(), "", "import os; print('http_proxy' in os.environ)")
+    helper = browse.SidecarTerminal(Engine(), "", "import os; print('http_proxy' in os.environ)")
     try:
         assert helper.read() == ("stdout", b"False\n")
     finally:

@@ -47,7 +47,7 @@ def refused(rig: Rig, reference: str, *, running: int = 0, **changes: Any) -> Ex
     """Return why it does not start; `running`: how many containers of the node there are besides."""
     with pytest.raises(ExecutorError) as refusal:
         rig.docker.start(rig.request(**({"params": {"image": reference, "cmd": []}} | changes)))
-    assert len(rig.docker.executions(rig.node)) == running
+    assert len(rig.docker.list_executions(rig.node)) == running
     return refusal.value
 
 
@@ -271,7 +271,7 @@ def test_registry_dies_in_the_middle(tmp_path: Path, docker_client: DockerClient
             slow.cut()
 
         with pytest.raises(ExecutorError) as refusal:
-            pull.pull(
+            pull.pull_image(
                 Engine(),
                 f"{slow.host}/big:1",
                 timeout_s=120,
@@ -298,7 +298,7 @@ def hung(reference: str, after: Callable[[], bool]) -> float:
         return bool(asked_at)
 
     with pytest.raises(ExecutorError) as refusal:
-        pull.pull(Engine(), reference, timeout_s=60, progress=lambda note: None, cancelled=cancelled)
+        pull.pull_image(Engine(), reference, timeout_s=60, progress=lambda note: None, cancelled=cancelled)
     assert refusal.value.cause is Cause.STOPPED
     return time.monotonic() - asked_at[0]
 
@@ -313,7 +313,9 @@ def test_a_pull_from_a_registry_that_never_answers_can_be_cancelled(docker_clien
             assert hung(reference, lambda: bool(met)) < HUNG_S
         met[0].close()
         with pytest.raises(ExecutorError, match="did not answer") as refusal:
-            pull.pull(Engine(), reference, timeout_s=1, progress=lambda note: None, cancelled=lambda: False)
+            pull.pull_image(
+                Engine(), reference, timeout_s=1, progress=lambda note: None, cancelled=lambda: False
+            )
         assert (refusal.value.cause, refusal.value.transient) == (Cause.REGISTRY_UNREACHABLE, True)
 
 
@@ -330,7 +332,7 @@ def test_pull_can_be_cancelled_and_runs_out_of_time(store: Registry, docker_clie
         push(docker_client, f"{store.host}/slow:1", size=8 << 20)
         notes: list[str] = []
         with pytest.raises(ExecutorError) as refusal:
-            pull.pull(
+            pull.pull_image(
                 Engine(),
                 f"{slow.host}/slow:1",
                 timeout_s=60,
@@ -339,7 +341,7 @@ def test_pull_can_be_cancelled_and_runs_out_of_time(store: Registry, docker_clie
             )
         assert refusal.value.cause is Cause.STOPPED
         with pytest.raises(ExecutorError, match="longer than 1 s") as refusal:
-            pull.pull(
+            pull.pull_image(
                 Engine(),
                 f"{slow.host}/slow:1",
                 timeout_s=1,

@@ -12,16 +12,16 @@ from deployments.access.logs.text import LogPiece
 from tests.integration.docker_rig import Rig, wait_for
 from workers.executors.base import Cause
 from workers.executors.docker import executor
-from workers.executors.docker.recording import Writer, attach
+from workers.executors.docker.recording import RecordingWriter, start_recording
 
 ON_SIGNAL = "trap 'echo second; exit' TERM; echo old; echo first; while :; do sleep 0.05; done"
 
 
 @pytest.fixture
-def writers(monkeypatch: pytest.MonkeyPatch) -> list[Writer]:
+def writers(monkeypatch: pytest.MonkeyPatch) -> list[RecordingWriter]:
     """The writers of the tasks that the test starts."""
-    found: list[Writer] = []
-    monkeypatch.setattr(executor, "attach", lambda *given: found.append(attach(*given)))
+    found: list[RecordingWriter] = []
+    monkeypatch.setattr(executor, "start_recording", lambda *given: found.append(start_recording(*given)))
     return found
 
 
@@ -36,23 +36,23 @@ def test_the_log_of_a_task_that_prints_nothing_ends_without_a_fault(rig: Rig) ->
         rig.docker.kill(name, Cause.STOPPED, "enough")
         return False
 
-    assert text(rig.docker.pieces(name, LogQuery(follow=True), stop_the_task)) == b""
+    assert text(rig.docker.read_log_pieces(name, LogQuery(follow=True), stop_the_task)) == b""
 
 
 @pytest.mark.parametrize("before", [True, False], ids=["before the reader", "under the reader"])
 def test_a_followed_log_goes_on_when_its_recording_breaks_off(
-    rig: Rig, writers: list[Writer], before: bool
+    rig: Rig, writers: list[RecordingWriter], before: bool
 ) -> None:
     name = rig.start("sh", "-c", ON_SIGNAL)
     wait_for(lambda: rig.text(name) == "old\nfirst\n", "the first lines")
 
     def break_off() -> None:
         writers[0].connection.shutdown(socket.SHUT_RDWR)
-        wait_for(lambda: not writers[0].recording.grows, "the end of the recording")
+        wait_for(lambda: not writers[0].recording.is_growing, "the end of the recording")
 
     if before:
         break_off()
-    batches = rig.docker.pieces(name, LogQuery(follow=True, tail=1))
+    batches = rig.docker.read_log_pieces(name, LogQuery(follow=True, tail=1))
     assert text(iter([next(batches)])) == b"first\n"
     if not before:
         break_off()

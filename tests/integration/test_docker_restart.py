@@ -13,8 +13,8 @@ import pytest
 
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.own_engine import OwnEngine, own_engine
-from workers.executors.base import LABEL, Cause, State
-from workers.executors.docker.launch import left_over
+from workers.executors.base import LABEL, Cause, ExecutionState
+from workers.executors.docker.launch import is_leftover_error
 
 pytestmark = pytest.mark.xdist_group("own-engine")
 
@@ -111,7 +111,7 @@ def test_what_a_killed_start_left_below_the_engine_does_not_stop_the_next_one(
     execution = rig.start("sleep", "600", cancelled=leave)
     assert left
     assert left[0].exists()
-    assert rig.docker.inspect(execution).state is State.RUNNING
+    assert rig.docker.inspect(execution).state is ExecutionState.RUNNING
     assert len(rig.docker._engine.client().containers(all=True)) == 1
     left[0].rmdir()
 
@@ -127,9 +127,9 @@ def test_what_a_killed_start_left_below_the_engine_does_not_stop_the_next_one(
     ],
 )
 def test_the_words_for_it(text: str, expected: bool) -> None:
-    assert left_over(text) is expected
+    assert is_leftover_error(text) is expected
 
 
 def _exited(rig: Rig, execution_id: str) -> Cause | None:
     found = rig.docker.inspect(execution_id)
-    return found.cause if found.state is State.EXITED else None
+    return found.cause if found.state is ExecutionState.EXITED else None

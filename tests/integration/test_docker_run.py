@@ -15,7 +15,7 @@ from docker import DockerClient
 from capabilities.config.numbers import NUMBERS
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.engine import traits, unless_podman
-from workers.executors.base import Cause, ExecutorError, State
+from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.docker.rules import container as spec
 from workers.images.base import REFERENCE
 from workers.storage.volume import folders
@@ -48,7 +48,7 @@ def test_a_start_that_the_engine_refuses_speaks_and_leaves_nothing(
     request = rig.request("true", params={"user": "nobody-knows-me"})
     with pytest.raises(ExecutorError, match="nobody-knows-me"):
         rig.docker.start(request)
-    assert rig.docker.executions(rig.node) == []
+    assert rig.docker.list_executions(rig.node) == []
 
 
 def test_out_of_memory_is_told_apart_from_a_kill(rig: Rig, docker_client: DockerClient) -> None:
@@ -56,7 +56,7 @@ def test_out_of_memory_is_told_apart_from_a_kill(rig: Rig, docker_client: Docker
     assert (found.cause, found.exit_code) == (Cause.OOM_KILLED, 137)
     assert "16 MiB" in found.detail
     execution_id = rig.start("sleep", "600")
-    docker_client.containers.get(spec.container_name(rig.node, execution_id)).kill()
+    docker_client.containers.get(spec.format_container_name(rig.node, execution_id)).kill()
     found = rig.ended(execution_id)
     assert (found.cause, found.exit_code) == (Cause.KILLED, 137)
 
@@ -74,7 +74,7 @@ def test_who_is_ended_as_unhealthy_while_memory_runs_out_ended_for_memory(rig: R
 def test_limits_labels_and_confinement_reach_the_kernel(rig: Rig, docker_client: DockerClient) -> None:
     request = rig.request("sleep", "600", cpu_centicores=25, ram_bytes=32 << 20, attempt=2)
     rig.docker.start(request)
-    container = docker_client.containers.get(spec.container_name(rig.node, request.execution_id))
+    container = docker_client.containers.get(spec.format_container_name(rig.node, request.execution_id))
     config = container.attrs["HostConfig"]
     assert config["NanoCpus"] == 250_000_000
     assert config["Memory"] == config["MemorySwap"] == 32 << 20
@@ -161,12 +161,12 @@ def test_starting_twice_adopts(rig: Rig) -> None:
     request = rig.request("sleep", "600")
     with ThreadPoolExecutor(4) as pool:
         found = list(pool.map(lambda _: rig.docker.start(request), range(4)))
-    assert {execution.state for execution in found} == {State.RUNNING}
-    assert len(rig.docker.executions(rig.node)) == 1
+    assert {execution.state for execution in found} == {ExecutionState.RUNNING}
+    assert len(rig.docker.list_executions(rig.node)) == 1
     # Another process of the same node adopts too, and an ended execution is not started again.
     twin = Rig(rig.home)
     twin.node, twin.docker = rig.node, type(rig.docker)(rig.node, rig.home)
-    assert twin.docker.start(request).state is State.RUNNING
+    assert twin.docker.start(request).state is ExecutionState.RUNNING
     rig.docker.stop(request.execution_id, 1)
     assert twin.docker.start(request).cause is Cause.STOPPED
 
@@ -177,7 +177,7 @@ def test_stop_asks_first_and_kills_after_the_grace(rig: Rig) -> None:
     )
     wait_for(lambda: "ready" in rig.text(polite), "the trap")
     found = rig.docker.stop(polite, 10)
-    assert (found.state, found.cause, found.exit_code) == (State.EXITED, Cause.STOPPED, 0)
+    assert (found.state, found.cause, found.exit_code) == (ExecutionState.EXITED, Cause.STOPPED, 0)
     assert rig.text(polite).endswith("bye\n")
     deaf = rig.start("sh", "-c", "trap '' TERM; echo ready; while true; do sleep 0.05; done")
     wait_for(lambda: "ready" in rig.text(deaf), "the trap")
@@ -186,8 +186,8 @@ def test_stop_asks_first_and_kills_after_the_grace(rig: Rig) -> None:
     assert rig.docker.stop(deaf, 1).cause is Cause.STOPPED
     rig.docker.remove(deaf)
     rig.docker.remove(deaf)
-    assert rig.docker.inspect(deaf).state is State.GONE
-    assert rig.docker.stop(deaf, 1).state is State.GONE
+    assert rig.docker.inspect(deaf).state is ExecutionState.GONE
+    assert rig.docker.stop(deaf, 1).state is ExecutionState.GONE
 
 
 def test_a_kill_is_remembered_with_its_reason_by_other_processes_too(rig: Rig) -> None:
@@ -205,7 +205,7 @@ def test_a_kill_is_remembered_with_its_reason_by_other_processes_too(rig: Rig) -
 
 
 def test_disk_use_is_that_of_its_own_layer(rig: Rig) -> None:
-    mounts = folders.mounts(
+    mounts = folders.prepare_volume_mounts(
         [
             {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"},
             {"type": "local", "name": "look", "src": "look", "mount_destination": "/look", "read_only": True},
@@ -218,11 +218,11 @@ def test_disk_use_is_that_of_its_own_layer(rig: Rig) -> None:
     execution_id = rig.start("sh", "-c", f"({write}) 2>&1; echo done; sleep 600", mounts=mounts)
     wait_for(lambda: "done" in rig.text(execution_id), "the writing")
     assert "Read-only file system" in rig.text(execution_id)
-    used = rig.docker.disk_used_bytes(execution_id)
+    used = rig.docker.measure_disk_usage(execution_id)
     # What its owner's volumes hold is measured apart: it counts once for all who mount them.
     assert 5 << 20 <= used < 6 << 20
     assert (mounts[0].source / "b").stat().st_size == 3 << 20
-    assert rig.docker.disk_used_bytes("no-such-execution") == 0
+    assert rig.docker.measure_disk_usage("no-such-execution") == 0
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may measure the engine's own volumes")
@@ -240,11 +240,13 @@ def test_volumes_of_the_image_count_and_go_with_the_container(rig: Rig, docker_c
         write = "dd if=/dev/zero of=/vol/a bs=1M count=4 2>&1; echo done; sleep 600"
         write = f"until [ -e /go ]; do sleep 0.1; done; {write}"
         execution_id = rig.start(params={"image": f"{repository}:1", "cmd": ["sh", "-c", write]})
-        docker_client.containers.get(spec.container_name(rig.node, execution_id)).exec_run(["touch", "/go"])
+        docker_client.containers.get(spec.format_container_name(rig.node, execution_id)).exec_run(
+            ["touch", "/go"]
+        )
         wait_for(lambda: "done" in rig.text(execution_id), "the writing")
         # The engine has copied what the image has there: the workload has found that, and not written it.
-        assert 4 << 20 <= rig.docker.disk_used_bytes(execution_id) < 5 << 20
-        name = spec.container_name(rig.node, execution_id)
+        assert 4 << 20 <= rig.docker.measure_disk_usage(execution_id) < 5 << 20
+        name = spec.format_container_name(rig.node, execution_id)
         (mount,) = docker_client.containers.get(name).attrs["Mounts"]
         rig.docker.remove(execution_id)
         assert mount["Name"] not in {volume.name for volume in docker_client.volumes.list()}
@@ -255,9 +257,9 @@ def test_volumes_of_the_image_count_and_go_with_the_container(rig: Rig, docker_c
 
 def test_nodes_on_one_engine_do_not_see_each_other(rig: Rig, other: Rig) -> None:
     mine, theirs = rig.start("sleep", "600"), other.start("sleep", "600")
-    assert [found.execution_id for found in rig.docker.executions(rig.node)] == [mine]
-    assert [found.execution_id for found in other.docker.executions(other.node)] == [theirs]
-    assert rig.docker.inspect(theirs).state is State.GONE
+    assert [found.execution_id for found in rig.docker.list_executions(rig.node)] == [mine]
+    assert [found.execution_id for found in other.docker.list_executions(other.node)] == [theirs]
+    assert rig.docker.inspect(theirs).state is ExecutionState.GONE
     rig.docker.kill(theirs, Cause.KILLED, "not mine")
     rig.docker.remove(theirs)
     assert other.running(theirs)

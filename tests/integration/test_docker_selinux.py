@@ -8,7 +8,7 @@ from docker import APIClient
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.order import Mount
 from workers.images.base import REFERENCE
-from workers.storage.volume.folders import mounts
+from workers.storage.volume.folders import prepare_volume_mounts
 
 
 @pytest.fixture
@@ -33,7 +33,9 @@ def enable_selinux(rig, monkeypatch):
 
 
 def make_volume(rig, name):
-    return mounts([{"name": name}], home=rig.home, owner_did="did:key:owner", allowances=())[0].source
+    return prepare_volume_mounts([{"name": name}], home=rig.home, owner_did="did:key:owner", allowances=())[
+        0
+    ].source
 
 
 def test_only_own_folders_are_relabelled(rig, enable_selinux, tmp_path_factory):

@@ -26,10 +26,10 @@ def test_busy_cores_are_shared_by_what_is_reserved(rig: Rig, docker_client: Dock
     ]
     for key in busy:
         # Both want the same core, whatever else this machine has.
-        docker_client.containers.get(spec.container_name(rig.node, key)).update(cpuset_cpus="0")
+        docker_client.containers.get(spec.format_container_name(rig.node, key)).update(cpuset_cpus="0")
 
     def used() -> list[float]:
-        found = rig.docker.stats(busy)
+        found = rig.docker.read_stats(busy)
         return [(found[key].cpu_ns or 0) / 1e9 for key in busy]
 
     before = used()
@@ -65,14 +65,14 @@ def group() -> Iterator[Path]:
 def test_the_kernel_ends_the_one_furthest_over_its_reservation(
     group: Path, rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made = spec.container
+    made = spec.build_container_document
 
     def inside(*given: Any, **more: Any) -> dict[str, Any]:
         document = made(*given, **more)
         document["HostConfig"]["CgroupParent"] = f"/{group.name}"
         return document
 
-    monkeypatch.setattr(spec, "container", inside)
+    monkeypatch.setattr(spec, "build_container_document", inside)
     memory = SimpleNamespace(total=300 * MIB)
     monkeypatch.setattr(launch, "psutil", SimpleNamespace(virtual_memory=lambda: memory))
 
@@ -84,7 +84,7 @@ def test_the_kernel_ends_the_one_furthest_over_its_reservation(
         return rig.start("sh", "-c", command, ram_bytes=reserved * MIB, ram_limit_bytes=300 * MIB)
 
     within = hold(180, reserved=200)
-    wait_for(lambda: rig.docker.stats([within])[within].ram_used_bytes > 180 * MIB, "its memory")
+    wait_for(lambda: rig.docker.read_stats([within])[within].ram_used_bytes > 180 * MIB, "its memory")
     over = hold(140, reserved=32)
     assert rig.ended(over).exit_code == 137
     assert rig.running(within)

@@ -14,10 +14,10 @@ from tests.integration.docker_rig import Rig
 from tests.support.relay import engine_relay
 from tests.support.services import wait_for
 from workers.executors import usage
-from workers.executors.base import Stats
+from workers.executors.base import ExecutionStats
 from workers.executors.docker import usage as meter
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.container import container_name
+from workers.executors.docker.rules.container import format_container_name
 from workers.images.base import REFERENCE
 
 MIB = 1 << 20
@@ -27,19 +27,19 @@ HOLDS = ("sh", "-c", "head -c 25165824 /dev/zero > /dev/shm/held; sleep 1000")
 WRITES = ("sh", "-c", "dd if=/dev/zero of=/out bs=1M count=8 conv=fsync; echo ready; sleep 1000")
 
 
-def stats(rig: Rig, execution_id: str) -> Stats:
-    told = rig.docker.stats([execution_id]).get(execution_id)
+def stats(rig: Rig, execution_id: str) -> ExecutionStats:
+    told = rig.docker.read_stats([execution_id]).get(execution_id)
     assert told is not None
     return told
 
 
-def until(rig: Rig, execution_id: str, good: Callable[[Stats], bool], what: str) -> Stats:
-    def look() -> Stats | None:
+def until(rig: Rig, execution_id: str, good: Callable[[ExecutionStats], bool], what: str) -> ExecutionStats:
+    def look() -> ExecutionStats | None:
         told = stats(rig, execution_id)
         return told if good(told) else None
 
     found = wait_for(look, what=what, every_s=0.2)
-    assert isinstance(found, Stats)
+    assert isinstance(found, ExecutionStats)
     return found
 
 
@@ -71,7 +71,7 @@ def test_what_is_written_is_counted(rig: Rig) -> None:
     execution_id = rig.start(*WRITES)
     until(rig, execution_id, lambda told: (told.written_bytes or 0) >= 8 * MIB, "8 MiB written")
     assert stats(rig, execution_id).disk_used_bytes is None
-    assert rig.docker.disk_used_bytes(execution_id) >= 8 * MIB
+    assert rig.docker.measure_disk_usage(execution_id) >= 8 * MIB
     assert (stats(rig, execution_id).disk_used_bytes or 0) >= 8 * MIB
 
 
@@ -90,7 +90,7 @@ def test_the_engine_says_the_same_where_files_cannot_be_read(
     execution_id = rig.start(*HOLDS, ram_bytes=256 * MIB)
     until(rig, execution_id, lambda told: told.ram_used_bytes >= 24 * MIB, "24 MiB in use")
     seen = stats(rig, execution_id)
-    monkeypatch.setattr(usage, "folders_of", lambda *_: None)
+    monkeypatch.setattr(usage, "find_cgroup_folders", lambda *_: None)
     asked = stats(rig, execution_id)
     assert asked.ram_limit_bytes == seen.ram_limit_bytes
     assert abs(asked.ram_used_bytes - seen.ram_used_bytes) < 4 * MIB
@@ -100,16 +100,16 @@ def test_the_engine_says_the_same_where_files_cannot_be_read(
 
 def test_what_does_not_run_is_left_out(rig: Rig) -> None:
     execution, _ = rig.run("true")
-    assert rig.docker.stats([execution.execution_id, "never-was"]) == {}
+    assert rig.docker.read_stats([execution.execution_id, "never-was"]) == {}
 
 
 def test_an_engine_that_hangs_delays_nothing_that_is_known(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     known, unknown = rig.start("sleep", "1000"), rig.start("sleep", "1000")
-    names = {key: container_name(rig.node, key) for key in (known, unknown)}
+    names = {key: format_container_name(rig.node, key) for key in (known, unknown)}
     with engine_relay() as relay:
-        measuring = meter.Meter(Engine(relay.environment))
+        measuring = meter.ContainerMeter(Engine(relay.environment))
         assert set(measuring.read({known: names[known]})) == {known}
         relay.silent.set()
         with monkeypatch.context() as patched:
@@ -124,7 +124,7 @@ def test_an_engine_that_hangs_delays_nothing_that_is_known(
 
 @pytest.fixture
 def stranger(docker_client: DockerClient, rig: Rig) -> Iterator[str]:
-    rig.docker.availability()
+    rig.docker.check_availability()
     rig.run("true")  # the base image is there
     container = docker_client.containers.run(
         REFERENCE,
@@ -140,7 +140,7 @@ def stranger(docker_client: DockerClient, rig: Rig) -> Iterator[str]:
 
 def test_foreign_containers_are_seen_with_limits_and_use(rig: Rig, stranger: str) -> None:
     own = rig.start("sleep", "1000")
-    found = {one.container_id: one for one in rig.docker.external_containers(rig.node)}
+    found = {one.container_id: one for one in rig.docker.list_external_containers(rig.node)}
     one = found[stranger]
     assert (one.name, one.image, one.state) == (f"stranger-{os.getpid()}", REFERENCE, "running")
     assert (one.cpu_limit_centicores, one.ram_limit_bytes) == (25, 32 * MIB)
@@ -153,5 +153,5 @@ def test_foreign_containers_are_seen_with_limits_and_use(rig: Rig, stranger: str
 
 def test_another_node_s_containers_are_foreign(rig: Rig, other: Rig) -> None:
     other.start("sleep", "1000")
-    theirs = [one for one in rig.docker.external_containers(rig.node) if one.other_node]
+    theirs = [one for one in rig.docker.list_external_containers(rig.node) if one.other_node]
     assert theirs

@@ -35,7 +35,7 @@ def rig(engine, tmp_path, monkeypatch):
     monkeypatch.setenv("DOCKER_HOST", engine.address)
     made = Rig(tmp_path)
     # The machine's own engine may have a bridge with the same addresses. A rootless one would say that it is apart.
-    monkeypatch.setattr(made.docker, "bridges_are_elsewhere", lambda: True)
+    monkeypatch.setattr(made.docker, "has_remote_bridges", lambda: True)
     yield made
     with closing(docker.from_env()) as client:
         wait_for(lambda: not helpers(client, stopped=made), "the end of the helpers")
@@ -43,7 +43,7 @@ def rig(engine, tmp_path, monkeypatch):
 
 
 def helpers(client, stopped=None):
-    for execution in stopped.docker.executions(stopped.node) if stopped else ():
+    for execution in stopped.docker.list_executions(stopped.node) if stopped else ():
         stopped.docker.stop(execution.execution_id, 0)
     return client.api.containers(all=True, filters={"name": "dms-tunnel-"})
 
@@ -56,7 +56,7 @@ def web(rig):
 
 
 def tunnel(rig, name, port, address=""):
-    link = rig.docker.tunnel(name, address or rig.docker.inspect(name).priv_addr, port, 20)
+    link = rig.docker.open_tunnel(name, address or rig.docker.inspect(name).priv_addr, port, 20)
     link.settimeout(30)
     return link
 
@@ -67,7 +67,7 @@ def test_health_checks_give_the_answers_of_the_service(rig, web):
     ).good
     refused = asked_of(rig, web, type="tcp", port=8081)
     assert (refused.good, "refused" in refused.text) == (False, True)
-    assert [one.execution_id for one in rig.docker.executions(rig.node)] == [web]
+    assert [one.execution_id for one in rig.docker.list_executions(rig.node)] == [web]
     with pytest.raises(ExecutorError, match="not an address of the allocation"):
         tunnel(rig, web, 8080, "127.0.0.1")
 

@@ -26,11 +26,11 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.unit.deployments import world
 from workers.executors import registry
-from workers.executors.base import Cause, ExecutorError, State
+from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.runner import advancing, reconciliation
-from workers.runner.disks import enforce_disk
-from workers.runner.request import work_dir
-from workers.streams.log.source import AllocationLogs, folder_of, keep_logs
+from workers.runner.disks import enforce_disk_limit
+from workers.runner.request import get_attempt_work_dir
+from workers.streams.log.source import AllocationLogs, get_allocation_log_folder, store_attempt_log
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -43,8 +43,8 @@ def node() -> Iterator[Node]:
     require("cgroup")
     made = world.make_node()
     yield made
-    executor = registry.executors(made.identity.did)["process"]
-    for execution in executor.executions(made.identity.did):
+    executor = registry.get_executors(made.identity.did)["process"]
+    for execution in executor.list_executions(made.identity.did):
         executor.remove(execution.execution_id)
 
 
@@ -152,7 +152,7 @@ def test_what_never_ran_can_be_stopped_without_its_engine(
     node: Node, monkeypatch: pytest.MonkeyPatch, tmp_path: Any
 ) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/nothing.sock")
-    registry._made.clear()
+    registry._executors_by_process.clear()
     docker = {"type": "docker", "image": "alpine:3", "cmd": ["true"]}
     deployment = submit(node, "service", executor="docker", execution=docker)
     row = deployment.allocations.get()
@@ -164,12 +164,12 @@ def test_what_never_ran_can_be_stopped_without_its_engine(
     deployment_advance(deployment.pk)
     run.allocation_stop(row.pk)
     assert status_of(deployment) == states.COMPLETED
-    registry._made.clear()
+    registry._executors_by_process.clear()
 
 
 def test_a_stop_that_waits_for_the_engine_says_so(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     row = started(node, "service", "sleep", "600")
-    executor = registry.executors(node.identity.did)["process"]
+    executor = registry.get_executors(node.identity.did)["process"]
 
     def away(*_: object) -> None:
         raise ExecutorError(Cause.ENGINE_UNREACHABLE, "the engine is away", transient=True)
@@ -192,19 +192,19 @@ def test_an_ended_allocation_leaves_no_folder(node: Node) -> None:
         return status_of(row) == states.COMPLETED
 
     wait_for(ended, what="its end")
-    assert not work_dir(row).exists()
+    assert not get_attempt_work_dir(row).exists()
 
 
 def test_a_sweep_does_not_end_a_deployment_that_still_has_something_on_the_machine(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     row = started(node, "task", "sleep", "2")
-    executor = registry.executors(node.identity.did)["process"]
+    executor = registry.get_executors(node.identity.did)["process"]
     remove, seen = executor.remove, list[str]()
 
     def removing(execution_id: str) -> None:
-        if executor.inspect(execution_id).state is not State.GONE:
-            reconciliation.take_up(node, runner)
+        if executor.inspect(execution_id).state is not ExecutionState.GONE:
+            reconciliation.resume_pending_work(node, runner)
             seen.append(status_of(row))
         remove(execution_id)
 
@@ -212,7 +212,7 @@ def test_a_sweep_does_not_end_a_deployment_that_still_has_something_on_the_machi
     runner = run.InlineRunner(node.pk)
 
     def ended() -> bool:
-        reconciliation.compare(node, runner)
+        reconciliation.reconcile_executions(node, runner)
         return status_of(row) == states.COMPLETED
 
     wait_for(ended, what="its end")
@@ -221,10 +221,10 @@ def test_a_sweep_does_not_end_a_deployment_that_still_has_something_on_the_machi
 
 def test_a_disk_that_is_full_of_it_ends_an_allocation(node: Node) -> None:
     row = started(node, "service", "sh", "-c", FILL)
-    executor = registry.executors(node.identity.did)["process"]
+    executor = registry.get_executors(node.identity.did)["process"]
     # The sandbox may be ended for it before the script is done.
-    wait_for(lambda: executor.disk_used_bytes(row.execution_id) > 1 << 20, what="its writing")
-    enforce_disk(Allocation.objects.get(pk=row.pk))
+    wait_for(lambda: executor.measure_disk_usage(row.execution_id) > 1 << 20, what="its writing")
+    enforce_disk_limit(Allocation.objects.get(pk=row.pk))
     run.collect(row.execution_id)
     row.refresh_from_db()
     assert (row.status, row.reason) == ("failed", "disk_limit")
@@ -233,26 +233,26 @@ def test_a_disk_that_is_full_of_it_ends_an_allocation(node: Node) -> None:
 
 def test_what_is_just_being_removed_uses_no_disk(node: Node) -> None:
     row = started(node, "service", "sleep", "600")
-    executor = registry.executors(node.identity.did)["process"]
+    executor = registry.get_executors(node.identity.did)["process"]
     (work,) = settings.DMS_HOME.path("work", "process").glob(f"*/{row.execution_id}/work")
     shutil.rmtree(work)
-    assert executor.disk_used_bytes(row.execution_id) == 0
+    assert executor.measure_disk_usage(row.execution_id) == 0
 
 
 def test_a_kept_log_is_never_replaced_by_less(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     row = started(node, "service", "sh", "-c", "echo kept; sleep 600")
     wait_for(lambda: text(row) == b"kept\n", what="the line")
     AllocationLogs().write(row.pk)
-    executor = registry.executors(node.identity.did)["process"]
+    executor = registry.get_executors(node.identity.did)["process"]
 
     def away(*_: object, **__: object) -> Iterator[list[LogPiece]]:
         yield [(1, 1, b"ke")]
         raise ExecutorError(Cause.ENGINE_UNREACHABLE, "away", transient=True)
 
     with monkeypatch.context() as patched:
-        patched.setattr(executor, "pieces", away)
-        keep_logs(row)
-    assert (folder_of(row) / "stdout.log").read_bytes() == b"kept\n"
+        patched.setattr(executor, "read_log_pieces", away)
+        store_attempt_log(row)
+    assert (get_allocation_log_folder(row) / "stdout.log").read_bytes() == b"kept\n"
     executor.remove(row.execution_id)
     run.collect(row.execution_id)
     row.refresh_from_db()
@@ -265,18 +265,18 @@ def test_a_reader_that_comes_just_after_the_removal_gets_the_kept_log(
 ) -> None:
     row = started(node, "service", "sh", "-c", "echo kept; sleep 600")
     wait_for(lambda: text(row) == b"kept\n", what="the line")
-    executor = registry.executors(node.identity.did)["process"]
-    real = executor.pieces
+    executor = registry.get_executors(node.identity.did)["process"]
+    real = executor.read_log_pieces
 
     def removed_meanwhile(*arguments: Any, **options: Any) -> Iterator[list[LogPiece]]:
         with monkeypatch.context() as patched:
-            patched.setattr(executor, "pieces", real)
+            patched.setattr(executor, "read_log_pieces", real)
             Allocation.objects.filter(pk=row.pk).update(desired="stop")
             run.allocation_stop(row.pk)
         raise ExecutorError(Cause.GONE, "removed")
         yield []
 
-    monkeypatch.setattr(executor, "pieces", removed_meanwhile)
+    monkeypatch.setattr(executor, "read_log_pieces", removed_meanwhile)
     assert text(row) == b"kept\n"
 
 
@@ -301,8 +301,8 @@ def test_the_execution_is_gone_before_the_deployment_has_ended(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     row = started(node, "service", "sleep", "600")
-    executor = registry.executors(node.identity.did)["process"]
-    seen: list[State] = []
+    executor = registry.get_executors(node.identity.did)["process"]
+    seen: list[ExecutionState] = []
 
     def look(deployment_id: str) -> str:
         seen.append(executor.inspect(row.execution_id).state)
@@ -312,7 +312,7 @@ def test_the_execution_is_gone_before_the_deployment_has_ended(
     Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
     deployment_advance(row.deployment_id)
     run.allocation_stop(row.pk)
-    assert seen == [State.GONE]
+    assert seen == [ExecutionState.GONE]
     assert status_of(row) == states.COMPLETED
 
 
@@ -322,12 +322,13 @@ def test_an_end_that_the_listing_shows_is_collected_without_looking_at_what_runs
     runs, ended = started(node, "service", "sleep", "600"), started(node, "service", "sh", "-c", "sleep 0.3")
     looked: list[str] = []
     runner = run.InlineRunner(node.pk)
-    runner.note_ends = looked.extend
-    executor = registry.executors(node.identity.did)["process"]
+    runner.record_exits = looked.extend
+    executor = registry.get_executors(node.identity.did)["process"]
     wait_for(
-        lambda: executor.inspect(ended.execution_id).state == State.EXITED, what="the end of the quick one"
+        lambda: executor.inspect(ended.execution_id).state == ExecutionState.EXITED,
+        what="the end of the quick one",
     )
-    reconciliation.compare(node, runner)
+    reconciliation.reconcile_executions(node, runner)
     assert looked == [ended.execution_id]
     wait_for(partial(Allocation.objects.filter(pk=runs.pk, status="running").exists), what="the other")
 

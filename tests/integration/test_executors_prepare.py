@@ -108,7 +108,7 @@ def test_a_container_that_can_run_is_prepared(
 ) -> None:
     request = rig.request(params={"image": image} | params, mounts=data, **changes)
     rig.docker.prepare(request)
-    assert rig.docker.executions(rig.node) == []
+    assert rig.docker.list_executions(rig.node) == []
     rig.docker.start(request)
     assert rig.ended(request.execution_id).cause is Cause.COMPLETED
     assert rig.text(request.execution_id) == "ran\n"
@@ -144,7 +144,7 @@ def test_a_sandbox_needs_its_command(bench: Bench, data: tuple[Mount]) -> None:
             bench.executor.prepare(bench.request(program))
     with pytest.raises(ExecutorError, match="runs as nobody"):
         bench.executor.prepare(bench.request("sh", params={"user": "root"}))
-    assert bench.executor.executions(bench.node_did) == []
+    assert bench.executor.list_executions(bench.node_did) == []
 
 
 @pytest.mark.parametrize(
@@ -170,4 +170,4 @@ def test_a_guest_needs_an_image_that_is_whole_and_fits(
             vm_rig.vm.prepare(request)
     else:
         vm_rig.vm.prepare(request)
-    assert vm_rig.vm.executions(vm_rig.node) == []
+    assert vm_rig.vm.list_executions(vm_rig.node) == []

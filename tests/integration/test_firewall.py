@@ -15,7 +15,7 @@ from tests.integration.firewall_rig import FAR, GUEST, OPEN, SEALED, GuardedRig,
 from tests.support.namespaces import MOCK_PORT, Namespace
 from tests.support.world import BEYOND, INTERNET_NAME
 from workers.executors.base import ExecutorError
-from workers.network.firewall.firewall import Sight
+from workers.network.firewall.firewall import FirewallFindings
 
 __all__ = ["node", "place"]
 
@@ -71,7 +71,7 @@ def test_a_changed_egress_is_applied_to_running_containers_however_they_began(no
         (Egress(Reach.NOTHING, (own,)), SEALED, {"own port"}, set()),
         (OPEN, OPEN, {*everything, "own port"}, everything),
     ):
-        assert node.firewall.look({node.deployment: of_guest, "own": of_own}.copy) == Sight()
+        assert node.firewall.reconcile({node.deployment: of_guest, "own": of_own}.copy) == FirewallFindings()
         assert (node.reached(guest, more), node.reached(usual)) == (by_guest, by_own)
 
 
@@ -86,11 +86,11 @@ def test_a_guest_from_before_the_firewall_goes_on_and_is_named_until_its_next_st
     older = node.serve(OPEN)
     (node.home / "work" / "firewall" / "deployments" / node.deployment).unlink()  # earlier releases have none
     wanted = {node.deployment: GUEST}.copy
-    assert node.firewall.look(wanted) == Sight(uncovered=(node.deployment,))
+    assert node.firewall.reconcile(wanted) == FirewallFindings(uncovered=(node.deployment,))
     assert node.reached(older) == set(node.place.targets)
     node.docker.remove(older)
     assert node.reached(node.serve(GUEST)) == FAR
-    assert node.firewall.look(wanted) == Sight()
+    assert node.firewall.reconcile(wanted) == FirewallFindings()
 
 
 def test_a_table_that_is_removed_under_running_guests_comes_back_without_the_site(node: GuardedRig) -> None:
@@ -100,12 +100,12 @@ def test_a_table_that_is_removed_under_running_guests_comes_back_without_the_sit
         node.place.nft(f"{damage} table {node.table}")
         wait_for(lambda: node.rules() == before, "the table")
         assert node.reached(app) == FAR
-        assert node.firewall.look(dict) == Sight(tampered=True)
-    assert node.firewall.look(dict) == Sight()
+        assert node.firewall.reconcile(dict) == FirewallFindings(tampered=True)
+    assert node.firewall.reconcile(dict) == FirewallFindings()
 
 
 def test_the_proof_holds_and_leaves_nothing(node: GuardedRig) -> None:
-    assert node.firewall.prove() == FirewallVerification(True)
+    assert node.firewall.verify() == FirewallVerification(True)
     assert (node.left(), node.rules()) == ([], "")
 
 
@@ -116,7 +116,7 @@ def test_the_next_guest_gets_a_spare_network_without_a_load_and_nothing_stays_at
         return node.place.machine.inside.run("nft", "-a", "list", "table", *node.table.split()).split("\n")[0]
 
     first = node.serve(Egress(Reach.INTERNET, (FirewallOpening(IPv4Network(BEYOND[0])),)))
-    node.docker.stand_by(wanted=True)
+    node.docker.keep_spare_network(wanted=True)
     loaded = handle()
     second = node.serve(GUEST, deployment="second")
     assert (handle(), node.reached(second)) == (loaded, FAR)
@@ -125,14 +125,14 @@ def test_the_next_guest_gets_a_spare_network_without_a_load_and_nothing_stays_at
     assert BEYOND[0] not in node.rules()
     node.docker.remove(second)
     node.docker.remove_deployment("second")
-    node.docker.stand_by(wanted=False)
-    assert (node.left(), node.rules(), node.docker.deployments(node.node)) == ([], "", [])
+    node.docker.keep_spare_network(wanted=False)
+    assert (node.left(), node.rules(), node.docker.list_deployments(node.node)) == ([], "", [])
 
 
 def test_no_way_out_is_refused_in_a_network_that_has_one(node: GuardedRig) -> None:
     allowances = frozenset({"host_namespaces"})
     with pytest.raises(ExecutorError, match="the machine's own network has one"):
         node.serve(SEALED, params={"network_mode": "host"}, allowances=allowances)
-    node.docker.guard("joined", OPEN)
+    node.docker.set_egress("joined", OPEN)
     with pytest.raises(ExecutorError, match="whose network it joins has one"):
         node.serve(SEALED, network_of="joined")

@@ -20,7 +20,7 @@ from tests.support.namespaces import MOCK_PORT
 from tests.support.require import require
 from tests.support.world import world
 from workers.executors.docker.engine import Engine
-from workers.network.firewall.firewall import Sight
+from workers.network.firewall.firewall import FirewallFindings
 
 TARGETS = {"router": "192.0.2.1", "private": "10.9.8.7", "internet": "198.51.100.7"}
 
@@ -49,7 +49,7 @@ def test_the_firewall_holds_on_newer_engines(name: str, tmp_path: Path) -> None:
     allowed = replace(GUEST, openings=(FirewallOpening(IPv4Network(TARGETS["private"])),))
     with newer_engine(require(name)) as engine, cabled(engine):
         node = Rig(tmp_path, Engine(engine.environment))
-        assert (proof := node.docker.firewall.prove()).holds, proof.detail
+        assert (proof := node.docker.firewall.verify()).holds, proof.detail
         node.start(*SERVE, egress=GUEST, dns_name="mate", allocation_id="mate", type="service")
         for egress, reached in (
             (GUEST, {"mate", "internet"}),
@@ -58,11 +58,11 @@ def test_the_firewall_holds_on_newer_engines(name: str, tmp_path: Path) -> None:
             (OPEN, set(targets)),
         ):
             assert set(node.run(*dialling(targets), egress=egress)[1].splitlines()) == reached
-            assert node.docker.firewall.look(dict) == Sight()
+            assert node.docker.firewall.reconcile(dict) == FirewallFindings()
         client = docker.DockerClient(base_url=engine.address)
-        for execution in node.docker.executions(node.node):
+        for execution in node.docker.list_executions(node.node):
             node.docker.remove(execution.execution_id)
         node.docker.remove_deployment(node.deployment)
-        node.docker.stand_by(wanted=False)
+        node.docker.keep_spare_network(wanted=False)
         assert not client.containers.list(all=True) and "dms_" not in run("nft", "list", "tables")
         client.close()

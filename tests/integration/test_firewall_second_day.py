@@ -28,7 +28,7 @@ from tests.integration.vm_rig import VmRig
 from tests.support.namespaces import MOCK_PORT
 from tests.support.world import BEYOND
 from tests.unit.node.machines import make_node
-from workers.executors.base import Cause, ExecutorError, State
+from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.vm import VmExecutor
 from workers.images.base import REFERENCE
 from workers.network.firewall import rules, table
@@ -146,11 +146,13 @@ def test_no_packet_passes_while_the_table_is_replaced(node: GuardedRig) -> None:
     dialler = node.start("sh", "-c", loop, egress=GUEST, dns_name="dialler")
     wait_for(lambda: "refused" in node.text(dialler), "the first try")
     for port in range(1, 25):
-        node.docker.guard(
+        node.docker.set_egress(
             node.deployment, replace(GUEST, openings=(FirewallOpening(IPv4Network(BEYOND[0]), port),))
         )
     assert not node.place.on_lan.arrivals
-    node.docker.guard(node.deployment, replace(GUEST, openings=(FirewallOpening(IPv4Network(BEYOND[0])),)))
+    node.docker.set_egress(
+        node.deployment, replace(GUEST, openings=(FirewallOpening(IPv4Network(BEYOND[0])),))
+    )
     assert node.reached(app) == {*FAR, "private"}
 
 
@@ -160,7 +162,7 @@ def test_a_changed_local_network_with_public_addresses_is_closed_at_the_next_loo
     machine.inside.run("ip", "address", "add", "192.0.2.2/24", "dev", "lan")
     more = {"neighbour": f"192.0.2.1:{MOCK_PORT}", "new address": f"192.0.2.2:{MOCK_PORT}"}
     assert node.reached(app, more) == {*FAR, "neighbour"}
-    node.firewall.look(dict)
+    node.firewall.reconcile(dict)
     assert node.reached(app, more) == FAR
 
 
@@ -176,9 +178,11 @@ def test_two_nodes_on_one_engine_keep_their_own_rules(node: GuardedRig) -> None:
 
 
 def test_the_rules_for_older_kernels_hold_too(node: GuardedRig, monkeypatch: pytest.MonkeyPatch) -> None:
-    genuine = rules.ruleset
+    genuine = rules.render_firewall_ruleset
     monkeypatch.setattr(
-        rules, "ruleset", lambda *a, **named: genuine(*a, **named).replace("with icmpx", "with nonsense")
+        rules,
+        "render_firewall_ruleset",
+        lambda *a, **named: genuine(*a, **named).replace("with icmpx", "with nonsense"),
     )
     assert node.reached(node.serve(GUEST)) == FAR
     assert "reject" not in node.rules()
@@ -188,10 +192,10 @@ def test_the_proof_tells_a_firewall_from_silence_and_from_a_leak(
     node: GuardedRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with another_firewall(node, 'iifname != "lo" ct state new drop'):
-        assert node.firewall.prove() == FirewallVerification(True)
-        monkeypatch.setattr(table, "USUAL", OPEN)  # the table lets the test guest pass
-        assert node.firewall.prove().detail == "the packets of a test guest do not pass the node's rules"
-    assert node.firewall.prove().detail == "a test guest has reached this machine"
+        assert node.firewall.verify() == FirewallVerification(True)
+        monkeypatch.setattr(table, "DEFAULT_GUARDED_EGRESS", OPEN)  # the table lets the test guest pass
+        assert node.firewall.verify().detail == "the packets of a test guest do not pass the node's rules"
+    assert node.firewall.verify().detail == "a test guest has reached this machine"
     assert (node.left(), node.rules()) == ([], "")
 
 
@@ -204,10 +208,10 @@ def test_the_owner_hears_of_a_removed_table_and_guests_stop_only_if_it_cannot_be
     app, own = node.serve(GUEST), node.serve(OPEN, deployment="own")
 
     def told(text: str) -> bool:
-        watch.turn(row)
+        watch.poll(row)
         return NodeEvent.objects.filter(text__contains=text).exists()
 
-    watch.demand_proof(row)
+    watch.require_verified(row)
     node.place.nft(f"delete table {node.table}")
     wait_for(lambda: told(TAMPERED), "the line on the timeline")
     assert node.running(app) and get_firewall_status(row).state is Standing.HOLDS
@@ -223,10 +227,10 @@ def test_the_owner_hears_of_a_removed_table_and_guests_stop_only_if_it_cannot_be
         ended = node.ended(app)
         assert (ended.cause, ended.detail, node.running(own)) == (Cause.KILLED, STOPPED, True)
         with pytest.raises(ExecutorError, match="the firewall of this node does not hold"):
-            watch.demand_proof(row)
+            watch.require_verified(row)
         with pytest.raises(ExecutorError, match="the firewall cannot be loaded: the kernel refuses"):
             node.serve(GUEST)
-    watch.turn(row)
+    watch.poll(row)
     assert get_firewall_status(row).state is Standing.HOLDS and node.reached(node.serve(GUEST)) == FAR
 
 
@@ -237,7 +241,9 @@ def test_the_firewall_outlasts_restarts_of_engine_and_machine_and_a_flush_of_all
         machine, node = own.machine, GuardedRig(tmp_path, own)
 
         def by_hand(execution_id: str) -> set[str]:
-            assert node.docker.inspect(execution_id).state is State.EXITED  # the engine restarts no guest
+            assert (
+                node.docker.inspect(execution_id).state is ExecutionState.EXITED
+            )  # the engine restarts no guest
             (container,) = machine.client.containers.list(
                 True, filters={"label": f"dms.execution={execution_id}"}
             )
@@ -245,7 +251,7 @@ def test_the_firewall_outlasts_restarts_of_engine_and_machine_and_a_flush_of_all
             return node.reached(execution_id)
 
         app, unlatched = node.serve(GUEST), node.serve(OPEN, deployment="control")
-        node.docker.guard("control", GUEST)
+        node.docker.set_egress("control", GUEST)
         machine.engine_restart()
         assert by_hand(app) == by_hand(unlatched) == FAR
         machine.reboot()

@@ -11,7 +11,7 @@ from node.workers.stopping import Interrupted
 from tests.integration.docker_rig import Rig
 from workers.executors.docker.starting import volumes
 from workers.executors.order import Mount
-from workers.storage.volume.folders import mounts
+from workers.storage.volume.folders import prepare_volume_mounts
 
 
 def test_a_volume_that_was_filled_in_part_is_filled_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -20,7 +20,7 @@ def test_a_volume_that_was_filled_in_part_is_filled_again(rig: Rig, monkeypatch:
     def volume() -> tuple[Mount, ...]:
         # The container can run only if all of its one program has arrived.
         asked = [{"src": "programs", "mount_destination": "/bin"}]
-        return mounts(asked, home=rig.home, owner_did="did:key:owner", allowances=())
+        return prepare_volume_mounts(asked, home=rig.home, owner_did="did:key:owner", allowances=())
 
     def stop_in_the_middle() -> None:
         if next(chunks) == 20:

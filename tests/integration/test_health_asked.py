@@ -17,9 +17,9 @@ from deployments.spec.ensemble.model import ExpectedResponse, HealthcheckSpec
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.process_site import Bench, process_bench
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.commands import TookTooLong
-from workers.runner.health.checks import Answer, Asked, ask
-from workers.runner.health.connection import NotAnAllocation, bridge_of
+from workers.executors.commands import CommandTimeoutError
+from workers.runner.health.checks import HealthCheckResult, HealthCheckTarget, run_health_check
+from workers.runner.health.connection import ForeignAddressError, require_local_bridge
 
 LIMIT_S = 20.0  # of one question here: a loaded machine answers late, a hostile one never
 SERVE = 'mkdir /tmp/w && cd /tmp/w && echo "$BODY" > health && exec httpd -f -p 8080 -h /tmp/w'
@@ -28,11 +28,13 @@ OK = "HTTP/1.1 200 OK\\r\\n"
 TRICK = 'printf %s "$ANSWER" > /tmp/answer; chmod 755 /tmp/answer; exec nc -ll -p 8080 -e sh /tmp/answer'
 
 
-def asked_of(rig: Rig, execution_id: str, timeout_s: float = LIMIT_S, **check: Any) -> Answer:
+def asked_of(rig: Rig, execution_id: str, timeout_s: float = LIMIT_S, **check: Any) -> HealthCheckResult:
     """Ask the container once."""
     spec = HealthcheckSpec(**check)
     address = rig.docker.inspect(execution_id).priv_addr
-    return ask(Asked(execution_id, "a", "web", spec), rig.docker, address, timeout_s=timeout_s)
+    return run_health_check(
+        HealthCheckTarget(execution_id, "a", "web", spec), rig.docker, address, timeout_s=timeout_s
+    )
 
 
 def tricky(rig: Rig, answer: str) -> str:
@@ -130,7 +132,7 @@ def test_a_command_that_hangs_is_ended_with_what_it_started(rig: Rig, web: str) 
 
 def test_output_without_end_is_bounded(rig: Rig, web: str) -> None:
     def cut_off() -> int:
-        with pytest.raises(TookTooLong) as caught:
+        with pytest.raises(CommandTimeoutError) as caught:
             rig.docker.run_inside(web, ["yes"], timeout_s=1.0, max_bytes=1000)
         return len(caught.value.output)
 
@@ -212,11 +214,13 @@ def test_nothing_but_the_allocation_itself_is_asked(rig: Rig, web: str) -> None:
     assert (found.good, "not the allocation itself" in found.text) == (False, True)
     for address in ("127.0.0.1", "169.254.169.254", "192.0.2.1", "0.0.0.0", "", "::1", "224.0.0.1"):
         spec = HealthcheckSpec("tcp", port=22)
-        found = ask(Asked(web, "a", "a", spec), rig.docker, address, timeout_s=LIMIT_S)
+        found = run_health_check(
+            HealthCheckTarget(web, "a", "a", spec), rig.docker, address, timeout_s=LIMIT_S
+        )
         assert (found.good, "not asked" in found.text) == (False, True), address
     gateway = rig.docker.inspect(web).priv_addr.rpartition(".")[0] + ".1"
-    with pytest.raises(NotAnAllocation, match="this machine's own"):
-        bridge_of(gateway)
+    with pytest.raises(ForeignAddressError, match="this machine's own"):
+        require_local_bridge(gateway)
 
 
 def test_what_has_ended_is_not_called_ill(rig: Rig, web: str) -> None:
@@ -240,9 +244,11 @@ def test_commands_inside_a_sandbox(bench: Bench) -> None:
         "state",
     )
 
-    def answer(*words: str, value: str = "", timeout_s: float = LIMIT_S) -> Answer:
+    def answer(*words: str, value: str = "", timeout_s: float = LIMIT_S) -> HealthCheckResult:
         spec = HealthcheckSpec("command", exec=words, response=ExpectedResponse(value=value))
-        return ask(Asked(run, "a", "a", spec), bench.executor, "", timeout_s=timeout_s)
+        return run_health_check(
+            HealthCheckTarget(run, "a", "a", spec), bench.executor, "", timeout_s=timeout_s
+        )
 
     assert answer("cat", "state", value="fine").good is True
     assert answer("cat", "state", value="ill").good is False
@@ -276,7 +282,7 @@ def test_many_commands_at_once(bench: Bench) -> None:
     def one() -> None:
         try:
             codes.append(bench.executor.run_inside(run, ["sh", "-c", "exit 7"], timeout_s=60, max_bytes=9)[0])
-        except (ExecutorError, TookTooLong):
+        except (ExecutorError, CommandTimeoutError):
             codes.append(-1)
 
     threads = [threading.Thread(target=one) for _ in range(12)]

@@ -12,8 +12,8 @@ from deployments.models import Deployment
 from deployments.rules import states
 from tests.integration.turns import Site, container, row, site
 from tests.unit.deployments import world
-from workers.executors.base import State
-from workers.executors.docker.rules.container import container_name
+from workers.executors.base import ExecutionState
+from workers.executors.docker.rules.container import format_container_name
 from workers.images.base import REFERENCE
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -74,7 +74,7 @@ def test_what_hangs_is_ended_as_unhealthy_and_said_so(site: Site) -> None:
     deployment.refresh_from_db()
     assert "unhealthy" in deployment.reason and "no answer within" in deployment.reason
     assert deployment.events.filter(kind="health", text__contains="is unhealthy after 2 failures").exists()
-    assert site.docker.inspect(web.execution_id).state == State.GONE
+    assert site.docker.inspect(web.execution_id).state == ExecutionState.GONE
 
 
 def test_a_service_that_turns_ill_after_it_was_healthy(site: Site) -> None:
@@ -121,7 +121,7 @@ def test_tasks_and_sandboxes_are_gated_too(site: Site) -> None:
     site.until(lambda: row(deployment, "first").health_detail != "", "a first answer")
     site.until(lambda: row(deployment, "second").status == "completed", "the second task ran")
     assert row(deployment, "first").health == "healthy"
-    for execution in site.executors["process"].executions(site.node.identity.did):
+    for execution in site.executors["process"].list_executions(site.node.identity.did):
         site.executors["process"].remove(execution.execution_id)
 
 
@@ -153,9 +153,9 @@ def test_the_check_of_the_image_counts_without_one_in_the_ensemble(
         site.docker.run_inside(db.execution_id, ["touch", "/tmp/well"], timeout_s=60, max_bytes=99)
         site.until(lambda: Deployment.objects.get(pk=deployment.pk).status == states.RUNNING, "Running")
         # The engine does not check it a second time.
-        found = docker_client.containers.get(container_name(site.node.identity.did, db.execution_id))
+        found = docker_client.containers.get(format_container_name(site.node.identity.did, db.execution_id))
         assert "Health" not in found.attrs["State"]
     finally:
-        for execution in site.docker.executions(site.node.identity.did):
+        for execution in site.docker.list_executions(site.node.identity.did):
             site.docker.remove(execution.execution_id)
         docker_client.images.remove(f"{repository}:1")

@@ -27,11 +27,11 @@ from tests.integration.test_log_to_its_end import executor, node
 from tests.integration.test_reconcile import ended, eventually
 from tests.support import runner as run
 from tests.unit.deployments import world
-from workers.executors.base import Cause, ExecutorError, State
+from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.images.base import REFERENCE
-from workers.runner.request import executor_of
+from workers.runner.request import get_allocation_executor
 from workers.storage.browse.tree import CHUNK_BYTES
-from workers.storage.files.results import Archive
+from workers.storage.files.results import ResultsWriter
 from workers.streams.terminals import AllocationTerminals
 
 __all__ = ["executor", "node"]
@@ -81,7 +81,7 @@ def copied(row: Allocation) -> tuple[dict[str, int], int]:
 
 
 def stays(row: Allocation) -> bool:
-    return executor_of(row).inspect(row.execution_id).state is not State.GONE
+    return get_allocation_executor(row).inspect(row.execution_id).state is not ExecutionState.GONE
 
 
 @pytest.mark.usefixtures("tight")
@@ -91,9 +91,9 @@ def test_results_over_the_limit_can_be_copied_until_their_time_is_over(node: Nod
         "/work/out"
     ]
     slow = AllocationTerminals().open(row.pk, ExecCommand(files="pack", argv=("/work/out",)))
-    listed = executor_of(row).executions(node.identity.did)
+    listed = get_allocation_executor(row).list_executions(node.identity.did)
     slow.close()
-    assert [one.state for one in listed] == [State.EXITED]
+    assert [one.state for one in listed] == [ExecutionState.EXITED]
     run.compare(node)
     assert copied(row) == (WHOLE, 0)
     assert 8_000_000 <= ledger(node).kept_containers.disk_bytes < 9_000_000
@@ -114,7 +114,7 @@ def test_a_full_disk_loses_no_results_until_the_deployment_is_deleted(
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     kept: list[object] = []
-    monkeypatch.setattr(Archive, "_add", full)
+    monkeypatch.setattr(ResultsWriter, "_add", full)
     row = finished(node, executor)
     assert copied(row) == (WHOLE, 0)
     row.deployment.delete()
@@ -139,14 +139,14 @@ def test_results_are_stored_when_the_engine_answers_again(
     node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def away(*_: object) -> Iterator[bytes]:
-        patch.setattr(type(executor_of(Allocation.objects.get())), "inspect", away)
+        patch.setattr(type(get_allocation_executor(Allocation.objects.get())), "inspect", away)
         asked.append(True)
         raise ExecutorError(Cause.ENGINE_UNREACHABLE, "the engine is away", transient=True)
 
     asked: list[bool] = []
     monkeypatch.setattr("workers.storage.files.results.PAUSE_S", 0.0)
     with monkeypatch.context() as patch:
-        patch.setattr("workers.executors.process.archive.packed", away)
+        patch.setattr("workers.executors.process.archive.open_sandbox_archive", away)
         row = started(node, executor)
         eventually(lambda: ended(row) or bool(asked), "the node tried to store them")
         assert row.status == Allocation.Status.RUNNING

@@ -14,10 +14,10 @@ from deployments.rules import states
 from deployments.services.stop import request_deployment_stop
 from node.workers.stopping import Interrupted
 from tests.integration.turns import Site, container, row, site
-from workers.executors.docker.hooks import running
+from workers.executors.docker.hooks import hook_runner
 from workers.runner import hooks
-from workers.runner.job import Job
-from workers.runner.request import request_of
+from workers.runner.job import InstanceWork
+from workers.runner.request import build_execution_request
 from workers.streams.log.source import AllocationLogs
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -99,12 +99,16 @@ def die_in_hook(site: Site, app: Allocation) -> None:
     """Start an allocation as a worker does that ends once a hook has printed `begun`."""
 
     def cancelled() -> bool:
-        if b"begun" in b"".join(site.docker.logs(app.execution_id, stream="both")):
+        if b"begun" in b"".join(site.docker.read_logs(app.execution_id, stream="both")):
             raise Interrupted
         return False
 
     with pytest.raises(Interrupted):
-        site.docker.start(replace(request_of(Job(app)), cancelled=cancelled, progress=lambda text: None))
+        site.docker.start(
+            replace(
+                build_execution_request(InstanceWork(app)), cancelled=cancelled, progress=lambda text: None
+            )
+        )
 
 
 @pytest.mark.parametrize("kind", ["pre_start", "post_start"])
@@ -131,7 +135,7 @@ def test_a_hook_has_the_limits_of_its_allocation_and_ends_with_it(
 
 
 def test_a_hook_that_fills_the_disk_is_ended(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(running, "DISK_EVERY_S", 0.2)
+    monkeypatch.setattr(hook_runner, "DISK_EVERY_S", 0.2)
     tree = container("true")
     tree["resources"]["disk"] = {"size": "1MiB"}
     tree["execution"]["pre_start"] = [{"cmd": ["sh", "-c", "head -c 3000000 /dev/zero > /big; sleep 600"]}]

@@ -18,7 +18,7 @@ from tests.integration.docker_registry import Registry, push, registry, relay
 from tests.integration.docker_rig import Rig
 from tests.support.engine import traits
 from tests.unit.deployments import world
-from workers.images import cleaning
+from workers.images import maintenance
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -45,8 +45,8 @@ def node(db: None) -> Node:
 
 def served(node: Node, asked: Image) -> None:
     """Do what the worker does for a pull: it looks at the images, and then runs the task that this sends."""
-    cleaning.turn(node)
-    cleaning.pull(node, cleaning.stock_of(node), asked)
+    maintenance.maintain_images(node)
+    maintenance.pull_requested_image(node, maintenance.find_image_inventory(node), asked)
 
 
 @pytest.fixture
@@ -85,10 +85,10 @@ def test_what_the_site_has_pulled_counts_and_goes_when_nothing_uses_it(
     assert ledger(node).images.disk_bytes == row.counted_bytes
     view = find_free_capacity(node, {})
     assert view is not None and view[0].free.disk_bytes == view[0].onboarded.disk_bytes
-    cleaning.turn(node)
+    maintenance.maintain_images(node)
     assert there(docker_client, row)
-    monkeypatch.setattr(cleaning, "NUMBERS", Numbers(image_kept_s=0.0))
-    cleaning.turn(node)
+    monkeypatch.setattr(maintenance, "NUMBERS", Numbers(image_kept_s=0.0))
+    maintenance.maintain_images(node)
     assert not there(docker_client, row)
     assert ledger(node).images.disk_bytes == 0
     assert "deleted the image" in NodeEvent.objects.get(node=node, kind="image").text
@@ -103,9 +103,9 @@ def test_room_comes_from_the_least_recently_used_image_that_nothing_uses(
     try:
         # Half an image too little: one must go.
         Onboarding.objects.filter(node=node).update(disk_bytes=used.counted_bytes * 5 // 2)
-        cleaning.turn(node)
+        maintenance.maintain_images(node)
         assert [there(docker_client, row) for row in (used, old, new)] == [True, False, True]
-        assert cleaning.turn(node, lacking=1 << 60) == new.counted_bytes
+        assert maintenance.maintain_images(node, shortfall_bytes=1 << 60) == new.counted_bytes
         assert [there(docker_client, row) for row in (used, new)] == [True, False]
         row = Image.objects.get(node=node, label=used.label)
         assert (row.busy, row.containers) == (True, [container.name])
@@ -113,7 +113,7 @@ def test_room_comes_from_the_least_recently_used_image_that_nothing_uses(
         assert view is not None and view[0].free.disk_bytes == used.counted_bytes * 3 // 2
     finally:
         container.remove()
-    cleaning.turn(node, lacking=1 << 60)
+    maintenance.maintain_images(node, shortfall_bytes=1 << 60)
     assert not there(docker_client, used)
 
 
@@ -132,7 +132,7 @@ def test_what_people_pull_or_name_by_hand_stays(
     asked = request_image_pull(node, world.make_owner("bob"), hand)
     served(node, asked)
     assert not Image.objects.filter(pk=asked.pk).exists()
-    assert cleaning.turn(node, lacking=1 << 60) == 0
+    assert maintenance.maintain_images(node, shortfall_bytes=1 << 60) == 0
     rows = Image.objects.filter(node=node, label__startswith=store.host)
     assert sorted(rows.values_list("names", "brought")) == sorted(
         [
@@ -168,11 +168,11 @@ def test_a_request_to_delete_an_image_waits_for_the_container_of_a_deleted_deplo
     container = docker_client.containers.create(row.image_id, labels={"dms.node": node.identity.did})
     try:
         request_image_deletion(row)
-        cleaning.turn(node)
+        maintenance.maintain_images(node)
         assert there(docker_client, row)
     finally:
         container.remove()
-    cleaning.turn(node)
+    maintenance.maintain_images(node)
     assert not there(docker_client, row)
 
 
@@ -180,7 +180,7 @@ def test_an_image_that_a_start_has_pulled_counts_at_once(
     node: Node, store: Registry, docker_client: DockerClient, rig: Rig
 ) -> None:
     push(docker_client, reference := f"{store.host}/fresh:1", size=SIZE)
-    cleaning.turn(node)  # or the node would take the making of the image for a pull by hand
-    stock = cleaning.stock_of(node)
-    cleaning.with_room(node, lambda: stock.pull(rig.request(params={"image": reference})))
+    maintenance.maintain_images(node)  # or the node would take the making of the image for a pull by hand
+    stock = maintenance.find_image_inventory(node)
+    maintenance.run_reclaiming_disk(node, lambda: stock.pull(rig.request(params={"image": reference})))
     assert Image.objects.get(node=node, label=reference).counted_bytes == on_disk(docker_client)

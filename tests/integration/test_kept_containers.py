@@ -38,9 +38,9 @@ from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.turns import Site, container, row, site
 from tests.support import runner as run
 from tests.unit.deployments import world
-from workers.executors.base import ExecutorError, State
+from workers.executors.base import ExecutionState, ExecutorError
 from workers.executors.docker.executor import DockerExecutor
-from workers.executors.docker.rules.container import container_name
+from workers.executors.docker.rules.container import format_container_name
 from workers.executors.order import ExecutionRequest, Mount
 from workers.runner import reconciliation
 from workers.tasks.execute import remove_unwanted
@@ -63,7 +63,7 @@ def attempt(rig: Rig, number: int, *, kind: str = "service", **changes: Any) -> 
 def ran(rig: Rig, request: ExecutionRequest) -> str:
     rig.docker.start(request)
     rig.ended(request.execution_id)
-    return b"".join(rig.docker.logs(request.execution_id, stream="stdout")).decode()
+    return b"".join(rig.docker.read_logs(request.execution_id, stream="stdout")).decode()
 
 
 @pytest.mark.parametrize("kind", ["service", "task"])
@@ -72,9 +72,9 @@ def test_each_attempt_has_the_files_of_the_last_and_a_log_of_its_own(rig: Rig, k
     said = [ran(rig, request) for request in requests]
     assert said == ["start 1, 2 lines\n", "start 2, 3 lines\n", "start 3, 4 lines\n"]
     last = requests[-1].execution_id
-    assert [found.execution_id for found in rig.docker.executions(rig.node)] == [last]
-    assert rig.docker.inspect(requests[0].execution_id).state is State.GONE
-    tail = rig.docker.pieces(last, LogQuery(stream="stderr", tail=2))
+    assert [found.execution_id for found in rig.docker.list_executions(rig.node)] == [last]
+    assert rig.docker.inspect(requests[0].execution_id).state is ExecutionState.GONE
+    tail = rig.docker.read_log_pieces(last, LogQuery(stream="stderr", tail=2))
     assert [text for pieces in tail for _, _, text in pieces] == [b"error 3\n"]
 
 
@@ -99,7 +99,7 @@ def test_a_start_that_was_broken_off_is_finished_by_the_next_worker(rig: Rig) ->
     with pytest.raises(ExecutorError):
         rig.docker.start(replace(second, cancelled=lambda: True))
     rig.docker = DockerExecutor(rig.node, rig.home, bind_address="127.0.0.1")
-    assert rig.docker.inspect(second.execution_id).state is State.STARTING
+    assert rig.docker.inspect(second.execution_id).state is ExecutionState.STARTING
     assert ran(rig, second) == "start 2, 3 lines\n"
     assert ran(rig, second) == "start 2, 3 lines\n"  # a second start adopts it
 
@@ -108,7 +108,7 @@ def test_other_limits_do_not_cost_the_files(rig: Rig, docker_client: DockerClien
     ran(rig, attempt(rig, 1))
     second = attempt(rig, 2, ram_limit_bytes=96 << 20)
     assert ran(rig, second) == "start 2, 3 lines\n"
-    found = docker_client.containers.get(container_name(rig.node, second.execution_id))
+    found = docker_client.containers.get(format_container_name(rig.node, second.execution_id))
     assert found.attrs["HostConfig"]["Memory"] == 96 << 20
 
 
@@ -133,7 +133,9 @@ def test_changed_secret_in_a_variable_keeps_the_files(rig):
     ran(rig, attempt(rig, 1))
     second = attempt(rig, 2, params={"environment": ["PASSWORD=new"]})
     assert ran(rig, second) == "start 2, 3 lines\n"
-    assert [execution.execution_id for execution in rig.docker.executions(rig.node)] == [second.execution_id]
+    assert [execution.execution_id for execution in rig.docker.list_executions(rig.node)] == [
+        second.execution_id
+    ]
     assert rig.docker.inspect(second.execution_id).notes == ()
 
 
@@ -141,7 +143,7 @@ def test_a_container_is_found_when_the_home_has_forgotten_its_attempt(rig: Rig) 
     ran(rig, first := attempt(rig, 1))
     ran(rig, attempt(rig, 2))
     shutil.rmtree(rig.home / "work" / "resumed")
-    assert [found.execution_id for found in rig.docker.executions(rig.node)] == [first.execution_id]
+    assert [found.execution_id for found in rig.docker.list_executions(rig.node)] == [first.execution_id]
 
 
 def service(**more: Any) -> dict[str, Any]:
@@ -196,7 +198,7 @@ def test_the_container_stays_through_a_crash_a_restart_and_a_stop_of_its_service
 
     stop()
     shut_down(site, deployment)
-    (left,) = site.docker.executions(site.node.identity.did)
+    (left,) = site.docker.list_executions(site.node.identity.did)
     assert left.allocation_id == row(deployment, "db").pk
 
 
@@ -220,10 +222,10 @@ def test_the_last_service_starts_again_with_its_files_after_a_crash(
     did = site.node.identity.did
     # Both runs get a network that was made in advance, so the second has another one.
     site.docker.prepare_deployment("earlier")
-    site.docker.stand_by(wanted=True)
+    site.docker.keep_spare_network(wanted=True)
     deployment = crashed(site, world.make_owner())
-    assert site.docker.deployments(did) == []
-    site.docker.stand_by(wanted=True)
+    assert site.docker.list_deployments(did) == []
+    site.docker.keep_spare_network(wanted=True)
 
     request_allocation_restart(row(deployment, "db"), actor="", name="alice")
     has_started(site, deployment, 2, times=2)
@@ -233,16 +235,16 @@ def test_the_last_service_starts_again_with_its_files_after_a_crash(
     assert row(deployment, "db").priv_addr
 
     shut_down(site, deployment)
-    site.docker.stand_by(wanted=False)
+    site.docker.keep_spare_network(wanted=False)
 
 
 @pytest.mark.django_db(transaction=True)
 def test_the_container_of_a_crashed_service_goes_when_its_time_is_over(site: Site) -> None:
     crashed(site, world.make_owner())
-    (left,) = site.docker.executions(site.node.identity.did)
+    (left,) = site.docker.list_executions(site.node.identity.did)
     Deployment.objects.update(completed_at=timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s))
     run.compare(site.node)
-    assert site.docker.inspect(left.execution_id).state is State.GONE
+    assert site.docker.inspect(left.execution_id).state is ExecutionState.GONE
     assert not KeptContainer.objects.exists()
 
 
@@ -264,7 +266,7 @@ def test_a_stopped_deployment_keeps_its_files_but_no_network(site: Site) -> None
     deployment, did = stopped(site), site.node.identity.did
     assert kept_mib(site) == 2
     run.compare(site.node)
-    assert (kept_mib(site), site.docker.deployments(did)) == (2, [])
+    assert (kept_mib(site), site.docker.list_deployments(did)) == (2, [])
 
     start_ended_deployment(deployment.pk, actor="", name="alice", now=timezone.now())
     assert kept_mib(site) == 0
@@ -294,8 +296,11 @@ def test_a_container_that_ran_on_while_its_node_was_lost_is_stopped_and_kept(sit
     has_started(site, deployment, 1, times=1)
     world.ended(row(deployment, "db"), "completed")
     Allocation.objects.update(status="terminated")
-    reconciliation.unwanted_remove(site.node)
-    wait_for(lambda: site.docker.executions(site.node.identity.did)[0].state is State.EXITED, "its end")
+    reconciliation.remove_orphaned_executions(site.node)
+    wait_for(
+        lambda: site.docker.list_executions(site.node.identity.did)[0].state is ExecutionState.EXITED,
+        "its end",
+    )
 
 
 @pytest.mark.django_db(transaction=True)
@@ -312,5 +317,5 @@ def test_the_node_is_told_at_once_to_remove_a_kept_container(
         offboard_machine(Call(invoker=site.node.identity, node=site.node, now=timezone.now(), source="cli"))
     assert woken == [(remove_unwanted.name, format_node_queue(site.node.pk))]
     remove_unwanted()
-    assert site.docker.executions(site.node.identity.did) == []
+    assert site.docker.list_executions(site.node.identity.did) == []
     assert not KeptContainer.objects.exists()

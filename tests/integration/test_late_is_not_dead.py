@@ -137,11 +137,11 @@ def test_two_sites_with_a_tenth_of_a_core_each_finish_everything(tmp_path):
     with ExitStack() as groups, made("--nodes", "2") as bed:
         for site in bed.sites:
             limits = {"ram_bytes": 4 << 30, "pids": 4096, "cpu_centicores": 10}
-            group = cgroups.Groups(f"test{os.getpid()}").create(site.name, **limits)
-            groups.callback(cgroups.remove, group.folders)
+            group = cgroups.CgroupManager(f"test{os.getpid()}").create(site.name, **limits)
+            groups.callback(cgroups.remove_cgroups, group.folders)
             supervisor = psutil.Process(process(site, "supervisor")["pid"])
             for one in (supervisor, *supervisor.children(recursive=True)):
                 with suppress(ProcessLookupError):  # a short helper
-                    for file in group.join:
+                    for file in group.procs_files:
                         Path(file).write_text(str(one.pid))
         a_days_work(bed.sites, tmp_path, task_count=18 if is_soak() else 4)

@@ -40,12 +40,12 @@ def executor(request: pytest.FixtureRequest) -> str:
 def node() -> Iterator[Node]:
     made = world.make_node()
     yield made
-    for executor in registry.executors(made.identity.did).values():
-        for execution in executor.executions(made.identity.did):
+    for executor in registry.get_executors(made.identity.did).values():
+        for execution in executor.list_executions(made.identity.did):
             executor.remove(execution.execution_id)
-        for deployment in executor.deployments(made.identity.did):
+        for deployment in executor.list_deployments(made.identity.did):
             executor.remove_deployment(deployment)
-        executor.stand_by(wanted=False)
+        executor.keep_spare_network(wanted=False)
 
 
 def started(node: Node, executor: str, kind: str, script: str) -> Allocation:
@@ -81,13 +81,13 @@ def test_a_reader_that_pauses_over_the_end_gets_the_rest(
     begun = next(chunks)
     go_on(row)
     wait_for(lambda: ended(row), timeout_s=60, what="its end")
-    assert registry.executors(node.identity.did)[executor].executions(node.identity.did) == []
+    assert registry.get_executors(node.identity.did)[executor].list_executions(node.identity.did) == []
     assert begun + b"".join(chunks) == WRITTEN[-len(WRITTEN) if tail is None else WRITTEN.index(b"10001\n") :]
 
 
 def go_on(row: Allocation) -> None:
     """Let the script write its second half."""
-    executor = registry.executors(row.node.identity.did)[row.executor]
+    executor = registry.get_executors(row.node.identity.did)[row.executor]
     executor.run_inside(row.execution_id, ["touch", "/tmp/go"], timeout_s=30, max_bytes=100)
 
 
@@ -132,8 +132,8 @@ def test_only_a_live_view_of_a_service_skips_and_says_so(
 def test_what_starts_again_and_again_shows_the_last_words(node: Node) -> None:
     require("cgroup")
     row = started(node, "process", "service", "sleep 600")
-    storage.keep_pieces(row, 2, iter([[(1, 2, b"no such database\n")]]))
-    storage.keep_pieces(row, 3, iter([[]]))
+    storage.store_log_pieces(row, 2, iter([[(1, 2, b"no such database\n")]]))
+    storage.store_log_pieces(row, 3, iter([[]]))
     Allocation.objects.filter(pk=row.pk).update(attempt=4)
     said: list[bytes] = []
     source = AllocationLogs()

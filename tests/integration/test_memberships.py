@@ -24,10 +24,10 @@ from deployments.spec.ensemble.workload.networks import Network
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.require import require
 from tests.support.world import INTERNET, INTERNET_NAME, Machine, World, world
-from workers.executors.base import Membership
+from workers.executors.base import NetworkMembership
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.executor import DockerExecutor
-from workers.executors.docker.rules.container import container_name
+from workers.executors.docker.rules.container import format_container_name
 from workers.network.names import routes
 
 SUBNET = IPv4Network("10.217.4.0/22")
@@ -58,11 +58,11 @@ class Node(Rig):
 
     def join(self, plan: NetworkPlan, *, guest: bool = False) -> Report:
         hosts = (IPv4Address(self.machine.plan.address),)
-        wish = Membership(
+        wish = NetworkMembership(
             deployment_id=self.deployment, member_id=self.id, plan=plan, hosts=hosts, guest=guest
         )
         with self.machine.inside.entered():
-            return self.docker.join(replace(wish, networks=self.networks))
+            return self.docker.join_network(replace(wish, networks=self.networks))
 
     def page(self, execution: str, host: str) -> str:
         command = ["timeout", "2", "wget", "-qO-", f"http://{host}:8080/"]
@@ -136,12 +136,12 @@ def nodes(machines: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> I
     (tmp_path / "resolv.conf").write_text(f"nameserver {right.machine.router}\n")
     yield left, right
     for one in (left, right):
-        for found in one.docker.executions(one.node):
+        for found in one.docker.list_executions(one.node):
             one.docker.remove(found.execution_id)
-        for deployment in one.docker.deployments(one.node):
+        for deployment in one.docker.list_deployments(one.node):
             one.docker.remove_deployment(deployment)
-        one.docker.stand_by(wanted=False)
-        assert one.containers() == [] == one.docker.joined()
+        one.docker.keep_spare_network(wanted=False)
+        assert one.containers() == [] == one.docker.list_joined_deployments()
         assert one.machine.client.api.networks(filters={"label": f"dms.node={one.node}"}) == []
 
 
@@ -163,7 +163,7 @@ def test_a_running_deployment_spreads_and_shrinks_without_new_containers(nodes: 
 
     for one in nodes:
         one.restart()
-        one.docker.leave(one.deployment)
+        one.docker.leave_network(one.deployment)
     assert (len(left.containers()), len(right.containers())) == (2, 1)
     assert [left.page(web, host) for host in ("cache", "db", INTERNET_NAME)] == ["cache", "", "internet"]
     assert right.page(db, INTERNET_NAME) == "internet"
@@ -179,11 +179,11 @@ def test_a_router_stays_without_peers_for_a_container_that_has_no_other_name_ser
     told(nodes, plan)
     address = right.docker.inspect(db).priv_addr
     assert left.page(web, address) == "db"
-    left.docker.leave(left.deployment)
+    left.docker.leave_network(left.deployment)
     assert [left.page(web, host) for host in (INTERNET_NAME, address)] == ["internet", ""]
     left.docker.remove(web)
-    left.docker.leave(left.deployment)
-    assert left.containers() == [] == left.docker.joined()
+    left.docker.leave_network(left.deployment)
+    assert left.containers() == [] == left.docker.list_joined_deployments()
 
 
 def test_a_subnet_that_the_machine_needs_or_has_not_set_aside_is_taken(nodes: tuple[Node, Node]) -> None:
@@ -233,9 +233,9 @@ def test_a_successor_answers_at_the_address_that_another_machine_has_resolved(
 
     successor = f"{right.deployment}_node.db~2"
     layout = NameLayout({successor: InstanceNames("db", ("db",))}, live=frozenset([successor]))
-    right.docker.arrange(right.deployment, layout)
+    right.docker.apply_layout(right.deployment, layout)
     right.docker.remove(old)
-    right.docker.arrange(right.deployment, layout)
+    right.docker.apply_layout(right.deployment, layout)
     told(nodes, plan)
     assert left.page(web, address) == "db~2"
     wait_for(lambda: left.page(web, "db") == "db~2", "the name of the successor")
@@ -247,7 +247,7 @@ def test_a_restarted_container_and_a_killed_router_get_their_names_back(nodes: t
     plan = linked(nodes, {"": left.join(NetworkPlan(generation=1)).holdings[0].segment.subnet})
     db = right.serve("db")
     plan = told(nodes, plan)
-    left.machine.client.api.restart(container_name(left.node, web), timeout=0)
+    left.machine.client.api.restart(format_container_name(left.node, web), timeout=0)
     assert left.page(web, "db") == ""
     (router,) = (one for one in right.containers() if "dms.allocation" not in one["Labels"])
     right.machine.client.api.kill(router["Id"])
@@ -290,18 +290,18 @@ def test_a_kept_container_does_not_wait_for_the_router_of_its_last_run(nodes: tu
         right.docker.start(kept)
         right.docker.stop(kept.execution_id, 0)
         right.docker.remove_deployment(right.deployment, [kept.allocation_id])
-        assert right.docker.joined() == []
+        assert right.docker.list_joined_deployments() == []
         again = right.docker.start(replace(kept, execution_id="again", attempt=2)).execution_id
     (container,) = right.containers()
     assert container["Labels"]["dms.execution"] == kept.execution_id
-    for deployment in right.docker.joined():
-        right.docker.leave(deployment)
+    for deployment in right.docker.list_joined_deployments():
+        right.docker.leave_network(deployment)
     assert right.page(again, INTERNET_NAME) == "internet"
 
 
 def test_only_nodes_on_one_engine_have_the_same_digest(nodes: tuple[Node, Node], tmp_path: Path) -> None:
     left, right, twin = (
-        one.docker.availability().router for one in (*nodes, Node(nodes[0].machine, tmp_path))
+        one.docker.check_availability().router for one in (*nodes, Node(nodes[0].machine, tmp_path))
     )
     assert left == twin != right
     assert right

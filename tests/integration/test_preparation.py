@@ -37,16 +37,16 @@ from tests.integration.docker_rig import wait_for
 from tests.integration.turns import Site, container, row, site
 from tests.support import runner as run
 from tests.unit.deployments import world
-from workers.images import cleaning
+from workers.images import maintenance
 from workers.images.access import OWNER
 from workers.images.base import REFERENCE
-from workers.images.building.steps import label_of
+from workers.images.building.steps import compute_owner_label
 from workers.runner import preparation
-from workers.runner.job import Job
-from workers.runner.sync import Runner
-from workers.storage.files import fetching
-from workers.storage.files.store import Store
-from workers.storage.volume.folders import volume_names
+from workers.runner.job import InstanceWork
+from workers.runner.sync import NodeRunner
+from workers.storage.files import inputs
+from workers.storage.files.store import BundleStore
+from workers.storage.volume.folders import list_owner_volume_names
 from workers.streams.log.source import AllocationLogs
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -68,9 +68,11 @@ def store(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient)
 def owner(site: Site, docker_client: DockerClient) -> Iterator[Identity]:
     site.owner = world.make_owner()
     yield site.owner
-    for execution in site.docker.executions(site.node.identity.did):
+    for execution in site.docker.list_executions(site.node.identity.did):
         site.docker.remove(execution.execution_id)
-    for image in docker_client.images.list(filters={"label": f"{OWNER}={label_of(site.owner.did)}"}):
+    for image in docker_client.images.list(
+        filters={"label": f"{OWNER}={compute_owner_label(site.owner.did)}"}
+    ):
         docker_client.images.remove(str(image.id), force=True)
 
 
@@ -104,7 +106,7 @@ def unbegun(site: Site, tree: Tree) -> Allocation:
     return allocation
 
 
-class Preparing(Runner):
+class Preparing(NodeRunner):
     """A runner for which the site wants only the preparation of one allocation."""
 
     def __init__(self, allocation: Allocation) -> None:
@@ -112,7 +114,7 @@ class Preparing(Runner):
         self.advance = lambda keys: None
         self.rows = Allocation.objects.filter(pk=allocation.pk, status="pending")
 
-    def assignments(self, ended, now) -> list[Assignment]:
+    def load_assignments(self, ended, now) -> list[Assignment]:
         return [
             Assignment(
                 key=one.pk,
@@ -132,7 +134,7 @@ def prepared(allocation: Allocation, runner: Preparing | None = None) -> bool:
 
 
 def prepare(allocation: Allocation) -> None:
-    preparation.prepare(Job(preview_next_attempt(allocation)))
+    preparation.prepare_attempt(InstanceWork(preview_next_attempt(allocation)))
 
 
 def start(site: Site, allocation: Allocation) -> None:
@@ -213,7 +215,7 @@ def test_a_start_uses_the_prepared_build_and_its_log_goes_on(
         start(site, allocation)
         following.result()
     assert followed.decode() == log(allocation) == f"{built}serves\n"
-    mine = {"type": "image", "label": f"{OWNER}={label_of(allocation.owner.did)}"}
+    mine = {"type": "image", "label": f"{OWNER}={compute_owner_label(allocation.owner.did)}"}
     assert not list(docker_client.events(since=f"{since:f}", until=f"{time.time():f}", filters=mine))
 
 
@@ -238,16 +240,16 @@ def test_cleaning_keeps_a_prepared_image(
     name = f"{store.host}/{by}:1"
     push(docker_client, name)
     site.node.executors = {"docker": {"available": True}}
-    cleaning.turn(site.node)  # or the site would take the push for a load by hand
+    maintenance.maintain_images(site.node)  # or the site would take the push for a load by hand
     if by == "digest":
         name = f"{store.host}/{by}@{docker_client.api.inspect_distribution(name)['Descriptor']['digest']}"
     # The image has no program, so a file brings one.
     prepare(
         unbegun(site, app("/tool", image=name, files=[{"path": "/tool", "content": "#!", "mode": "755"}]))
     )
-    assert cleaning.turn(site.node, lacking=1 << 62) == 0
+    assert maintenance.maintain_images(site.node, shortfall_bytes=1 << 62) == 0
     Allocation.objects.update(status="terminated")
-    assert cleaning.turn(site.node, lacking=1 << 62) > 0
+    assert maintenance.maintain_images(site.node, shortfall_bytes=1 << 62) > 0
 
 
 def test_a_start_fetches_no_prepared_file_again(
@@ -260,13 +262,18 @@ def test_a_start_fetches_no_prepared_file_again(
     folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nCOPY . /built\n")
     files = [{"path": "/shared", "bundle": folder}, {"path": "/own", "bundle": folder, "read_only": False}]
     allocation = unbegun(site, app("sleep", "600", image="app", build={"context": folder}, files=files))
-    elsewhere, asked = Store(Path(shutil.move(get_upload_store(owner).root, tmp_path / "elsewhere"))), []
+    elsewhere, asked = (
+        BundleStore(Path(shutil.move(get_upload_store(owner).root, tmp_path / "elsewhere"))),
+        [],
+    )
 
     def fetch(digest: str, groups: list[list[str]]) -> Iterator[bytes]:
         asked.append(groups)
         return (elsewhere.read(part) for group in groups for part in group)
 
-    monkeypatch.setattr(fetching, "source_of", lambda _: SimpleNamespace(name="another site", fetch=fetch))
+    monkeypatch.setattr(
+        inputs, "find_chunk_source", lambda _: SimpleNamespace(name="another site", fetch=fetch)
+    )
     prepare(allocation)
     assert asked
     asked.clear()
@@ -314,7 +321,7 @@ def test_what_runs_on_the_same_volume_is_not_disturbed(
 
     def seen() -> object:
         rows = list(Volume.objects.order_by("name").values_list("name", "charges"))
-        folders = volume_names(settings.DMS_HOME.root, old.owner.did)
+        folders = list_owner_volume_names(settings.DMS_HOME.root, old.owner.did)
         return site.docker.inspect(running), sh(site, old, "ls -lAi /data; cat /data/page"), rows, folders
 
     before = seen()

@@ -17,7 +17,7 @@ from tests.support.require import require
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
 from workers.executors.process import ProcessExecutor
-from workers.executors.process.shim import start_ticks
+from workers.executors.process.shim import read_start_ticks
 
 
 @pytest.fixture(scope="module", params=["bwrap", "unshare"])
@@ -25,7 +25,7 @@ def bench(request: pytest.FixtureRequest) -> Iterator[Bench]:
     require("cgroup")
     require("bwrap" if request.param == "bwrap" else "userns")
     with process_bench(request.param) as made:
-        found = made.executor.availability()
+        found = made.executor.check_availability()
         assert found.available, f"{found.detail}; {found.hint}"
         yield made
 
@@ -104,7 +104,7 @@ def test_outside_it_is_nobody(bench: Bench) -> None:
     owners = {Path(f"/proc/{pid}").stat().st_uid for pid in pids}
     assert 0 not in owners
     bench.executor.remove(started.execution_id)
-    assert not any(start_ticks(pid) for pid in pids)
+    assert not any(read_start_ticks(pid) for pid in pids)
 
 
 def test_the_network_is_unreachable(bench: Bench) -> None:
@@ -196,7 +196,7 @@ def test_what_it_cannot_give_is_refused(
 def test_without_the_programs_it_refuses(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     executor = ProcessExecutor("did:key:none", tmp_path)
     monkeypatch.setenv("PATH", str(tmp_path))
-    found = executor.availability()
+    found = executor.check_availability()
     assert not found.available
     assert "bwrap" in found.detail
     assert "unshare" in found.detail

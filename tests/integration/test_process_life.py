@@ -17,9 +17,9 @@ from node.workers.stopping import STOPPING, Interrupted
 from tests.integration.process_site import MIB, Bench, process_bench
 from tests.support.require import require
 from tests.support.services import wait_for
-from workers.executors.base import Cause, ExecutorError, State
+from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.executors.process import ProcessExecutor
-from workers.executors.process.shim import start_ticks
+from workers.executors.process.shim import read_start_ticks
 
 
 @pytest.fixture(scope="module", params=["bwrap", "unshare"])
@@ -91,7 +91,7 @@ def test_a_file_bomb_on_tmp_counts_as_memory(bench: Bench) -> None:
 def test_a_fork_bomb_ends_for_its_reason(bench: Bench) -> None:
     started = bench.start("sh", "-c", "f() { f & f & wait; f; }; f; sleep 60", ram_bytes=512 * MIB)
     peak = 0
-    while bench.executor.inspect(started.execution_id).state is State.RUNNING:
+    while bench.executor.inspect(started.execution_id).state is ExecutionState.RUNNING:
         peak = max(peak, bench.processes(started.execution_id))
     ended = bench.executor.inspect(started.execution_id)
     # The kernel counts a new process first and refuses it then: one at a time on each processor.
@@ -123,8 +123,8 @@ def test_a_full_disk_ends_for_its_reason(bench: Bench, script: str) -> None:
 def test_disk_use_is_measured_without_following_links(bench: Bench) -> None:
     script = "head -c 1048576 /dev/zero > one; ln one two; ln -s /usr three; mkdir d; echo x > d/y; sleep 60"
     name = bench.start("sh", "-c", script).execution_id
-    wait_for(lambda: bench.executor.disk_used_bytes(name) > MIB + 4096 * 2, what="the files")
-    assert bench.executor.disk_used_bytes(name) <= MIB + 4096 * 4
+    wait_for(lambda: bench.executor.measure_disk_usage(name) > MIB + 4096 * 2, what="the files")
+    assert bench.executor.measure_disk_usage(name) <= MIB + 4096 * 4
 
 
 def test_folders_too_deep_to_measure_end_the_sandbox_and_are_deleted(bench: Bench) -> None:
@@ -148,7 +148,7 @@ def test_kill_names_its_cause(bench: Bench) -> None:
     name = bench.start("sh", "-c", "trap '' TERM; sleep 60").execution_id
     bench.executor.kill(name, Cause.DISK_LIMIT, "too much")
     ended = bench.executor.inspect(name)
-    assert (ended.state, ended.cause, ended.detail) == (State.EXITED, Cause.DISK_LIMIT, "too much")
+    assert (ended.state, ended.cause, ended.detail) == (ExecutionState.EXITED, Cause.DISK_LIMIT, "too much")
     bench.executor.kill(name, Cause.KILLED, "again")
     assert bench.executor.inspect(name).cause is Cause.DISK_LIMIT
 
@@ -167,7 +167,7 @@ def test_stop_lets_it_end_by_itself(bench: Bench) -> None:
     ).execution_id
     wait_for(lambda: "up" in bench.log(name), what="the trap")
     ended = bench.executor.stop(name, 20)
-    assert (ended.state, ended.cause, ended.exit_code) == (State.EXITED, Cause.STOPPED, 0)
+    assert (ended.state, ended.cause, ended.exit_code) == (ExecutionState.EXITED, Cause.STOPPED, 0)
     assert bench.log(name) == "up\nbye\n"
     assert bench.executor.stop(name, 20) == ended
 
@@ -176,7 +176,7 @@ def test_stop_kills_after_the_grace(bench: Bench) -> None:
     name = bench.start("sh", "-c", "trap '' TERM; echo up; while :; do sleep 0.05; done").execution_id
     wait_for(lambda: "up" in bench.log(name), what="the trap")
     ended = bench.executor.stop(name, 0.3)
-    assert (ended.state, ended.cause, ended.exit_code) == (State.EXITED, Cause.STOPPED, 137)
+    assert (ended.state, ended.cause, ended.exit_code) == (ExecutionState.EXITED, Cause.STOPPED, 137)
 
 
 def test_a_worker_that_stops_does_not_wait_for_the_grace(bench: Bench) -> None:
@@ -188,21 +188,21 @@ def test_a_worker_that_stops_does_not_wait_for_the_grace(bench: Bench) -> None:
             bench.executor.stop(name, 60)
     finally:
         STOPPING.clear()
-    assert bench.executor.inspect(name).state is State.RUNNING
+    assert bench.executor.inspect(name).state is ExecutionState.RUNNING
     assert bench.executor.stop(name, 0).cause is Cause.STOPPED
 
 
 def test_what_does_not_exist_is_harmless(bench: Bench) -> None:
     executor = bench.executor
-    assert executor.inspect("nothing").state is State.GONE
-    assert executor.stop("nothing", 1).state is State.GONE
+    assert executor.inspect("nothing").state is ExecutionState.GONE
+    assert executor.stop("nothing", 1).state is ExecutionState.GONE
     executor.kill("nothing", Cause.KILLED, "")
     executor.remove("nothing")
     executor.remove_deployment("nothing")
     with pytest.raises(ExecutorError, match="the sandbox is gone"):
-        list(executor.logs("nothing", stream="both", follow=True))
-    assert executor.disk_used_bytes("nothing") == 0
-    assert executor.executions("did:key:somebody-else") == []
+        list(executor.read_logs("nothing", stream="both", follow=True))
+    assert executor.measure_disk_usage("nothing") == 0
+    assert executor.list_executions("did:key:somebody-else") == []
 
 
 def test_logs_follow_until_the_end(bench: Bench) -> None:
@@ -210,7 +210,7 @@ def test_logs_follow_until_the_end(bench: Bench) -> None:
     name = bench.start("sh", "-c", script).execution_id
     found: list[bytes] = []
     reader = threading.Thread(
-        target=lambda: found.extend(bench.executor.logs(name, stream="stdout", follow=True)), daemon=True
+        target=lambda: found.extend(bench.executor.read_logs(name, stream="stdout", follow=True)), daemon=True
     )
     reader.start()
     wait_for(lambda: b"".join(found) == b"one\n", what="the first line")
@@ -224,7 +224,8 @@ def test_logs_follow_can_be_stopped(bench: Bench) -> None:
     name = bench.start("sleep", "60").execution_id
     asked = iter([False, False])
     assert (
-        list(bench.executor.logs(name, stream="both", follow=True, stopped=lambda: next(asked, True))) == []
+        list(bench.executor.read_logs(name, stream="both", follow=True, stopped=lambda: next(asked, True)))
+        == []
     )
 
 
@@ -252,10 +253,12 @@ def test_another_worker_adopts(bench: Bench) -> None:
             os._exit(0)
     os.waitpid(child, 0)
     adopter = ProcessExecutor(bench.node_did, bench.home, backend=bench.executor.probe.wanted[0])
-    names = [e.execution_id for e in adopter.executions(bench.node_did) if e.state is State.RUNNING]
+    names = [
+        e.execution_id for e in adopter.list_executions(bench.node_did) if e.state is ExecutionState.RUNNING
+    ]
     assert request.execution_id in names
     again = adopter.start(request)
-    assert (again.state, again.allocation_id) == (State.RUNNING, "e_n.a")
+    assert (again.state, again.allocation_id) == (ExecutionState.RUNNING, "e_n.a")
     (adopter.root / request.execution_id / "work" / "go").touch()
     assert bench.ended(request.execution_id).exit_code == 5
     assert bench.log(request.execution_id) == "up\n"
@@ -270,9 +273,9 @@ def test_a_sandbox_without_its_parent_is_ended(bench: Bench, boot: str, cause: C
     os.kill(status["pid"], signal.SIGKILL)
     if boot:  # as if the machine had been restarted since
         (folder / "status.json").write_text(json.dumps(status | {"boot_id": boot}))
-    wait_for(lambda: bench.executor.inspect(name).state is State.EXITED, what="the end")
+    wait_for(lambda: bench.executor.inspect(name).state is ExecutionState.EXITED, what="the end")
     assert bench.executor.inspect(name).cause is cause
-    assert not any(start_ticks(pid) for pid in pids)
+    assert not any(read_start_ticks(pid) for pid in pids)
 
 
 def test_watch_tells_each_end_once(bench: Bench) -> None:
@@ -301,4 +304,4 @@ def test_remove_leaves_nothing(bench: Bench) -> None:
     bench.executor.remove(name)
     assert not folder.exists()
     assert not any(Path(group).exists() for group in groups)
-    assert bench.executor.inspect(name).state is State.GONE
+    assert bench.executor.inspect(name).state is ExecutionState.GONE

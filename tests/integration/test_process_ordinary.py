@@ -14,9 +14,9 @@ import pytest
 
 from tests.support.require import ROOT, require
 from workers.executors.base import Cause
-from workers.executors.process.cgroups import DELEGATE, ONLY_ROOT, Groups, remove
-from workers.executors.process.state import node_hash
-from workers.executors.usage import mounts
+from workers.executors.process.cgroups import DELEGATE, ONLY_ROOT, CgroupManager, remove_cgroups
+from workers.executors.process.state import hash_node_did
+from workers.executors.usage import read_cgroup_mounts
 
 USER = 65_534
 PYTHON = "/usr/bin/python3"
@@ -30,7 +30,7 @@ from workers.executors.order import ExecutionRequest
 from workers.executors.process import ProcessExecutor
 from deployments.spec.ensemble.workload.model import Workload
 executor = ProcessExecutor(did, pathlib.Path(home), backend=backend)
-found = executor.availability()
+found = executor.check_availability()
 answer = {"available": found.available, "detail": found.detail, "hint": found.hint, "unlimited": found.unlimited}
 if found.available:
     request = ExecutionRequest(
@@ -44,7 +44,7 @@ if found.available:
     except ExecutorError as error:
         answer["guest"] = error.cause
     executor.start(request)
-    answer["log"] = b"".join(executor.logs("one", stream="stdout", follow=True)).decode()
+    answer["log"] = b"".join(executor.read_logs("one", stream="stdout", follow=True)).decode()
     answer["cause"] = executor.inspect("one").cause
     executor.remove("one")
     executor.start(dataclasses.replace(request, execution_id="two", workload=Workload(cmd=("sleep", "1000"))))
@@ -57,7 +57,7 @@ if found.available:
     executor.remove("two")
     hiding = "mkdir -m 300 d; for n in 1 2 3; do head -c 500000 /dev/zero > d/$n; done; chmod 300 .; sleep 20"
     executor.start(dataclasses.replace(request, execution_id="three", workload=Workload(cmd=("sh", "-c", hiding))))
-    list(executor.logs("three", stream="stdout", follow=True))
+    list(executor.read_logs("three", stream="stdout", follow=True))
     answer["hiding"] = executor.inspect("three").cause
     executor.remove("three")
 print(json.dumps(answer))
@@ -107,14 +107,14 @@ def test_without_a_delegated_group_it_runs_only_own_work(home: Path, backend: st
     assert answer["inside"] == ["65534\r\n11 80\r\n", 0]
     assert "control group" in str(answer["detail"]) or "cgroup" in str(answer["detail"])
     # systemd delegates nothing of version 1.
-    assert answer["hint"] == (ONLY_ROOT if "memory" in mounts().legacy else DELEGATE)
+    assert answer["hint"] == (ONLY_ROOT if "memory" in read_cgroup_mounts().legacy else DELEGATE)
 
 
 @pytest.mark.parametrize("backend", ["bwrap", "unshare"])
 def test_with_a_delegated_group_it_runs_and_limits(home: Path, backend: str) -> None:
     require("bwrap" if backend == "bwrap" else "userns")
     did = f"did:key:{uuid.uuid4().hex}"
-    groups = Groups(node_hash(did))
+    groups = CgroupManager(hash_node_did(did))
     group = groups.create("delegated", ram_bytes=1 << 30, pids=1024, cpu_centicores=100)
     if group.unified:
         pytest.skip("cgroup version 2 delegates to a running session, not to a folder")
@@ -130,4 +130,4 @@ def test_with_a_delegated_group_it_runs_and_limits(home: Path, backend: str) -> 
         assert answer["hiding"] == "disk_limit"
         assert answer["inside"] == ["65534\r\n11 80\r\n", 0]
     finally:
-        remove(group.folders)
+        remove_cgroups(group.folders)

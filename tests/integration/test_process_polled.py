@@ -13,7 +13,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process import shim
-from workers.executors.process.state import Folder
+from workers.executors.process.state import ExecutionFolder
 
 FILL_MEMORY = "x=x; for n in $(seq 25); do x=$x$x; done; sleep 20; :"
 
@@ -22,8 +22,8 @@ FILL_MEMORY = "x=x; for n in $(seq 25); do x=$x$x; done; sleep 20; :"
 def bench(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
     require("bwrap" if request.param == "bwrap" else "userns")
     with process_bench(request.param, sandbox_pids_max=20) as bench:
-        availability = replace(bench.executor.availability(), unlimited=["CPU", "memory"])
-        monkeypatch.setattr(bench.executor, "availability", lambda: availability)
+        availability = replace(bench.executor.check_availability(), unlimited=["CPU", "memory"])
+        monkeypatch.setattr(bench.executor, "check_availability", lambda: availability)
         yield bench
 
 
@@ -61,15 +61,15 @@ def test_memory_of_terminal_counts(bench: Bench) -> None:
 def test_no_process_is_left(bench: Bench, ending: str) -> None:
     name = bench.start("sh", "-c", "(setsid sleep 60 &); echo ready; sleep 60").execution_id
     wait_for(lambda: bench.log(name), timeout_s=10, what="the start")
-    stats = bench.executor.stats([name])[name]
+    stats = bench.executor.read_stats([name])[name]
     assert stats.pids >= 4 and 0 < stats.ram_used_bytes < 16 * MIB
     if ending == "stop":
         assert bench.executor.stop(name, 10).exit_code == 128 + signal.SIGTERM
     elif ending == "remove":
         bench.executor.remove(name)
     else:
-        os.kill(Folder.of(bench.executor.root, name).status["pid"], signal.SIGKILL)
-    wait_for(lambda: not any(map(shim.start_ticks, stats.processes)), timeout_s=10, what="their end")
+        os.kill(ExecutionFolder.from_id(bench.executor.root, name).status["pid"], signal.SIGKILL)
+    wait_for(lambda: not any(map(shim.read_start_ticks, stats.processes)), timeout_s=10, what="their end")
 
 
 def test_files_can_be_listed(bench: Bench) -> None:

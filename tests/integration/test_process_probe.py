@@ -13,9 +13,9 @@ from node.logger.rules.spans import trace_methods
 from tests.integration.process_site import Bench, process_bench
 from tests.support.require import require
 from workers.executors.process import ProcessExecutor
-from workers.executors.process.cgroups import GroupsLacking
+from workers.executors.process.cgroups import CgroupsUnavailableError
 from workers.executors.registry import TRACED
-from workers.executors.vm.alone import has_guests
+from workers.executors.vm.sandboxed_executor import has_sandboxed_guests
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def left(bench: Bench) -> list[Path]:
 
 
 def test_the_executor_of_a_site_leaves_no_test_sandbox(bench: Bench) -> None:
-    assert trace_methods(bench.executor, "executor.process", *TRACED).availability().available
+    assert trace_methods(bench.executor, "executor.process", *TRACED).check_availability().available
     assert not left(bench)
 
 
@@ -44,12 +44,12 @@ def test_test_sandboxes_of_an_earlier_release_are_removed_and_are_no_guests(benc
     bench.ended(name)
     (earlier.root / name).rename(earlier.base / "probe" / name)
     shutil.copytree(earlier.base / "probe", bench.home / "work/vm/probe")
-    assert left(bench) and not has_guests(bench.home)
-    assert bench.executor.availability().available
+    assert left(bench) and not has_sandboxed_guests(bench.home)
+    assert bench.executor.check_availability().available
     assert not left(bench)
 
 
 def test_groups_whose_limits_cannot_be_set_are_removed(bench: Bench) -> None:
-    with pytest.raises(GroupsLacking):
+    with pytest.raises(CgroupsUnavailableError):
         bench.executor.groups.create("one", ram_bytes=64 << 20, pids=-5, cpu_centicores=100)
     assert not left(bench)

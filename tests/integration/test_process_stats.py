@@ -9,7 +9,7 @@ import pytest
 from tests.integration.process_site import MIB, Bench, process_bench
 from tests.support.require import require
 from tests.support.services import wait_for
-from workers.executors.base import Stats
+from workers.executors.base import ExecutionStats
 
 
 @pytest.fixture(params=["bwrap", "unshare"])
@@ -20,8 +20,8 @@ def bench(request: pytest.FixtureRequest) -> Iterator[Bench]:
         yield made
 
 
-def stats(bench: Bench, name: str) -> Stats:
-    return bench.executor.stats([name])[name]
+def stats(bench: Bench, name: str) -> ExecutionStats:
+    return bench.executor.read_stats([name])[name]
 
 
 def test_cpu_memory_and_disk_of_a_sandbox(bench: Bench) -> None:
@@ -39,11 +39,11 @@ def test_cpu_memory_and_disk_of_a_sandbox(bench: Bench) -> None:
     assert after.ram_limit_bytes == 64 * MIB
     assert after.pids >= 2
     assert (after.rx_bytes, after.tx_bytes) == (0, 0)
-    assert bench.executor.disk_used_bytes(name) >= 6 * MIB
+    assert bench.executor.measure_disk_usage(name) >= 6 * MIB
     assert (stats(bench, name).disk_used_bytes or 0) >= 6 * MIB
-    assert bench.executor.external_containers(bench.node_did) == []
+    assert bench.executor.list_external_containers(bench.node_did) == []
 
 
 def test_what_has_ended_or_never_was_is_left_out(bench: Bench) -> None:
     execution, _ = bench.finish("true")
-    assert bench.executor.stats([execution.execution_id, "never-was"]) == {}
+    assert bench.executor.read_stats([execution.execution_id, "never-was"]) == {}

@@ -23,10 +23,10 @@ from tests.support import runner as run
 from tests.support.require import require
 from tests.unit.deployments import world
 from workers.executors import registry
-from workers.executors.base import State
+from workers.executors.base import ExecutionState
 from workers.runner import reconciliation
-from workers.runner.sync import Runner
-from workers.streams.log.source import AllocationLogs, folder_of
+from workers.runner.sync import NodeRunner
+from workers.streams.log.source import AllocationLogs, get_allocation_log_folder
 
 pytestmark = pytest.mark.django_db(transaction=True)
 WAIT_S = 30
@@ -37,8 +37,8 @@ def node() -> Iterator[Node]:
     require("cgroup")
     made = world.make_node()
     yield made
-    executor = registry.executors(made.identity.did)["process"]
-    for execution in executor.executions(made.identity.did):
+    executor = registry.get_executors(made.identity.did)["process"]
+    for execution in executor.list_executions(made.identity.did):
         executor.remove(execution.execution_id)
 
 
@@ -80,8 +80,8 @@ def test_a_task_runs_and_leaves_nothing_but_its_log(node: Node) -> None:
     source = AllocationLogs()
     assert b"".join(source.read(row.pk, LogQuery(stream="stdout"))) == b"out\n"
     assert b"".join(source.read(row.pk, LogQuery(stream="stderr"))) == b"err\n"
-    assert folder_of(row).is_relative_to(settings.DMS_HOME.root)
-    assert registry.executors(node.identity.did)["process"].executions(node.identity.did) == []
+    assert get_allocation_log_folder(row).is_relative_to(settings.DMS_HOME.root)
+    assert registry.get_executors(node.identity.did)["process"].list_executions(node.identity.did) == []
     assert not Reservation.objects.exists()
 
 
@@ -90,13 +90,13 @@ def test_what_runs_is_adopted_by_a_new_worker(node: Node) -> None:
     run.allocation_start(row.pk)
     row.refresh_from_db()
     assert row.status == "running"
-    registry._made.clear()
+    registry._executors_by_process.clear()
     run.compare(node)
     run.take_up(node)
     row.refresh_from_db()
     assert (row.status, row.attempt) == ("running", 1)
-    executor = registry.executors(node.identity.did)["process"]
-    assert [item.state for item in executor.executions(node.identity.did)] == [State.RUNNING]
+    executor = registry.get_executors(node.identity.did)["process"]
+    assert [item.state for item in executor.list_executions(node.identity.did)] == [ExecutionState.RUNNING]
 
 
 def test_an_end_that_nobody_saw_is_found(node: Node) -> None:
@@ -117,10 +117,10 @@ def test_what_no_row_wants_is_removed(node: Node) -> None:
     row = deploy(node, "service", "sleep", "600")
     run.allocation_start(row.pk)
     Allocation.objects.filter(pk=row.pk).update(status="terminated")
-    executor = registry.executors(node.identity.did)["process"]
-    assert executor.inspect(row.execution_id).state == State.RUNNING
+    executor = registry.get_executors(node.identity.did)["process"]
+    assert executor.inspect(row.execution_id).state == ExecutionState.RUNNING
     run.compare(node)
-    assert executor.inspect(row.execution_id).state == State.GONE
+    assert executor.inspect(row.execution_id).state == ExecutionState.GONE
 
 
 def test_a_node_that_is_back_stores_the_log_of_what_has_moved_and_removes_it(node: Node) -> None:
@@ -136,9 +136,9 @@ def test_a_node_that_is_back_stores_the_log_of_what_has_moved_and_removes_it(nod
     eventually(lambda: log_of(old) == b"before\n", "it has written")
     Node.objects.update(lost_at=timezone.now() - timedelta(hours=1))
     assert deployment_advance(deployment.pk) == states.UPDATING
-    reconciliation.unwanted_remove(node)
-    executor = registry.executors(node.identity.did)["process"]
-    assert (executor.inspect(old.execution_id).state, log_of(old)) == (State.GONE, b"before\n")
+    reconciliation.remove_orphaned_executions(node)
+    executor = registry.get_executors(node.identity.did)["process"]
+    assert (executor.inspect(old.execution_id).state, log_of(old)) == (ExecutionState.GONE, b"before\n")
     # Its next instance may well come to the same node.
     handle_node_heartbeat(node, timezone.now())
     deployment.bid_requests.update(created_at=timezone.now() - timedelta(hours=1))
@@ -146,7 +146,7 @@ def test_a_node_that_is_back_stores_the_log_of_what_has_moved_and_removes_it(nod
     run.compare(node)
     new = deployment.allocations.get()
     assert (new.replaces, new.status, status_of(new)) == (old, "running", states.RUNNING)
-    assert [one.allocation_id for one in executor.executions(node.identity.did)] == [new.pk]
+    assert [one.allocation_id for one in executor.list_executions(node.identity.did)] == [new.pk]
     eventually(lambda: log_of(new) == b"before\n", "the new one has written")
 
 
@@ -166,7 +166,7 @@ def test_lost_wake_ups_are_taken_up_by_the_sweep(node: Node) -> None:
 
 def test_messages_that_come_together_start_an_allocation_once(node: Node) -> None:
     row = deploy(node, "service", "sleep", "600")
-    gate, runner = threading.Barrier(4), Runner(node.pk)
+    gate, runner = threading.Barrier(4), NodeRunner(node.pk)
 
     def worker() -> None:
         gate.wait()
@@ -180,8 +180,8 @@ def test_messages_that_come_together_start_an_allocation_once(node: Node) -> Non
         thread.join(WAIT_S)
     row.refresh_from_db()
     assert (row.status, row.attempt) == ("running", 1)
-    executor = registry.executors(node.identity.did)["process"]
-    assert len(executor.executions(node.identity.did)) == 1
+    executor = registry.get_executors(node.identity.did)["process"]
+    assert len(executor.list_executions(node.identity.did)) == 1
     assert row.events.filter(text__contains="started").count() == 1
     eventually(lambda: status_of(row) == states.RUNNING, "the engine has heard of it")
 
@@ -215,7 +215,7 @@ def test_a_service_that_exits_is_started_again_by_the_sweep(node: Node) -> None:
         (1, "exit_code", 3),
         (2, "exit_code", 3),
     ]
-    executor = registry.executors(node.identity.did)["process"]
-    assert executor.executions(node.identity.did) == []
+    executor = registry.get_executors(node.identity.did)["process"]
+    assert executor.list_executions(node.identity.did) == []
     assert status_of(row) == states.FAILED
     assert not Reservation.objects.exists()

@@ -21,8 +21,8 @@ from deployments.rules.failures import describe_cause
 from dmsweb.accounts.services import user_create
 from tests.integration.docker_rig import wait_for
 from tests.integration.turns import Site, container, row, site
-from workers.executors.base import Execution, State
-from workers.executors.registry import container_name
+from workers.executors.base import Execution, ExecutionState
+from workers.executors.registry import resolve_container_name
 
 pytestmark = pytest.mark.django_db(transaction=True)
 __all__ = ["site"]
@@ -95,7 +95,7 @@ def fail(site: Site, engine: DockerClient, victim: Allocation, how: str) -> None
     if inside:
         site.docker.run_inside(victim.execution_id, ["sh", "-c", inside], timeout_s=60, max_bytes=99)
     else:
-        name = container_name("docker", site.node.identity.did, victim.execution_id)
+        name = resolve_container_name("docker", site.node.identity.did, victim.execution_id)
         engine.containers.get(name).kill()
 
 
@@ -108,7 +108,7 @@ def attempt_of(one: Allocation, number: int) -> AllocationAttempt:
 
 
 def running(site: Site, deployment: Deployment) -> dict[str, Execution]:
-    found = site.docker.executions(site.node.identity.did)
+    found = site.docker.list_executions(site.node.identity.did)
     return {
         one.allocation_id.rpartition(".")[2]: site.docker.inspect(one.execution_id)
         for one in found
@@ -187,7 +187,7 @@ def test_exactly_the_right_ones_restart_in_order_with_the_reason(
         left = {name for name in after if name not in expected}
         assert {name: ran[name] for name in left} == {name: runs[name] for name in left}, how
         assert all(after[name].attempt == before[name].attempt for name in left)
-        assert len(runs) == 4 and all(one.state is State.RUNNING for one in runs.values())
+        assert len(runs) == 4 and all(one.state is ExecutionState.RUNNING for one in runs.values())
 
         ended = attempt_of(before["b"], before["b"].attempt)
         assert (ended.cause, words in ended.detail) == (cause, True), ended.detail

@@ -25,7 +25,7 @@ from channels.layers import get_channel_layer
 from django.core.cache import caches
 from django.core.cache.backends.redis import RedisCache
 from dmsweb.celery import app
-from workers.streams.channel import client
+from workers.streams.channel import get_channel_redis
 
 def celery():
     with app.connection_for_write() as link:
@@ -35,7 +35,7 @@ def channels():
     asyncio.run(get_channel_layer().group_send("a", {"type": "b"}))
 
 def streams():
-    client().ping()
+    get_channel_redis().ping()
 
 def cache():
     RedisCache.get(caches["default"], "a")

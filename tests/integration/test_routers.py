@@ -270,11 +270,11 @@ def test_a_router_at_rest_takes_less_than_ten_megabytes(rig):
 def test_nothing_is_left_after_the_last_router(rig):
     side = rig.mesh.sides[0]
     port = side.report.endpoints[0].port
-    assert side.routers.deployments() == [rig.mesh.id]
+    assert side.routers.list_deployments() == [rig.mesh.id]
     assert str(port) in side.machine.inside.run("iptables-save")
     side.routers.remove(rig.mesh.id)
     client = side.machine.client
-    assert side.routers.deployments() == []
+    assert side.routers.list_deployments() == []
     assert client.containers.list(all=True, filters={"label": "dms.node"}) == []
     assert client.networks.list(filters={"label": "dms.node"}) == []
     assert f"--dport {port}" not in side.machine.inside.run("iptables-save")

@@ -46,7 +46,7 @@ def machines() -> Iterator[list[SimpleNamespace]]:
             with engine.entered():
                 run("ip", "-batch", "-", stdin=f"address add {address}/24 dev cable\nlink set cable up")
             client = stack.enter_context(closing(docker.DockerClient(base_url=engine.address, timeout=120)))
-            base.ensure(client.api, timeout_s=120)
+            base.ensure_base_image(client.api, timeout_s=120)
             plan = SimpleNamespace(name=engine.name, nat="", address=address)
             inside = Namespace(f"/proc/{engine.pid}/ns/net")
             found.append(SimpleNamespace(plan=plan, inside=inside, docker_host=engine.address, client=client))
@@ -82,11 +82,11 @@ def test_containers_on_newer_engines_find_the_names_of_another_machine(machines,
             assert [node.page(asker, name) for name in ("older", "newer.internal")] == ["older", "newer"], (
                 node.id
             )
-        first.docker.leave(first.deployment)
+        first.docker.leave_network(first.deployment)
         assert [first.page(older, name) for name in ("older", "newer")] == ["older", ""]
         for node, asker in ((first, older), (second, newer)):
             node.docker.remove(asker)
-            node.docker.stand_by(wanted=False)
+            node.docker.keep_spare_network(wanted=False)
             node.docker.remove_deployment(node.deployment)
             assert node.containers() == []
-    assert len({one.docker.availability().router for one in nodes} - {""}) == 2
+    assert len({one.docker.check_availability().router for one in nodes} - {""}) == 2

@@ -28,7 +28,7 @@ def test_the_routers_of_two_sites_on_one_machine_keep_apart(tmp_path: Path) -> N
             second.linked()
             assert reached(far.inside, targets) == {"first"}
             assert reached(other_far.inside, targets) == {"second"}
-            assert shared.routers.deployments() == [second.id]
+            assert shared.routers.list_deployments() == [second.id]
         finally:
             shared.routers.remove(second.id)
         assert reached(other_far.inside, targets) == set()

@@ -27,11 +27,11 @@ from tests.integration.test_take_over import (
 from tests.integration.turns import site
 from tests.support import runner as run
 from tests.support import versions
-from workers.executors.base import ExecutorError, State
+from workers.executors.base import ExecutionState, ExecutorError
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.order import ExecutionRequest
 from workers.network.names import routes
-from workers.network.names.subnets import subnets_of
+from workers.network.names.subnets import list_network_subnets
 
 __all__ = ["image", "shop", "site"]
 
@@ -153,7 +153,7 @@ def test_a_network_that_waits_for_a_deployment_makes_room_for_a_subnet(
     rig: Rig, docker_client: DockerClient
 ) -> None:
     spare = rig.docker._networks.ensure("ended")
-    (subnet,) = subnets_of(docker_client.api.inspect_network(spare))
+    (subnet,) = list_network_subnets(docker_client.api.inspect_network(spare))
     rig.docker.remove_deployment("ended")
     started = rig.docker.start(sleeper(rig, {"name": "fixed", "subnet": str(subnet)}))
     assert IPv4Address(started.priv_addr) in IPv4Network(subnet)
@@ -165,7 +165,7 @@ def test_a_network_changes_its_settings_only_when_nothing_runs_in_it(rig: Rig) -
     with pytest.raises(ExecutorError, match="stop the deployment for this change"):
         rig.docker.prepare(new)
     rig.docker.stop(old.execution_id, 0)
-    assert rig.docker.start(new).state is State.RUNNING
+    assert rig.docker.start(new).state is ExecutionState.RUNNING
 
 
 def test_a_start_that_died_between_two_networks_is_finished_by_the_next_worker(
@@ -178,7 +178,7 @@ def test_a_start_that_died_between_two_networks_is_finished_by_the_next_worker(
     with monkeypatch.context() as patch, pytest.raises(SystemExit):
         patch.setattr(APIClient, "connect_container_to_network", die)
         rig.docker.start(request)
-    assert DockerExecutor(rig.node, rig.home).start(request).state is State.RUNNING
+    assert DockerExecutor(rig.node, rig.home).start(request).state is ExecutionState.RUNNING
     (made,) = docker_client.api.containers(filters={"label": f"dms.node={rig.node}"})
     assert len(made["NetworkSettings"]["Networks"]) == 3
 

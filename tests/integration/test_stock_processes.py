@@ -19,7 +19,7 @@ from dmsweb.launch.report import StartFault
 from tests.support.migrated import tables_give
 from tests.support.services import free_port, wait_for
 from tests.support.stock import Stock, ending, interrupt
-from workers.runtime.queues import OF_THE_SITE
+from workers.runtime.queues import SITE_QUEUES
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -188,10 +188,10 @@ def test_status_knows_the_identity_of_a_restored_site(stock, tmp_path, line, rea
 def test_purge_empties_all_queues_of_the_site(stock, redis_url):
     stock.settings["REDIS_URL"] = redis_url
     with redis.Redis.from_url(redis_url) as client:
-        for queue in OF_THE_SITE:
+        for queue in SITE_QUEUES:
             client.lpush(queue, "{}")
         assert stock.start("celery -A dmsweb purge -f").wait(240) == 0
-        assert client.exists(*OF_THE_SITE) == 0
+        assert client.exists(*SITE_QUEUES) == 0
 
 
 def refusal_of(stock: Stock, line: str) -> str:

@@ -13,7 +13,7 @@ from docker import DockerClient
 
 from tests.integration.docker_rig import Rig, rig
 from workers.executors.base import ExecutorError
-from workers.executors.docker.rules.container import container_name
+from workers.executors.docker.rules.container import format_container_name
 from workers.executors.docker.starting import subpaths
 from workers.executors.order import Mount
 
@@ -40,7 +40,7 @@ def swap(mount: Mount) -> None:
 
 
 def results(rig: Rig, execution_id: str) -> list[str]:
-    with tarfile.open(fileobj=io.BytesIO(b"".join(rig.docker.packed(execution_id, "/www")[1]))) as tar:
+    with tarfile.open(fileobj=io.BytesIO(b"".join(rig.docker.open_archive(execution_id, "/www")[1]))) as tar:
         return sorted(tar.getnames())
 
 
@@ -52,7 +52,9 @@ def test_a_container_works_in_its_subpath_and_its_removal_leaves_the_files(
     ended, text = rig.run("sh", "-c", "touch /www/new /linked/x; ls /linked", mounts=(public, linked))
     assert sorted(text.splitlines()) == ["index", "new", "touch: /linked/x: Read-only file system"]
     assert results(rig, ended.execution_id) == ["www", "www/index", "www/new"]
-    mounted = docker_client.containers.get(container_name(rig.node, ended.execution_id)).attrs["Mounts"]
+    mounted = docker_client.containers.get(format_container_name(rig.node, ended.execution_id)).attrs[
+        "Mounts"
+    ]
     rig.docker.rescue_volumes(
         ended.execution_id, lambda paths: pytest.fail(f"{paths} are copied"), lambda: None
     )
@@ -81,7 +83,7 @@ def test_a_subpath_that_is_no_folder_of_the_volume_fails_the_start(
 def test_a_link_that_comes_after_the_first_look_fails_the_start(
     rig: Rig, public: Mount, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(subpaths, "_demand_folder", lambda *_: swap(public))
+    monkeypatch.setattr(subpaths, "_require_folder", lambda *_: swap(public))
     with pytest.raises(ExecutorError, match="is no folder in it"):
         rig.start("true", mounts=(public,))
 

@@ -32,8 +32,8 @@ from tests.support import runner as run
 from tests.support import versions
 from tests.support.services import free_port
 from tests.unit.deployments import world
-from workers.executors.registry import container_name
-from workers.network.bridges import Networks, network_name
+from workers.executors.registry import resolve_container_name
+from workers.network.bridges import NetworkPool, format_network_name
 from workers.network.names import tool
 from workers.runner import names
 
@@ -116,7 +116,7 @@ class Shop:
 
     def container(self, one: Allocation) -> Container:
         return self.engine.containers.get(
-            container_name("docker", self.site.node.identity.did, one.execution_id)
+            resolve_container_name("docker", self.site.node.identity.did, one.execution_id)
         )
 
     def fronts(self) -> list[Container]:
@@ -220,7 +220,7 @@ def test_a_slow_request_is_answered_before_the_signal_and_an_idle_connection_del
         shop.apply(web=web("v2", healthcheck=CHECK))
         new = shop.successor()
         while shop.row("web") != new:  # without the turn that would stop the old one
-            shop.site.runner.turn()
+            shop.site.runner.dispatch_due_checks()
             run.take_up(shop.site.node, lambda assignment: assignment.wish != "stop")
         slow, begun = pool.submit(get, place, "/slow"), time.monotonic()
         shop.settled()
@@ -260,7 +260,7 @@ def test_a_front_keeps_name_and_ports_through_an_update_and_its_own_death(shop: 
         flow.send(b"?")
         assert flow.recv(9) == b"v2"
     assert shop.fronts() == [front]
-    external = shop.site.docker.external_containers(shop.site.node.identity.did)
+    external = shop.site.docker.list_external_containers(shop.site.node.identity.did)
     assert front.id not in {one.container_id for one in external}
 
     front.kill()
@@ -394,13 +394,13 @@ def test_an_unnamed_volume_has_one_writer(shop: Shop):
 
 
 def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(shop: Shop, monkeypatch):
-    def as_before(self: Networks, label: str, *more: object) -> None:
+    def as_before(self: NetworkPool, label: str, *more: object) -> None:
         did = shop.site.node.identity.did
         shop.engine.networks.create(
-            network_name(did, label), labels={"dms.node": did, "dms.deployment": label}
+            format_network_name(did, label), labels={"dms.node": did, "dms.deployment": label}
         )
 
-    monkeypatch.setattr(Networks, "_create", as_before)
+    monkeypatch.setattr(NetworkPool, "_create", as_before)
     shop.deploy(web=web("v1"), proxy=proxy())
     shop.apply(web=web("v2"), proxy=proxy())
     shop.settled()

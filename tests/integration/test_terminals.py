@@ -25,7 +25,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from workers.executors.base import ExecutorError
 from workers.executors.docker.terminal import DockerTerminal
-from workers.executors.process.terminal import ProcessTerminal, environment_inside
+from workers.executors.process.terminal import ProcessTerminal, parse_sandbox_environment
 from workers.executors.ssh_scripts import build_kill_argv
 
 LIVES = ("sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.1; done")
@@ -211,7 +211,7 @@ def test_ssh_of_a_dead_web_process_is_hung_up_from_within(rig: Rig, tty: bool) -
         return finish(rig.docker.open_terminal(name, ExecCommand(argv=("ps",))))[0]
 
     wait_for(lambda: list_processes().count(b"sleep 100") == 2, what="both jobs")
-    rig.docker.end_terminal(name, terminal.handle)
+    rig.docker.kill_terminal(name, terminal.handle)
     wait_for(lambda: b"sleep 1002" not in list_processes(), what="the end of the foreground job")
     assert b"sleep 1001" in list_processes()
     terminal.close()
@@ -283,7 +283,7 @@ def test_a_container_is_cleared_from_within_where_the_host_does_not_let_us(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As for a worker without root's rights, or with an engine on another machine."""
-    monkeypatch.setattr(DockerTerminal, "_on_host", lambda *_: False)
+    monkeypatch.setattr(DockerTerminal, "_try_on_host", lambda *_: False)
     name = rig.start(*LIVES)
     terminal = rig.docker.open_terminal(
         name, ExecCommand(argv=("sh", "-c", "trap '' HUP; sleep 1003"), tty=True)
@@ -298,7 +298,7 @@ def test_a_container_is_cleared_from_within_where_the_host_does_not_let_us(
     wait_for(listed, what="the sleep")
     left = rig.docker.open_terminal(name, ExecCommand(argv=("sleep", "1003")))
     terminal.close()
-    rig.docker.end_terminal(name, left.handle)
+    rig.docker.kill_terminal(name, left.handle)
     wait_for(lambda: not listed(), what="the end of the sleeps")
     left.close()
 
@@ -344,5 +344,5 @@ def test_a_sandbox_has_one_user() -> None:
 
 def test_the_workloads_environment_is_found_in_its_command_line() -> None:
     line = ["bwrap", "--", "/usr/bin/env", "-i", "A=b=c", "B=", "/bin/sh", "-c", "INIT", "dms", "/work", "x"]
-    assert environment_inside(line) == ({"A": "b=c", "B": ""}, "/work")
-    assert environment_inside(["something", "else"]) == ({}, "/")
+    assert parse_sandbox_environment(line) == ({"A": "b=c", "B": ""}, "/work")
+    assert parse_sandbox_environment(["something", "else"]) == ({}, "/")

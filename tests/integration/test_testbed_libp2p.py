@@ -20,7 +20,7 @@ from tests.integration.test_ended_sites import ended_and_invited_again
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 from workers.p2p.control import SOCKET
-from workers.transport.libp2p import Libp2p
+from workers.transport.libp2p import Libp2pTransport
 
 pytestmark = pytest.mark.xdist_group("testbed-libp2p")
 
@@ -182,7 +182,7 @@ def revocations(site: BedSite) -> set[str]:
 
 def on_the_topic(site: BedSite) -> dict[str, int]:
     """Return what has become of messages on the topic of revocations, as the site's host counts them."""
-    counts = Libp2p(Home(site.home).socket(SOCKET)).query_host("counts", 5.0)
+    counts = Libp2pTransport(Home(site.home).socket(SOCKET)).query_host("counts", 5.0)
     return {what: count for topic, what, count in counts if topic == REVOCATION}
 
 

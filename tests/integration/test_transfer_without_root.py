@@ -17,8 +17,8 @@ def test_the_programs_run_in_containers_and_keep_the_owners(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client().close()
-    monkeypatch.setattr("workers.storage.transfer.here.os", SimpleNamespace(geteuid=lambda: 1000))
-    monkeypatch.delattr("workers.storage.transfer.here.Files")
+    monkeypatch.setattr("workers.storage.transfer.launcher.os", SimpleNamespace(geteuid=lambda: 1000))
+    monkeypatch.delattr("workers.storage.transfer.launcher.FileProcess")
     for name in ("data", "backup"):
         place.volume(name, f"of {name}")
         filled(place.folder(name))

@@ -25,10 +25,10 @@ from tests.unit.deployments import world
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.starting import volumes
 from workers.images.base import REFERENCE
-from workers.images.pull import obtain
-from workers.runner.disks import enforce_disk
-from workers.storage.volume.folders import owner_folder
-from workers.storage.volume.services import SIZES
+from workers.images.pull import obtain_image
+from workers.runner.disks import enforce_disk_limit
+from workers.storage.volume.folders import get_owner_folder
+from workers.storage.volume.services import VOLUME_METER
 
 pytestmark = pytest.mark.django_db(transaction=True)
 __all__ = ["site"]
@@ -40,7 +40,7 @@ MAKE = "mkdir -p /db/sub; echo seed > /db/rows; echo image > /db/sub/own; chown 
 def image(docker_client: DockerClient, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """An image with `VOLUME /db`, whose files belong to the user 70."""
     lock = tmp_path_factory.mktemp("lock") / "image"
-    obtain(
+    obtain_image(
         Engine(), REFERENCE, lock_path=lock, timeout_s=60, progress=lambda text: None, cancelled=lambda: False
     )
     made = docker_client.containers.run(REFERENCE, ["sh", "-c", MAKE], detach=True, network_mode="none")
@@ -130,9 +130,9 @@ def test_what_is_written_there_counts_for_the_disk_limit(shop: Shop) -> None:
     small = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "4MiB"}}
     deployment = shop.deploy(resources=small)
     shop.sh(deployment, "dd if=/dev/zero of=/db/large bs=1M count=6")
-    SIZES.measure(Volume.objects.get())
+    VOLUME_METER.measure(Volume.objects.get())
     volume, db = Volume.objects.get(), row(deployment, "db")
-    enforce_disk(db, volume.charges[db.pk])
+    enforce_disk_limit(db, volume.charges[db.pk])
     run.collect(db.execution_id)
     ended = row(deployment, "db")
     assert ended.reason == "disk_limit" and f"the volume {volume.name} (/db)" in ended.detail
@@ -169,7 +169,7 @@ def test_a_container_of_the_release_before_hands_the_engines_volume_over(
     shop: Shop, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch, then: str
 ) -> None:
     with monkeypatch.context() as earlier:
-        earlier.setattr(volumes, "declared", lambda *_: [])
+        earlier.setattr(volumes, "list_declared_volumes", lambda *_: [])
         deployment = shop.deploy()
     shop.sh(deployment, "echo row >> /db/rows")
     (running,) = docker_client.containers.list(filters={"label": f"dms.deployment={deployment.pk}"})
@@ -190,11 +190,11 @@ def test_the_engines_volume_stays_if_it_cannot_be_handed_over(
     shop: Shop, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as earlier:
-        earlier.setattr(volumes, "declared", lambda *_: [])
+        earlier.setattr(volumes, "list_declared_volumes", lambda *_: [])
         deployment = shop.deploy()
     (running,) = docker_client.containers.list(filters={"label": f"dms.deployment={deployment.pk}"})
     name = running.attrs["Mounts"][0]["Name"]
-    folder = owner_folder(settings.DMS_HOME.root, shop.owner.did)
+    folder = get_owner_folder(settings.DMS_HOME.root, shop.owner.did)
     folder.mkdir(parents=True, exist_ok=True)
     (folder / derive_unnamed_volume_name("shop", "db", "/db")).write_text("a file is in the way")
     shop.stop(deployment)

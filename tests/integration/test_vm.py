@@ -16,10 +16,10 @@ from deployments.access.worker_interfaces import ExecCommand
 from tests.integration.docker_rig import wait_for
 from tests.integration.vm_rig import MIB, VmRig
 from tests.support.require import require
-from workers.executors.base import Cause, State
-from workers.executors.docker.rules.container import container_name
+from workers.executors.base import Cause, ExecutionState
+from workers.executors.docker.rules.container import format_container_name
 from workers.executors.order import ExecutionRequest, Mount
-from workers.probes.kvm import group_of_kvm
+from workers.probes.kvm import find_kvm_group
 
 KEY = "ssh-ed25519 AAAAC3 somebody"
 KVM_BOOT_S = 30
@@ -32,7 +32,7 @@ def test_a_guest_boots_answers_takes_input_and_powers_off(vm_rig: VmRig, docker_
     request = vm_rig.machine(image="/files/disk.raw", ssh_keys=[KEY], disks=[{"size": 8 * MIB}])
     request = replace(request, ram_bytes=500 * MIB)  # Linux gives back only what it has beyond 64 MiB
     started = vm_rig.vm.start(request)
-    assert started.state is State.RUNNING, vm_rig.log(request.execution_id)
+    assert started.state is ExecutionState.RUNNING, vm_rig.log(request.execution_id)
     name = request.execution_id
     wait_for(lambda: "guest is up" in vm_rig.log(name), "the guest")
     assert "disk: a small disk" in vm_rig.log(name)
@@ -44,9 +44,9 @@ def test_a_guest_boots_answers_takes_input_and_powers_off(vm_rig: VmRig, docker_
     command = "sh", "-c", "until wget -q -O - http://alloc.internal/; do sleep 0.2; done"
     assert vm_rig.run(*command, dns_name="other")[1] == "hello from the guest\n"
     # Each executor lists its own.
-    assert [one.execution_id for one in vm_rig.vm.executions(vm_rig.node)] == [name]
-    assert name not in [one.execution_id for one in vm_rig.docker.executions(vm_rig.node)]
-    container = docker_client.containers.get(container_name(vm_rig.node, name))
+    assert [one.execution_id for one in vm_rig.vm.list_executions(vm_rig.node)] == [name]
+    assert name not in [one.execution_id for one in vm_rig.docker.list_executions(vm_rig.node)]
+    container = docker_client.containers.get(format_container_name(vm_rig.node, name))
     emulator_is_confined(container)
     # Two consoles in turn: the end of the first one is not the end of the guest's input.
     for number in (20, 30):
@@ -71,7 +71,7 @@ def test_a_guest_boots_answers_takes_input_and_powers_off(vm_rig: VmRig, docker_
     )
     watcher.start()
     found = vm_rig.vm.stop(name, 20)
-    assert (found.state, found.cause, found.exit_code) == (State.EXITED, Cause.STOPPED, 0)
+    assert (found.state, found.cause, found.exit_code) == (ExecutionState.EXITED, Cause.STOPPED, 0)
     assert "powering off" in vm_rig.log(name)
     assert woken.wait(10) and ended == [name]
     stop.set()
@@ -83,7 +83,7 @@ def test_neighbours_reach_ports_of_a_guest_that_its_ensemble_does_not_name(
 ) -> None:
     request = vm_rig.machine(expose=[])
     started, name = vm_rig.vm.start(request), request.execution_id
-    assert (started.state, started.notes) == (State.RUNNING, ()), vm_rig.log(name)
+    assert (started.state, started.notes) == (ExecutionState.RUNNING, ()), vm_rig.log(name)
     wait_for(lambda: "guest is up" in vm_rig.log(name), "the guest")
     fetch = ("timeout", "20", "wget", "-qO-", "http://alloc/")
     assert vm_rig.run(*fetch, dns_name="other")[1] == "hello from the guest\n"
@@ -97,7 +97,7 @@ def test_neighbours_reach_ports_of_a_guest_that_its_ensemble_does_not_name(
     with socket.socket(type=socket.SOCK_DGRAM) as sender:
         sender.sendto(b"the very first one", (started.priv_addr, 6969))
     wait_for(lambda: unheard() == before + 1, "the datagram")
-    assert vm_rig.vm.listening(name) == frozenset()
+    assert vm_rig.vm.find_listening_ports(name) == frozenset()
 
     marks = {"label": [f"dms.node={vm_rig.node}", "dms.executor=none"]}
     assert len(docker_client.api.containers(filters=marks)) == 1
@@ -167,7 +167,7 @@ def test_images_that_need_other_files_or_more_room_are_refused(vm_rig: VmRig) ->
         request = vm_rig.machine(**(bad if "100M" in command else {"disks": [bad | {"size": MIB}]}))
         vm_rig.vm.start(request)
         found = wait_for(
-            lambda: (one := vm_rig.vm.inspect(request.execution_id)).state is State.EXITED and one,  # noqa: B023
+            lambda: (one := vm_rig.vm.inspect(request.execution_id)).state is ExecutionState.EXITED and one,  # noqa: B023
             "the refusal",
         )
         assert found and found.cause is Cause.START_FAILED
@@ -180,7 +180,7 @@ def test_qemu_may_use_kvm_where_the_node_allows_it(vm_rig: VmRig, docker_client:
     vm_rig.vm.__dict__["_kvm_group"] = device.stat().st_gid
     request = vm_rig.machine()
     vm_rig.vm.start(request)
-    container = docker_client.containers.get(container_name(vm_rig.node, request.execution_id))
+    container = docker_client.containers.get(format_container_name(vm_rig.node, request.execution_id))
     ask = "echo info kvm > monitor.in; until grep -m 1 support: monitor.out; do sleep 0.1; done"
     told = container.exec_run(["timeout", "10", "sh", "-c", f"cd /guest; {ask}"]).output.decode()
     assert "kvm support: enabled" in told
@@ -196,7 +196,7 @@ def test_the_emulator_stays_within_its_memory_when_the_guest_reboots(vm_rig: VmR
         wait_for(lambda: vm_rig.log(name).count("guest is up") == boot, f"boot {boot}", 90)  # noqa: B023
         vm_rig.inside(name, "sh", "-c", FILL)
         found = vm_rig.vm.inspect(name)
-        assert found.state is State.RUNNING, found
+        assert found.state is ExecutionState.RUNNING, found
         if boot < 3:
             vm_rig.vm.open_terminal(name, ExecCommand(argv=("reboot", "-f")))
 
@@ -232,7 +232,7 @@ def test_the_probe_of_kvm_says_whether_a_system_boots(guest_files: Path) -> None
         boots = any(b"guest is up" in line for line in emulator.stdout)
         timer.cancel()
         emulator.kill()
-    assert (group_of_kvm() is not None) == boots
+    assert (find_kvm_group() is not None) == boots
 
 
 def test_a_volume_keeps_the_disk(vm_rig: VmRig, tmp_path: Path) -> None:

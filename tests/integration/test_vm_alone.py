@@ -18,7 +18,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
-from workers.executors.vm.alone import SandboxedVmExecutor, has_guests
+from workers.executors.vm.sandboxed_executor import SandboxedVmExecutor, has_sandboxed_guests
 
 
 @pytest.mark.parametrize("kept", [False, True], ids=["its own disk", "a volume"])
@@ -30,7 +30,7 @@ def test_a_guest_without_docker(tmp_path: Path, kept: bool) -> None:
     files.mkdir()
     guest.make(files)
     executor = SandboxedVmExecutor("did:key:vm-alone", tmp_path / "home", backend="bwrap")
-    found = executor.availability()
+    found = executor.check_availability()
     assert found.available and "alone" in (found.platforms or ()), found
     bench = Bench(executor, tmp_path / "home", "did:key:vm-alone")
     params = {"kernel_image": "/files/vmlinuz", "initrd": "/files/initrd", "image": "/files/disk.raw"}
@@ -45,7 +45,7 @@ def test_a_guest_without_docker(tmp_path: Path, kept: bool) -> None:
     try:
         wait_for(lambda: "guest is up" in bench.log(name), what="the guest")
         assert "disk: a small disk" in bench.log(name)
-        assert has_guests(bench.home)
+        assert has_sandboxed_guests(bench.home)
         command = executor.open_terminal(name, ExecCommand(argv=("uname",)))
         assert (command.read(), command.read(), command.wait()) == (("stdout", b"Linux\n"), None, 0)
         for refused, why in (
@@ -68,5 +68,5 @@ def test_a_guest_without_docker(tmp_path: Path, kept: bool) -> None:
         assert "powering off" in bench.log(name)
     finally:
         executor.remove(name)
-    assert not has_guests(bench.home)
+    assert not has_sandboxed_guests(bench.home)
     assert (volume / "disk.qcow2").exists() == kept

@@ -14,7 +14,7 @@ from tests.integration.vm_rig import MIB, VmRig
 from tests.support import boot_disks
 from tests.support.boot_disks import EFI_SYSTEM, LINUX
 from tests.support.require import require
-from workers.executors.base import Cause, State
+from workers.executors.base import Cause, ExecutionState
 from workers.executors.vm import guest
 
 BOOT_S = 150
@@ -29,7 +29,11 @@ def started(vm_rig: VmRig, **params: Any) -> str:
 
 
 def until_it_says(vm_rig: VmRig, name: str, text: str) -> None:
-    wait_for(lambda: vm_rig.vm.inspect(name).state is State.EXITED or text in vm_rig.log(name), text, BOOT_S)
+    wait_for(
+        lambda: vm_rig.vm.inspect(name).state is ExecutionState.EXITED or text in vm_rig.log(name),
+        text,
+        BOOT_S,
+    )
     assert text in vm_rig.log(name)
 
 
@@ -73,7 +77,7 @@ def test_an_elf_kernel_with_the_arguments_of_firecracker_finds_its_disk_and_ends
 def test_a_node_without_uefi_names_the_package(
     vm_rig: VmRig, monkeypatch: pytest.MonkeyPatch, table: str, code: bytes, params: dict[str, bool]
 ) -> None:
-    monkeypatch.setattr(guest, "uefi", lambda: None)
+    monkeypatch.setattr(guest, "find_uefi_firmware", lambda: None)
     boot_disks.partitioned(vm_rig.files / "empty.raw", table, EFI_SYSTEM, code=code)
     name = started(vm_rig, image="/files/empty.raw", **params)
     assert wait_for(lambda: vm_rig.vm.inspect(name).cause, "the refusal") is Cause.START_FAILED
@@ -82,7 +86,7 @@ def test_a_node_without_uefi_names_the_package(
 
 
 def test_a_disk_for_both_firmwares_needs_no_uefi(vm_rig: VmRig, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(guest, "uefi", lambda: None)
+    monkeypatch.setattr(guest, "find_uefi_firmware", lambda: None)
     # mov dx, 0x3f8; mov al, "B"; out dx, al; mov al, "\n"; out dx, al; again: hlt; jmp again
     code = bytes.fromhex("baf803b042eeb00aeef4ebfd")
     boot_disks.partitioned(vm_rig.files / "both.raw", "gpt", EFI_SYSTEM, code=code)

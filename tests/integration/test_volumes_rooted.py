@@ -19,14 +19,16 @@ def test_a_containers_root_measures_and_deletes(tmp_path: Path) -> None:
     (volume / "data").mkdir(parents=True)
     (volume / "data" / "table").write_bytes(os.urandom(3 * MIB))
     (volume / "data").chmod(0)
-    assert 3 * MIB <= folders.used_bytes(volume) < 4 * MIB
+    assert 3 * MIB <= folders.measure_folder_as_root(volume) < 4 * MIB
     assert _read(volume, "/data/table") == (volume / "data" / "table").read_bytes()
-    folders.remove(volume)
+    folders.remove_folder_as_root(volume)
     assert not volume.exists() and tmp_path.exists()
 
 
 def _read(volume: Path, path: str) -> bytes:
-    terminal = browse.below(folders.ENGINE, volume, ExecCommand(files="read", argv=(path, "0", "0")))
+    terminal = browse.browse_host_folder(
+        folders.ENGINE, volume, ExecCommand(files="read", argv=(path, "0", "0"))
+    )
     try:
         return b"".join(chunk for _, chunk in iter(terminal.read, None)).partition(b"\n")[2]
     finally:

@@ -19,7 +19,7 @@ from tests.unit.deployments import world
 from workers.executors import registry
 from workers.executors.base import Executor
 from workers.images.base import REFERENCE
-from workers.runner.health.runner import Alarm, Runner
+from workers.runner.health.runner import HealthCheckRunner, HealthWakeup
 
 WAIT_S = 60.0
 
@@ -30,8 +30,10 @@ class Site:
     def __init__(self, node: Node, owner: Identity | None = None) -> None:
         self.node = node
         self.owner = owner
-        self.executors = registry.executors(node.identity.did)
-        self.runner = Runner(node.pk, self.executors, begin=lambda _, work: work(), alarm=Alarm())
+        self.executors = registry.get_executors(node.identity.did)
+        self.runner = HealthCheckRunner(
+            node.pk, self.executors, begin=lambda _, work: work(), alarm=HealthWakeup()
+        )
 
     @property
     def docker(self) -> Executor:
@@ -46,7 +48,7 @@ class Site:
     def turn(self) -> None:
         """What a worker does all the time: start what waits, check, collect what has ended."""
         run.take_up(self.node)
-        self.runner.turn()
+        self.runner.dispatch_due_checks()
         for row in Allocation.objects.filter(node=self.node, status="running"):
             run.collect(row.execution_id)
 
@@ -72,9 +74,9 @@ def site(docker_client: DockerClient) -> Iterator[Site]:
     made = Site(world.make_node())
     did = made.node.identity.did
     yield made
-    for execution in made.docker.executions(did):
+    for execution in made.docker.list_executions(did):
         made.docker.remove(execution.execution_id)
-    for deployment_id in made.docker.deployments(did):
+    for deployment_id in made.docker.list_deployments(did):
         with contextlib.suppress(Exception):
             made.docker.remove_deployment(deployment_id)
-    made.docker.stand_by(wanted=False)
+    made.docker.keep_spare_network(wanted=False)

@@ -54,11 +54,11 @@ class VmRig(Rig):
 
     def ram_bytes(self, execution_id: str) -> int:
         """Return how much memory the emulator and its guest use."""
-        return self.vm.stats([execution_id])[execution_id].ram_used_bytes
+        return self.vm.read_stats([execution_id])[execution_id].ram_used_bytes
 
     def log(self, execution_id: str) -> str:
         """Return what the guest has written to its console."""
-        return b"".join(self.vm.logs(execution_id, stream="both")).decode(errors="replace")
+        return b"".join(self.vm.read_logs(execution_id, stream="both")).decode(errors="replace")
 
 
 @pytest.fixture

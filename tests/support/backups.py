@@ -17,7 +17,7 @@ from node.backup.rules.location import RepositoryLocation
 from node.backup.services import seal_repository_location
 from tests.support.require import require
 from tests.support.services import free_port, wait_for
-from workers.storage.backup.access import backup_folder
+from workers.storage.backup.access import get_backup_work_path
 from workers.storage.backup.restic import Restic
 
 KEY = "a key for the tests"
@@ -26,7 +26,7 @@ S3_KEYS = {"AWS_ACCESS_KEY_ID": "the-access-key", "AWS_SECRET_ACCESS_KEY": "the-
 
 def set_up_repository(folder: Path) -> Restic:
     """Give the site of this process a new repository in a folder, without a schedule."""
-    restic = Restic(RepositoryLocation(str(folder), KEY), backup_folder("restic"))
+    restic = Restic(RepositoryLocation(str(folder), KEY), get_backup_work_path("restic"))
     restic.init()
     BackupRepository.objects.create(
         address=str(folder), sealed=seal_repository_location(restic.location), restic_id=restic.identity()

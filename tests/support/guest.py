@@ -17,7 +17,7 @@ import yaml
 from tests.support.require import ROOT, has, require
 from tests.support.services import wait_for
 from tests.support.site import Site
-from workers.images.base_files import libraries
+from workers.images.base_files import list_shared_libraries
 
 # Each module after those that it needs.
 MODULES = (
@@ -80,7 +80,7 @@ def make(folder: Path) -> Path:
         programs.append(Path(require("dropbear")))
     for program in programs:
         shutil.copy(program, root / "bin" / program.name)
-    for library in libraries([Path(busybox), *programs]):
+    for library in list_shared_libraries([Path(busybox), *programs]):
         target = root / str(library).lstrip("/")
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(library, target)

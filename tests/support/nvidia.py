@@ -6,7 +6,7 @@ import os
 import stat
 from pathlib import Path
 
-from workers.executors.docker.nvidia import Driver
+from workers.executors.docker.nvidia import NvidiaDriver
 
 UUIDS = ("GPU-3f1c9a52-0000-4000-8000-000000000001", "GPU-3f1c9a52-0000-4000-8000-000000000002")
 ADDRESSES = ("00000000:01:00.0", "00000000:41:00.0")
@@ -21,9 +21,9 @@ CACHE = """2 libs found in cache `/etc/ld.so.cache'
 """
 
 
-def emulated(folder: Path, *, real: bool = False) -> Driver:
+def emulated(folder: Path, *, real: bool = False) -> NvidiaDriver:
     """Return a driver whose files are in `folder`. With `real`, its device files are such, and lead to nothing."""
-    driver = Driver(folder / "dev", folder / "cards", ("cat", str(folder / "cache")))
+    driver = NvidiaDriver(folder / "dev", folder / "cards", ("cat", str(folder / "cache")))
     libraries = folder / "libraries"
     for made in (driver.devices, libraries):
         made.mkdir(exist_ok=True)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from deployments.spec.ensemble.workload.files import FileSpec
-from workers.executors.docker.rules.container import files_archive
-from workers.storage.files.packing import Packing
-from workers.storage.files.store import Store
+from workers.executors.docker.rules.container import pack_inline_files
+from workers.storage.files.bundle_builder import BundleBuilder
+from workers.storage.files.store import BundleStore
 
 
-def packed(store: Store, content: str) -> str:
+def packed(store: BundleStore, content: str) -> str:
     """Store a bundle whose only file has this content, and return its digest."""
-    packing = Packing(store, lambda size: None)
-    packing.add([files_archive([FileSpec(path="/file", content=content)])])
+    packing = BundleBuilder(store, lambda size: None)
+    packing.add([pack_inline_files([FileSpec(path="/file", content=content)])])
     return packing.finish().digest

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.engine import client
-from workers.images.base_files import Layer, libraries, machine_layer
+from workers.images.base_files import BaseImageLayer, build_host_tools_layer, list_shared_libraries
 
 # Some programs have gigabytes.
 PATIENCE_S = 900
@@ -31,19 +31,19 @@ def script(path: Path, text: str) -> None:
     path.chmod(0o755)
 
 
-def layer_for(folders: Sequence[Path], programs: Sequence[str]) -> Layer:
+def layer_for(folders: Sequence[Path], programs: Sequence[str]) -> BaseImageLayer:
     """Return the machine's shell, Python and these programs, with the libraries that they and the folders need."""
-    layer = machine_layer()
+    layer = build_host_tools_layer()
     assert layer is not None
     paths = {name: Path(path).resolve() for name in programs if (path := shutil.which(name))}
     for name, program in paths.items():
         layer.copy(program, f"usr/bin/{name}")
     patterns = ("**/*.so*", "**/*.node", "bin/*")
     binaries = {path.resolve() for folder in folders for pattern in patterns for path in folder.glob(pattern)}
-    for library in libraries([*paths.values(), *binaries]):
+    for library in list_shared_libraries([*paths.values(), *binaries]):
         if not any(map(library.is_relative_to, folders)):
             layer.copy(library)
-    layer.link("bin/python", "/bin/python3")
+    layer.add_link("bin/python", "/bin/python3")
     return layer
 
 
@@ -56,7 +56,7 @@ def image(tag: str, folder: Path, dockerfile: str, *programs: str) -> Iterator[s
     engine = client()
     engine.api.timeout = PATIENCE_S
     try:
-        engine.api.import_image_from_data(layer.tar(), repository=base)
+        engine.api.import_image_from_data(layer.build_tar(), repository=base)
         engine.images.build(path=str(folder), tag=tag, rm=True, pull=False)
         shutil.rmtree(folder)
         yield tag

@@ -10,16 +10,18 @@ from deployments.lifecycle.allocation.rules.assignments import DesiredAction, Pr
 from deployments.lifecycle.allocation.services.assignments import list_node_assignments
 from deployments.lifecycle.allocation.services.reports import store_instance_reports
 from deployments.models import Allocation
-from workers.runner.job import attempt_of
+from workers.runner.job import build_attempt_fields
 
 
 def allocation_started(row: Allocation, *, priv_addr: str, started_at: datetime | None, **more) -> bool:
-    report = StartedReport(**attempt_of(row), address=priv_addr, at=started_at or timezone.now(), **more)
+    report = StartedReport(
+        **build_attempt_fields(row), address=priv_addr, at=started_at or timezone.now(), **more
+    )
     return store_instance_reports([report])[0].stored
 
 
 def allocation_prepared(row: Allocation) -> None:
-    store_instance_reports([PreparedReport(**attempt_of(row))])
+    store_instance_reports([PreparedReport(**build_attempt_fields(row))])
 
 
 def due(key: str, now: datetime | None = None) -> Allocation | None:

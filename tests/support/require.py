@@ -169,7 +169,7 @@ def _sandbox() -> str:
     from workers.executors.process.executor import ProcessExecutor
 
     with tempfile.TemporaryDirectory(prefix="dms-sandbox-") as folder:
-        availability = ProcessExecutor(f"tests {os.getpid()}", Path(folder)).availability()
+        availability = ProcessExecutor(f"tests {os.getpid()}", Path(folder)).check_availability()
     if not availability.available:
         raise Missing(availability.detail)
     return availability.detail

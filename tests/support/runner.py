@@ -8,18 +8,18 @@ from deployments.lifecycle.allocation.rules.assignments import Assignment, Desir
 from deployments.models import Allocation
 from node.models import Node
 from workers.runner import reconciliation
-from workers.runner.sync import Runner
+from workers.runner.sync import NodeRunner
 
 
-class InlineRunner(Runner):
+class InlineRunner(NodeRunner):
     """It sees only the assignments that `chosen` accepts. A wake-up is a pass at once."""
 
     def __init__(self, node_id, chosen: Callable[[Assignment], bool] = lambda assignment: True) -> None:
         super().__init__(node_id, spawn=lambda work: work())
         self.chosen = chosen
 
-    def assignments(self, ended, now):
-        return list(filter(self.chosen, super().assignments(ended, now)))
+    def load_assignments(self, ended, now):
+        return list(filter(self.chosen, super().load_assignments(ended, now)))
 
     def wake(self) -> None:
         self.sync()
@@ -57,16 +57,16 @@ def collect(execution_id: str) -> None:
         runner = _once(
             node_id, lambda one, told=told: one.running and one.execution_id in told and not told.clear()
         )
-        runner.note_ends([execution_id])
+        runner.record_exits([execution_id])
         runner.sync()
 
 
 def take_up(node: Node, chosen: Callable[[Assignment], bool] = lambda assignment: True) -> None:
-    reconciliation.take_up(node, _once(node.pk, chosen))
+    reconciliation.resume_pending_work(node, _once(node.pk, chosen))
 
 
 def compare(node: Node) -> None:
     """Compare rows and executions, and collect those that have ended."""
     runner = InlineRunner(node.pk)
     runner.chosen = lambda one: one.running and one.execution_id in runner._ended
-    reconciliation.compare(node, runner)
+    reconciliation.reconcile_executions(node, runner)

@@ -10,7 +10,7 @@ from docker import DockerClient
 
 from tests.support import postgres_image, shop
 from tests.support.web_service import web_layer
-from workers.images.base_files import libraries
+from workers.images.base_files import list_shared_libraries
 
 PACKAGES = (
     "flask",
@@ -45,7 +45,7 @@ def _application() -> bytes:
         kept = {one: path for one, path in files.items() if one.parts[0] != ".." and one.suffix != ".pyc"}
         for one, path in kept.items():
             layer.copy(path, f"opt/lib/{one}")
-        for library in libraries(path for path in kept.values() if path.suffix == ".so"):
+        for library in list_shared_libraries(path for path in kept.values() if path.suffix == ".so"):
             if ".." not in library.parts:  # the package has brought the others
                 layer.copy(library)
-    return layer.tar()
+    return layer.build_tar()

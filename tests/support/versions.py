@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tests.support.require import require
-from workers.images.base import brought
-from workers.images.base_files import libraries, machine_layer
+from workers.images.base import import_layer_as_image
+from workers.images.base_files import build_host_tools_layer, list_shared_libraries
 
 if TYPE_CHECKING:
     from docker import DockerClient
@@ -74,13 +74,13 @@ PROXY = ("nginx", "-e", "stderr", "-c", "/etc/nginx.conf")
 
 def image(client: DockerClient) -> str:
     """Make sure that the engine has the image; return its name."""
-    nginx, layer = Path(require("nginx")).resolve(), machine_layer()
+    nginx, layer = Path(require("nginx")).resolve(), build_host_tools_layer()
     assert layer is not None
     layer.copy(nginx, "bin/nginx")
-    for library in libraries([nginx]):
+    for library in list_shared_libraries([nginx]):
         layer.copy(library)
     layer.add("bin/service", SERVICE.encode(), 0o755)
     layer.add("etc/nginx.conf", NGINX.encode())
     layer.add("etc/group", b"root:x:0:\n")
-    brought(client.api, IMAGE, layer, timeout_s=300, changes=["EXPOSE 8080", "EXPOSE 9999"])
+    import_layer_as_image(client.api, IMAGE, layer, timeout_s=300, changes=["EXPOSE 8080", "EXPOSE 9999"])
     return IMAGE

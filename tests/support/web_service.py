@@ -16,18 +16,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from workers.images.base_files import Layer
+    from workers.images.base_files import BaseImageLayer
 
 PACKAGES = ("uvicorn", "h11", "click", "websockets", "typing_extensions")
 PORT = 8000
 PIECE = bytes(range(256)) * 1024
 
 
-def web_layer(application: str | Path = __file__) -> Layer:
+def web_layer(application: str | Path = __file__) -> BaseImageLayer:
     """Return the files of the image: this machine's Python, uvicorn, and `application` as the module `service`."""
-    from workers.images.base_files import machine_layer
+    from workers.images.base_files import build_host_tools_layer
 
-    layer = machine_layer()
+    layer = build_host_tools_layer()
     assert layer is not None
     for name in PACKAGES:
         module = __import__(name)
@@ -51,7 +51,9 @@ def web_image(application: str | Path = __file__, *, tag: str = "dms-test/web:1"
     command = ["python3", "-m", "uvicorn", "service:app", "--host", "0.0.0.0", "--port", str(PORT)]
     changes = ["ENV PYTHONPATH=/opt/lib", f"EXPOSE {PORT}", f"CMD {json.dumps(command)}"]
     try:
-        engine.api.import_image_from_data(layer.tar(), repository=repository, tag=version, changes=changes)
+        engine.api.import_image_from_data(
+            layer.build_tar(), repository=repository, tag=version, changes=changes
+        )
         yield tag
     finally:
         engine.images.remove(tag, force=True)

@@ -25,7 +25,7 @@ from deployments.spec.ensemble.workload.hooks import LifecycleHook
 from deployments.spec.ensemble.workload.networks import Network
 from deployments.storage.secret.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
-from workers.executors.order import ExecutionRequest, Unnamed
+from workers.executors.order import ExecutionRequest, UnnamedVolumeFactory
 
 if TYPE_CHECKING:  # the executor `process` needs only the standard library, and these need pydantic
     from deployments.access.subnet.rules.wire import NetworkPlan, Report
@@ -41,7 +41,7 @@ DOCTOR_NODE = "doctor"
 BUILDING = "building its image"
 
 
-class State(StrEnum):
+class ExecutionState(StrEnum):
     """The state of an execution as its executor sees it."""
 
     STARTING = "starting"
@@ -60,7 +60,7 @@ class ExecutorError(Exception):
         self.transient = transient
 
 
-class NotRescued(Exception):
+class VolumeRescueError(Exception):
     """The files of an ended execution could not be copied into its volumes. The text says where they are."""
 
 
@@ -83,7 +83,7 @@ class Availability:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Membership:
+class NetworkMembership:
     """Everything that an executor needs to join the network of a deployment over several machines."""
 
     deployment_id: str
@@ -105,7 +105,7 @@ class Execution:
     execution_id: str
     allocation_id: str
     deployment_id: str
-    state: State
+    state: ExecutionState
     cause: Cause | None = None
     exit_code: int | None = None
     detail: str = ""
@@ -123,7 +123,7 @@ class Execution:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Stats:
+class ExecutionStats:
     """The resources that one running execution uses. CPU time and bytes count from its start; None means unknown.
 
     `ram_cache_bytes` is the part of `ram_used_bytes` that the kernel takes back when others need it.
@@ -160,7 +160,7 @@ class ExternalContainer:
     since: datetime | None = None
     cpu_limit_centicores: int | None = None
     ram_limit_bytes: int | None = None
-    stats: Stats | None = None
+    stats: ExecutionStats | None = None
     other_node: bool = False
 
 
@@ -169,7 +169,7 @@ class Runtime(Protocol):
 
     name: str
 
-    def availability(self) -> Availability:
+    def check_availability(self) -> Availability:
         """Say whether the executor can be used now. The call is cheap enough for every 10 s."""
 
     def prepare(self, request: ExecutionRequest) -> None:
@@ -180,7 +180,7 @@ class Runtime(Protocol):
         is no start, `remove_deployment` drops what is left.
         """
 
-    def gap(self, request: ExecutionRequest) -> str:
+    def describe_overlap_obstacle(self, request: ExecutionRequest) -> str:
         """Return why this machine cannot run the execution beside the one that it replaces, or ""."""
 
     def start(self, request: ExecutionRequest) -> Execution:
@@ -189,13 +189,13 @@ class Runtime(Protocol):
     def inspect(self, execution_id: str) -> Execution:
         """Return what is known about the execution; its state is GONE when it does not exist."""
 
-    def executions(self, node_did: str) -> list[Execution]:
+    def list_executions(self, node_did: str) -> list[Execution]:
         """Return all executions with the node's label, running or not."""
 
     def watch(self, node_did: str, ended: Callable[[str], None], stop: threading.Event) -> None:
         """Block and call `ended(execution_id)` whenever one of the node's executions ends, until `stop`."""
 
-    def before_stop(
+    def run_pre_stop_hooks(
         self,
         execution_id: str,
         hooks: Sequence[LifecycleHook],
@@ -212,32 +212,34 @@ class Runtime(Protocol):
     def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
         """Kill the execution at once, and remember the cause so that `inspect` returns it."""
 
-    def rescue_volumes(self, execution_id: str, unnamed: Unnamed, alive: Callable[[], None]) -> None:
+    def rescue_volumes(
+        self, execution_id: str, unnamed: UnnamedVolumeFactory, alive: Callable[[], None]
+    ) -> None:
         """Copy what an ended execution has in volumes that would go with it into those that `unnamed` gives.
 
-        It calls `alive` meanwhile, and raises NotRescued if that is impossible.
+        It calls `alive` meanwhile, and raises VolumeRescueError if that is impossible.
         """
 
     def remove(self, execution_id: str) -> None:
         """Remove the execution and whatever only it uses. Harmless when it is gone."""
 
-    def stats(self, execution_ids: Iterable[str]) -> dict[str, Stats]:
+    def read_stats(self, execution_ids: Iterable[str]) -> dict[str, ExecutionStats]:
         """Return what each running execution uses, without those that the executor cannot measure quickly."""
 
-    def disk_used_bytes(self, execution_id: str) -> int:
+    def measure_disk_usage(self, execution_id: str) -> int:
         """Return the bytes that the execution has written to its own disk."""
 
-    def fullest_folder(self, execution_id: str) -> str:
+    def find_fullest_folder(self, execution_id: str) -> str:
         """Return the folder of its own disk in which an execution has written most; an empty text if unknown."""
 
-    def external_containers(self, node_did: str) -> list[ExternalContainer]:
+    def list_external_containers(self, node_did: str) -> list[ExternalContainer]:
         """Return the engine's containers without this node's label, running or stopped."""
 
 
 class Streams(Protocol):
     """Opens what people read of an execution, or type into it."""
 
-    def logs(
+    def read_logs(
         self,
         execution_id: str,
         *,
@@ -248,12 +250,12 @@ class Streams(Protocol):
     ) -> Iterator[bytes]:
         """Yield chunks of stdout, stderr or both; with `follow` until the execution ends or `stopped()` is true."""
 
-    def pieces(
+    def read_log_pieces(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
     ) -> Iterator[list[LogPiece]]:
         """Yield the log with the time and the stream of each piece. The search of `query` is ignored."""
 
-    def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
+    def open_archive(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Return the absolute path of a file or folder of an execution, running or not, and a tar archive with it.
 
         A relative path begins in the execution's working directory. The archive has one name at its top. If the path
@@ -272,16 +274,16 @@ class Streams(Protocol):
     ) -> tuple[int, bytes]:
         """Run a command inside, confined like the workload; return its exit code and the first bytes of its output.
 
-        After `timeout_s` the command and its children are ended, and `commands.TookTooLong` is raised.
+        After `timeout_s` the command and its children are ended, and `commands.CommandTimeoutError` is raised.
         """
 
     def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Run a command inside a running execution, confined like it. ExecutorError when that is impossible."""
 
-    def end_terminal(self, execution_id: str, handle: str) -> None:
+    def kill_terminal(self, execution_id: str, handle: str) -> None:
         """End the processes of a terminal whose process on this side has died. Harmless when none is left."""
 
-    def tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
+    def open_tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
         """Connect to a port of the execution without its bridge. OSError is the execution's answer."""
 
     def dial(self, execution_id: str, host: str, port: int, timeout_s: float) -> socket.socket:
@@ -291,19 +293,19 @@ class Streams(Protocol):
 class Networking(Protocol):
     """Keeps the networks, names and ports that the executions of a deployment share."""
 
-    def guard(self, deployment_id: str, egress: Egress) -> None:
+    def set_egress(self, deployment_id: str, egress: Egress) -> None:
         """Say how far the deployment gets, before its networks are made. `start` does so, too."""
 
     def prepare_deployment(self, deployment_id: str) -> None:
         """Create what the deployment's executions will share, such as a network. `start` does so, too, if need be."""
 
-    def stand_by(self, *, wanted: bool) -> None:
+    def keep_spare_network(self, *, wanted: bool) -> None:
         """Prepare a spare, such as a network, for the next deployment. Remove the spare if it is not `wanted`.
 
         The call is cheap if no deployment has taken the spare.
         """
 
-    def deployments(self, node_did: str) -> list[str]:
+    def list_deployments(self, node_did: str) -> list[str]:
         """Return the node's deployments for which a shared resource, such as a network, still exists."""
 
     def remove_deployment(self, deployment_id: str, kept: Sequence[str] = ()) -> None:
@@ -312,7 +314,7 @@ class Networking(Protocol):
         The ended containers of the allocations `kept` stay.
         """
 
-    def arrange(self, deployment_id: str, layout: NameLayout) -> None:
+    def apply_layout(self, deployment_id: str, layout: NameLayout) -> None:
         """Make the deployment's names and load balancers what the layout says. Harmless when they are."""
 
     def drain(self, execution_id: str, within_s: float, quiet_s: float, alive: Callable[[], None]) -> None:
@@ -321,20 +323,20 @@ class Networking(Protocol):
         It calls `alive` meanwhile.
         """
 
-    def listening(self, execution_id: str) -> frozenset[str] | None:
+    def find_listening_ports(self, execution_id: str) -> frozenset[str] | None:
         """Return the ports at which others can reach the execution, such as `80/tcp`; None if they are not known."""
 
-    def bridges_are_elsewhere(self) -> bool:
+    def has_remote_bridges(self) -> bool:
         """Say whether the executions' bridges are known not to be this machine's, even if one has their addresses."""
 
-    def join(self, wish: Membership) -> Report:
+    def join_network(self, membership: NetworkMembership) -> Report:
         """Carry out this machine's part of a plan, and return its report. Cheap when nothing has changed."""
 
-    def leave(self, deployment_id: str) -> None:
-        """Undo `join`. The deployment's executions go on, with the names of this machine."""
+    def leave_network(self, deployment_id: str) -> None:
+        """Undo `join_network`. The deployment's executions go on, with the names of this machine."""
 
-    def joined(self) -> list[str]:
-        """Return the deployments for which `leave` has something to do. It asks no engine."""
+    def list_joined_deployments(self) -> list[str]:
+        """Return the deployments for which `leave_network` has something to do. It asks no engine."""
 
 
 class Executor(Runtime, Streams, Networking, Protocol):

@@ -10,7 +10,7 @@ from deployments.access.worker_interfaces import Terminal
 from workers.executors.base import ExecutorError
 
 
-class TookTooLong(Exception):
+class CommandTimeoutError(Exception):
     """The command did not end in time and was killed. `output` is what it had written until then."""
 
     def __init__(self, output: bytes) -> None:
@@ -18,21 +18,21 @@ class TookTooLong(Exception):
         self.output = output
 
 
-def finish(terminal: Terminal, *, timeout_s: float, max_bytes: int) -> tuple[int, bytes]:
-    """Return the exit code and the output of a command that has just been started; TookTooLong after `timeout_s`.
+def wait_for_command(terminal: Terminal, *, timeout_s: float, max_bytes: int) -> tuple[int, bytes]:
+    """Return the exit code and the output of a command that has just been started; CommandTimeoutError after `timeout_s`.
 
     The output is the first `max_bytes` of both streams together. The rest is read and dropped, because a full pipe
     would block the command. In every case, all processes of the command's session are ended.
     """
     deadline = time.monotonic() + timeout_s
-    late = threading.Event()
+    timed_out = threading.Event()
 
-    def end() -> None:
-        late.set()
+    def on_timeout() -> None:
+        timed_out.set()
         with suppress(ExecutorError):  # nobody could catch it in the thread of a timer
             terminal.close()
 
-    watchdog = threading.Timer(timeout_s, end)
+    watchdog = threading.Timer(timeout_s, on_timeout)
     watchdog.daemon = True
     watchdog.start()
     output = bytearray()
@@ -42,14 +42,14 @@ def finish(terminal: Terminal, *, timeout_s: float, max_bytes: int) -> tuple[int
             output += piece[1][: max_bytes - len(output)]
             if time.monotonic() > deadline:
                 break
-        if late.is_set() or time.monotonic() > deadline:
-            raise TookTooLong(bytes(output))
+        if timed_out.is_set() or time.monotonic() > deadline:
+            raise CommandTimeoutError(bytes(output))
         code = terminal.wait()
-        if late.is_set():
-            raise TookTooLong(bytes(output))
+        if timed_out.is_set():
+            raise CommandTimeoutError(bytes(output))
         return code, bytes(output)
     finally:
         watchdog.cancel()
         terminal.close()
-        if late.is_set():
+        if timed_out.is_set():
             watchdog.join()

@@ -14,20 +14,22 @@ from deployments.spec.ensemble.workload.hooks import LifecycleHook
 from deployments.storage.secret.rules.masking import SecretMasks
 from node.firewall.rules.egress import Egress
 from workers.executors import commands
-from workers.executors.base import Cause, Executor, ExecutorError, ExternalContainer, Membership
-from workers.executors.order import ExecutionRequest, Unnamed
+from workers.executors.base import Cause, Executor, ExecutorError, ExternalContainer, NetworkMembership
+from workers.executors.order import ExecutionRequest, UnnamedVolumeFactory
 
 if TYPE_CHECKING:
     from deployments.access.subnet.rules.wire import Report
 
 
-class Defaults(Executor):
+class BaseExecutor(Executor):
     """Implements the calls of the port that most executors answer in the same way."""
 
-    def rescue_volumes(self, execution_id: str, unnamed: Unnamed, alive: Callable[[], None]) -> None:
+    def rescue_volumes(
+        self, execution_id: str, unnamed: UnnamedVolumeFactory, alive: Callable[[], None]
+    ) -> None:
         """Do nothing, because the executions have no volumes but those of the node."""
 
-    def before_stop(
+    def run_pre_stop_hooks(
         self,
         execution_id: str,
         hooks: Sequence[LifecycleHook],
@@ -39,72 +41,72 @@ class Defaults(Executor):
         """Do nothing, because the executions have no hooks."""
         return ""
 
-    def gap(self, request: ExecutionRequest) -> str:
+    def describe_overlap_obstacle(self, request: ExecutionRequest) -> str:
         """Return nothing, because the executions share nothing."""
         return ""
 
-    def arrange(self, deployment_id: str, layout: NameLayout) -> None:
+    def apply_layout(self, deployment_id: str, layout: NameLayout) -> None:
         """Do nothing, because the executions have no network."""
 
-    def join(self, wish: Membership) -> Report:
+    def join_network(self, membership: NetworkMembership) -> Report:
         """Refuse, because the executions have no network."""
         raise ExecutorError(Cause.START_FAILED, f"the executor {self.name} has no network")
 
-    def leave(self, deployment_id: str) -> None:
+    def leave_network(self, deployment_id: str) -> None:
         """Do nothing, because the executions have no network."""
 
-    def joined(self) -> list[str]:
+    def list_joined_deployments(self) -> list[str]:
         """Return nothing, because the executions have no network."""
         return []
 
     def drain(self, execution_id: str, within_s: float, quiet_s: float, alive: Callable[[], None]) -> None:
         """Do nothing, because the executions have no connections."""
 
-    def listening(self, execution_id: str) -> frozenset[str] | None:
+    def find_listening_ports(self, execution_id: str) -> frozenset[str] | None:
         """Return None, because the executions have no ports."""
         return None
 
-    def bridges_are_elsewhere(self) -> bool:
+    def has_remote_bridges(self) -> bool:
         """Return False, because the executions have no bridges."""
         return False
 
-    def tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
+    def open_tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
         """Raise ExecutorError, because the executions have no ports."""
         raise ExecutorError(Cause.START_FAILED, f"not asked: the executor {self.name} has no network")
 
     def dial(self, execution_id: str, host: str, port: int, timeout_s: float) -> socket.socket:
         """Raise the same."""
-        return self.tunnel(execution_id, host, port, timeout_s)
+        return self.open_tunnel(execution_id, host, port, timeout_s)
 
-    def deployments(self, node_did: str) -> list[str]:
+    def list_deployments(self, node_did: str) -> list[str]:
         """Return nothing, because the executions share nothing."""
         return []
 
-    def guard(self, deployment_id: str, egress: Egress) -> None:
+    def set_egress(self, deployment_id: str, egress: Egress) -> None:
         """Do nothing, because the executions have no network."""
 
     def prepare_deployment(self, deployment_id: str) -> None:
         """Do nothing, because the executions share nothing."""
 
-    def stand_by(self, *, wanted: bool) -> None:
+    def keep_spare_network(self, *, wanted: bool) -> None:
         """Do nothing, because the executions share nothing."""
 
     def remove_deployment(self, deployment_id: str, kept: Sequence[str] = ()) -> None:
         """Do nothing, because the executions share nothing."""
 
-    def fullest_folder(self, execution_id: str) -> str:
+    def find_fullest_folder(self, execution_id: str) -> str:
         """Return nothing, because the own disk of an execution is one folder."""
         return ""
 
-    def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
+    def open_archive(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Raise ExecutorError, because the executions have no files."""
         raise ExecutorError(Cause.GONE, f"the executor {self.name} has no files")
 
-    def external_containers(self, node_did: str) -> list[ExternalContainer]:
+    def list_external_containers(self, node_did: str) -> list[ExternalContainer]:
         """Return nothing, because there is no engine."""
         return []
 
-    def logs(
+    def read_logs(
         self,
         execution_id: str,
         *,
@@ -115,7 +117,7 @@ class Defaults(Executor):
     ) -> Iterator[bytes]:
         """Yield chunks of stdout, stderr or both; with `follow` until the execution ends or `stopped()` is true."""
         return iter_raw_log_text(
-            self.pieces(execution_id, LogQuery(stream=stream, tail=tail, follow=follow), stopped)
+            self.read_log_pieces(execution_id, LogQuery(stream=stream, tail=tail, follow=follow), stopped)
         )
 
     def run_inside(
@@ -129,4 +131,4 @@ class Defaults(Executor):
     ) -> tuple[int, bytes]:
         """Run a command through `open_terminal`, without a TTY and without input."""
         terminal = self.open_terminal(execution_id, ExecCommand(argv=tuple(argv), user=user or ""))
-        return commands.finish(terminal, timeout_s=timeout_s, max_bytes=max_bytes)
+        return commands.wait_for_command(terminal, timeout_s=timeout_s, max_bytes=max_bytes)

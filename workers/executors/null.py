@@ -18,14 +18,21 @@ from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import LogPiece
 from deployments.access.worker_interfaces import ExecCommand, Terminal
 from deployments.spec.ensemble.model import AllocationType
-from workers.executors.base import Availability, Cause, Execution, ExecutorError, State, Stats
-from workers.executors.defaults import Defaults
+from workers.executors.base import (
+    Availability,
+    Cause,
+    Execution,
+    ExecutionState,
+    ExecutionStats,
+    ExecutorError,
+)
+from workers.executors.defaults import BaseExecutor
 from workers.executors.order import ExecutionRequest
 
-LOOK_S = 0.5
+POLL_S = 0.5
 
 
-class NullExecutor(Defaults):
+class NullExecutor(BaseExecutor):
     """Implements `workers.executors.base.Executor` without running anything."""
 
     name = "null"
@@ -34,7 +41,7 @@ class NullExecutor(Defaults):
         self._folder = home / "null"
         self._node = node_did
 
-    def availability(self) -> Availability:
+    def check_availability(self) -> Availability:
         return Availability(True, "runs nothing: for tests and measurements")
 
     def _path(self, execution_id: str) -> Path:
@@ -42,10 +49,10 @@ class NullExecutor(Defaults):
 
     def _read(self, execution_id: str) -> dict[str, Any] | None:
         try:
-            found: dict[str, Any] = json.loads(self._path(execution_id).read_text())
+            body: dict[str, Any] = json.loads(self._path(execution_id).read_text())
         except (OSError, ValueError):
             return None
-        return found
+        return body
 
     def _write(self, execution_id: str, body: dict[str, Any]) -> None:
         self._folder.mkdir(parents=True, exist_ok=True)
@@ -78,7 +85,7 @@ class NullExecutor(Defaults):
         """Return the execution; it has exited once its `seconds` are over or it was stopped."""
         body = self._read(execution_id)
         if body is None:
-            return Execution(execution_id, "", "", State.GONE)
+            return Execution(execution_id, "", "", ExecutionState.GONE)
         began, seconds, code = body["started"], body["seconds"], body["exit_code"]
         ended = body.get("ended") or (began + seconds if seconds and time.time() >= began + seconds else None)
         cause = None
@@ -89,7 +96,7 @@ class NullExecutor(Defaults):
             execution_id,
             body["allocation"],
             body["deployment"],
-            State.RUNNING if ended is None else State.EXITED,
+            ExecutionState.RUNNING if ended is None else ExecutionState.EXITED,
             cause=cause,
             exit_code=None if ended is None else code,
             detail=body.get("detail", ""),
@@ -97,10 +104,10 @@ class NullExecutor(Defaults):
             ended_at=None if ended is None else datetime.fromtimestamp(ended, UTC),
         )
 
-    def executions(self, node_did: str) -> list[Execution]:
+    def list_executions(self, node_did: str) -> list[Execution]:
         """Return all executions below this home, whatever the node."""
-        found = [self.inspect(path.stem) for path in self._folder.glob("*.json")]
-        return [execution for execution in found if execution.state != State.GONE]
+        executions = [self.inspect(path.stem) for path in self._folder.glob("*.json")]
+        return [execution for execution in executions if execution.state != ExecutionState.GONE]
 
     def stop(self, execution_id: str, grace_s: float) -> Execution:
         """Write down that the execution has ended."""
@@ -110,24 +117,24 @@ class NullExecutor(Defaults):
     def remove(self, execution_id: str) -> None:
         self._path(execution_id).unlink(missing_ok=True)
 
-    def pieces(
+    def read_log_pieces(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
     ) -> Iterator[list[LogPiece]]:
         return iter(())
 
-    def disk_used_bytes(self, execution_id: str) -> int:
+    def measure_disk_usage(self, execution_id: str) -> int:
         return 0
 
-    def stats(self, execution_ids: Iterable[str]) -> dict[str, Stats]:
+    def read_stats(self, execution_ids: Iterable[str]) -> dict[str, ExecutionStats]:
         """Return zeros for each execution that counts as running."""
         now = time.monotonic_ns()
-        running = [key for key in execution_ids if self.inspect(key).state == State.RUNNING]
-        return {key: Stats(read_ns=now, cpu_ns=0) for key in running}
+        running = [key for key in execution_ids if self.inspect(key).state == ExecutionState.RUNNING]
+        return {key: ExecutionStats(read_ns=now, cpu_ns=0) for key in running}
 
     def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         raise ExecutorError(Cause.START_FAILED, "the executor null runs nothing")
 
-    def end_terminal(self, execution_id: str, handle: str) -> None:
+    def kill_terminal(self, execution_id: str, handle: str) -> None:
         """Do nothing, because there are no terminals."""
 
     def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
@@ -139,10 +146,14 @@ class NullExecutor(Defaults):
             )
 
     def watch(self, node_did: str, ended: Callable[[str], None], stop: threading.Event) -> None:
-        """Look at all executions every `LOOK_S` and report each one that has ended."""
-        told: set[str] = set()
-        while not stop.wait(LOOK_S):
-            over = {row.execution_id for row in self.executions(node_did) if row.state == State.EXITED}
-            for key in sorted(over - told):
+        """Look at all executions every `POLL_S` and report each one that has ended."""
+        reported: set[str] = set()
+        while not stop.wait(POLL_S):
+            exited = {
+                row.execution_id
+                for row in self.list_executions(node_did)
+                if row.state == ExecutionState.EXITED
+            }
+            for key in sorted(exited - reported):
                 ended(key)
-            told = over
+            reported = exited

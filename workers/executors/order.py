@@ -33,7 +33,7 @@ class Mount:
 
 
 @dataclass(frozen=True, slots=True)
-class Inside:
+class ContainerView:
     """An execution before its start: its user (uid, gid), and the content of a file in it, None if there is none."""
 
     user: tuple[int, int]
@@ -50,13 +50,13 @@ class ProxyGrant:
 
 
 # Returns a volume of the node for each path that an image or an ensemble declares as one.
-Unnamed = Callable[[Sequence[str]], tuple[Mount, ...]]
+UnnamedVolumeFactory = Callable[[Sequence[str]], tuple[Mount, ...]]
 # Yields a tar archive to unpack at `/`.
-Archive = Callable[[Inside], Iterator[bytes]]
-BEGINS = "/.dms/volume"
+ArchiveFactory = Callable[[ContainerView], Iterator[bytes]]
+VOLUME_SEED_PATH = "/.dms/volume"
 
 
-class Context(Protocol):
+class BuildContext(Protocol):
     """The uploaded folder from which an image is built."""
 
     def fetch(self) -> None:
@@ -131,17 +131,17 @@ class WorkOrder:
 class ExecutionRequest(WorkOrder):
     """A work order with what its node adds: files, the values of secrets, and the calls by which a start reports."""
 
-    unnamed: Unnamed = lambda paths: ()
+    unnamed: UnnamedVolumeFactory = lambda paths: ()
     # Files to put into the execution before it starts, by their place in it.
-    copies: tuple[tuple[str, Archive], ...] = ()
+    copies: tuple[tuple[str, ArchiveFactory], ...] = ()
     # The places of those, and of the workload's files, that hold secrets or keys.
     secret_places: frozenset[str] = frozenset()
-    # The first files of new volumes, by their folders. Each archive puts them at `BEGINS`.
-    beginnings: tuple[tuple[Path, Archive], ...] = ()
+    # The first files of new volumes, by their folders. Each archive puts them at `VOLUME_SEED_PATH`.
+    beginnings: tuple[tuple[Path, ArchiveFactory], ...] = ()
     # Each brings the files of a volume up to date before it starts, given its user (uid, gid).
     merges: tuple[Callable[[tuple[int, int]], None], ...] = ()
     # The folder from which its image is built.
-    context: Context | None = None
+    context: BuildContext | None = None
     ran: Callable[[PinnedImage], None] = lambda image: None
     # The id under which the engine finds that image, if the name does not lead to it.
     image_id: str = ""
@@ -158,6 +158,6 @@ class ExecutionRequest(WorkOrder):
     cancelled: Callable[[], bool] = lambda: False
 
     @classmethod
-    def of(cls, order: WorkOrder) -> ExecutionRequest:
+    def from_order(cls, order: WorkOrder) -> ExecutionRequest:
         """Return the request to which nothing is added yet."""
         return cls(**vars(order))

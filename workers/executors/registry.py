@@ -20,75 +20,79 @@ BIND_DEFAULT = ""  # the engine then uses all IPv4 and IPv6 addresses, or those 
 # Slow calls for a deployment. Each is a span of its trace.
 TRACED = ("prepare_deployment", "start", "stop", "remove", "remove_deployment")
 _lock = threading.Lock()
-_made: dict[tuple[int, str], dict[str, Executor]] = {}
+_executors_by_process: dict[tuple[int, str], dict[str, Executor]] = {}
 
 
-def _docker(node_did: str) -> Executor:
+def _build_docker_executor(node_did: str) -> Executor:
     from workers.executors.docker.executor import DockerExecutor
 
     bind_address = os.environ.get(BIND_VARIABLE) or BIND_DEFAULT
     return DockerExecutor(node_did, settings.DMS_HOME.root, bind_address=bind_address)
 
 
-def _process(node_did: str) -> Executor:
+def _build_process_executor(node_did: str) -> Executor:
     from workers.executors.process import ProcessExecutor
 
     return ProcessExecutor(node_did, settings.DMS_HOME.root)
 
 
-def _vm(node_did: str) -> Executor:
-    from workers.executors.docker.engine import missing
+def _build_vm_executor(node_did: str) -> Executor:
+    from workers.executors.docker.engine import is_engine_missing
     from workers.executors.vm import VmExecutor
-    from workers.executors.vm.alone import SandboxedVmExecutor, has_guests
+    from workers.executors.vm.sandboxed_executor import SandboxedVmExecutor, has_sandboxed_guests
 
     # After somebody has installed Docker, guests in sandboxes still need their executor until they have ended.
-    if missing() or has_guests(settings.DMS_HOME.root):
+    if is_engine_missing() or has_sandboxed_guests(settings.DMS_HOME.root):
         return SandboxedVmExecutor(node_did, settings.DMS_HOME.root)
     bind_address = os.environ.get(BIND_VARIABLE) or BIND_DEFAULT
     return VmExecutor(node_did, settings.DMS_HOME.root, bind_address=bind_address)
 
 
-def _null(node_did: str) -> Executor:
+def _build_null_executor(node_did: str) -> Executor:
     from workers.executors.null import NullExecutor
 
     return NullExecutor(node_did, settings.DMS_HOME.root)
 
 
-MAKERS: dict[str, Callable[[str], Executor]] = {"docker": _docker, "process": _process, "vm": _vm}
+EXECUTOR_FACTORIES: dict[str, Callable[[str], Executor]] = {
+    "docker": _build_docker_executor,
+    "process": _build_process_executor,
+    "vm": _build_vm_executor,
+}
 if os.environ.get("DMS_NULL_EXECUTOR") == "1":  # only for tests and measurements
-    MAKERS["null"] = _null
+    EXECUTOR_FACTORIES["null"] = _build_null_executor
 
 
-def executors(node_did: str) -> dict[str, Executor]:
+def get_executors(node_did: str) -> dict[str, Executor]:
     """Return the node's executors by name, whether they can be used now or not.
 
     A forked child creates its own, because processes cannot share connections.
     """
     key = (os.getpid(), node_did)
     with _lock:
-        if key not in _made:
-            _made[key] = {
+        if key not in _executors_by_process:
+            _executors_by_process[key] = {
                 name: trace_methods(make(node_did), f"executor.{name}", *TRACED)
-                for name, make in MAKERS.items()
+                for name, make in EXECUTOR_FACTORIES.items()
             }
-        return _made[key]
+        return _executors_by_process[key]
 
 
-def container_name(executor: str, node_did: str, execution_id: str) -> str:
+def resolve_container_name(executor: str, node_did: str, execution_id: str) -> str:
     """Return the name of an execution on the executor's engine, or the execution's id without an engine."""
     if executor not in ("docker", "vm"):
         return execution_id
-    from workers.executors.docker.rules.container import container_name as name
+    from workers.executors.docker.rules.container import format_container_name
 
-    return name(node_did, execution_id)
+    return format_container_name(node_did, execution_id)
 
 
 def availability_report(node_did: str = "") -> dict[str, Availability]:
     """Return for each executor whether it can be used here, and if not, why."""
     report = {}
-    for name, executor in executors(node_did).items():
+    for name, executor in get_executors(node_did).items():
         try:
-            report[name] = executor.availability()
+            report[name] = executor.check_availability()
         except Exception as error:
             logger.exception("checking the executor %s", name)
             detail = f"the check crashed: {type(error).__name__}: {error}"

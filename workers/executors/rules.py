@@ -15,14 +15,14 @@ MARK = "DMS_EXEC"
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
-def argv_of(command: ExecCommand) -> list[str]:
+def build_terminal_argv(command: ExecCommand) -> list[str]:
     """Return the words of the command, or those of a shell when it has none."""
     if ssh := command.ssh:
         return build_start_argv(ssh)
     return list(command.argv or SHELL)
 
 
-def additions(command: ExecCommand, present: Iterable[str], mark: str) -> dict[str, str]:
+def build_terminal_variables(command: ExecCommand, present: Iterable[str], mark: str) -> dict[str, str]:
     """Return the variables that a terminal adds to those `present` in the workload's environment.
 
     `mark` names the terminal, so that the processes it started can be found again. Line editing needs a UTF-8 locale;
@@ -40,7 +40,7 @@ def additions(command: ExecCommand, present: Iterable[str], mark: str) -> dict[s
     return added
 
 
-def places_of(program: str, path: str, directory: str) -> list[str]:
+def list_program_paths(program: str, path: str, directory: str) -> list[str]:
     """Return the absolute paths at which a workload in `directory` looks for a program. `path` is its PATH."""
     folders = [""] if "/" in program else path.split(":")
     return [posixpath.join("/", directory, folder, program) for folder in folders]
@@ -52,7 +52,7 @@ def is_below(path: str, places: Iterable[str]) -> bool:
     return any(plain.is_relative_to(posixpath.normpath(place)) for place in places)
 
 
-def no_command(program: str, there: str = "") -> ExecutorError:
-    """Return the error for a program that is missing, or that is at the path `there` and may not be run."""
-    why = f"{there} is not an executable file" if there else f"{program} is not found"
-    return ExecutorError(Cause.START_FAILED, f"the command cannot be run: {why}")
+def build_missing_command_error(program: str, existing_path: str = "") -> ExecutorError:
+    """Return the error for a program that is missing, or that is at the path `existing_path` and may not be run."""
+    reason = f"{existing_path} is not an executable file" if existing_path else f"{program} is not found"
+    return ExecutorError(Cause.START_FAILED, f"the command cannot be run: {reason}")

@@ -13,8 +13,8 @@ from deployments.lifecycle.allocation.rules.usage import compute_cpu_percent
 from node.machine.services.hardware import record_external_containers, record_node_event
 from node.models import ForeignContainer, Node
 from node.pages.live import publish_live_update
-from workers.executors.base import Executor, ExecutorError, ExternalContainer, Stats
-from workers.executors.registry import availability_report, executors
+from workers.executors.base import ExecutionStats, Executor, ExecutorError, ExternalContainer
+from workers.executors.registry import availability_report, get_executors
 
 # The start of a worker and its first sweep look at the same time, and each change must be recorded only once.
 _RECORDING = threading.Lock()
@@ -55,13 +55,13 @@ logger = logging.getLogger(__name__)
 class ExternalContainerWatch:
     """Records the external containers of one node, and remembers the last reading of each."""
 
-    def __init__(self, node: Node, having: Mapping[str, Executor] | None = None) -> None:
+    def __init__(self, node: Node, node_executors: Mapping[str, Executor] | None = None) -> None:
         self._node = node
-        self._executors = executors(node.identity.did) if having is None else having
-        self._before: dict[str, Stats] = {}
+        self._executors = get_executors(node.identity.did) if node_executors is None else node_executors
+        self._previous_stats: dict[str, ExecutionStats] = {}
         self._failing: set[str] = set()
 
-    def turn(self) -> int:
+    def poll(self) -> int:
         """Record the external containers once, and return how many there are.
 
         The rows of an engine that does not answer stay as they are.
@@ -69,36 +69,38 @@ class ExternalContainerWatch:
         count = 0
         for name, executor in self._executors.items():
             try:
-                seen = executor.external_containers(self._node.identity.did)
+                containers = executor.list_external_containers(self._node.identity.did)
             except ExecutorError as error:
                 if name not in self._failing:  # log it once: many machines have no engine
                     logger.info("listing the external containers of %s: %s", name, error.detail)
                 self._failing.add(name)
                 continue
             self._failing.discard(name)
-            rows = [self._row(one) for one in seen]
-            if seen or ForeignContainer.objects.filter(node=self._node, executor=name).exists():
+            rows = [self._build_row(container) for container in containers]
+            if containers or ForeignContainer.objects.filter(node=self._node, executor=name).exists():
                 count += record_external_containers(self._node, name, rows, timezone.now())
-            if seen:
-                self._before = {one.container_id: one.stats for one in seen if one.stats}
+            if containers:
+                self._previous_stats = {
+                    container.container_id: container.stats for container in containers if container.stats
+                }
         return count
 
-    def _row(self, one: ExternalContainer) -> ForeignContainer:
-        now, before = one.stats, self._before.get(one.container_id)
+    def _build_row(self, container: ExternalContainer) -> ForeignContainer:
+        now, before = container.stats, self._previous_stats.get(container.container_id)
         percent = (
             compute_cpu_percent(now.cpu_ns, before.cpu_ns, now.read_ns - before.read_ns)
             if now and before
             else None
         )
         return ForeignContainer(
-            container_id=one.container_id,
-            name=one.name,
-            image=one.image,
-            state=one.state,
-            since=one.since,
-            other_node=one.other_node,
-            cpu_limit_centicores=one.cpu_limit_centicores,
-            ram_limit_bytes=one.ram_limit_bytes,
+            container_id=container.container_id,
+            name=container.name,
+            image=container.image,
+            state=container.state,
+            since=container.since,
+            other_node=container.other_node,
+            cpu_limit_centicores=container.cpu_limit_centicores,
+            ram_limit_bytes=container.ram_limit_bytes,
             cpu_percent=percent,
             ram_used_bytes=now.ram_used_bytes if now else None,
         )

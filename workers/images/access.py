@@ -18,22 +18,22 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest
 from workers.images import marks
-from workers.images.logins import NOBODY, operators
-from workers.images.records import NEWS, names_of, repositories_of
+from workers.images.logins import ANONYMOUS, load_operator_login
+from workers.images.records import NEWS, list_image_repositories, list_image_tags
 
 EVERYBODY: Final = "*"
 # The label of every step of a build.
 OWNER: Final = "dms.build"
 
 
-class Denial(Enum):
+class ImageDenial(Enum):
     """Why an owner may not use an image, as far as this is known without its registry."""
 
     LOGIN = "was pulled with a login, or built for somebody else"
     NAMELESS = "was neither pulled nor built for you"
 
 
-class Private:
+class ImageAccessStore:
     """Stores which owners may use which images of this home.
 
     Each image has a folder, with a file for each owner. Two processes may safely create them at the same time.
@@ -43,58 +43,60 @@ class Private:
         self._folder = folder
         self.news = folder / NEWS
 
-    def known(self, image_id: str) -> bool:
+    def has_record(self, image_id: str) -> bool:
         """Say whether there is a record of the image."""
-        return self.folder(image_id).is_dir()
+        return self.get_folder(image_id).is_dir()
 
-    def shown(self, image_id: str, owner_did: str) -> bool:
+    def is_granted(self, image_id: str, owner_did: str) -> bool:
         """Say whether the image was pulled or built for this owner, or its registry gives it to everybody."""
         return self._file(image_id, EVERYBODY).exists() or self._file(image_id, owner_did).exists()
 
-    def note(self, image_id: str, owner_did: str) -> None:
+    def grant(self, image_id: str, owner_did: str) -> None:
         """Record that the image came for this owner, who may then run it without asking a registry."""
-        self.folder(image_id).mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.get_folder(image_id).mkdir(mode=0o700, parents=True, exist_ok=True)
         self._file(image_id, owner_did).touch(mode=0o600)
 
     def forget(self, image_id: str) -> None:
         """Delete what is known about an image that the engine does not have any more."""
-        shutil.rmtree(self.folder(image_id), ignore_errors=True)
+        shutil.rmtree(self.get_folder(image_id), ignore_errors=True)
 
-    def keep(self, image_ids: Collection[str], *, before: float) -> None:
+    def prune_except(self, image_ids: Collection[str], *, before: float) -> None:
         """Delete the records of other images, unless they changed after `before`. An image with the same id may later
         come back by hand."""
-        kept = {self.folder(image_id).name for image_id in image_ids}
+        kept = {self.get_folder(image_id).name for image_id in image_ids}
         for folder in self._folder.glob("*/"):
             if folder.name not in kept and folder.stat().st_mtime < before:
                 shutil.rmtree(folder, ignore_errors=True)
 
-    def folder(self, image_id: str) -> Path:
+    def get_folder(self, image_id: str) -> Path:
         """Return the folder with the records of the image, which may not exist yet."""
         return self._folder / hashlib.sha256(image_id.encode()).hexdigest()
 
     def _file(self, image_id: str, owner_did: str) -> Path:
-        return self.folder(image_id) / hashlib.sha256(owner_did.encode()).hexdigest()
+        return self.get_folder(image_id) / hashlib.sha256(owner_did.encode()).hexdigest()
 
 
-def denial(engine: Engine, image: Image, request: ExecutionRequest, private: Private) -> Denial | None:
+def find_image_denial(
+    engine: Engine, image: Image, request: ExecutionRequest, private: ImageAccessStore
+) -> ImageDenial | None:
     """Return why the owner of the request may not use the image (the engine's document); None when they may."""
     image_id = str(image["Id"])
-    if private.shown(image_id, request.owner_did):
+    if private.is_granted(image_id, request.owner_did):
         return None
-    repositories = repositories_of(image)
-    if all(name.startswith(BUILT) for name in (*names_of(image), *repositories)):
-        return Denial.NAMELESS
-    if private.known(image_id) or marks.cover(engine, image):
-        return Denial.LOGIN
+    repositories = list_image_repositories(image)
+    if all(name.startswith(BUILT) for name in (*list_image_tags(image), *repositories)):
+        return ImageDenial.NAMELESS
+    if private.has_record(image_id) or marks.is_marked_private(engine, image):
+        return ImageDenial.LOGIN
     # The operator may have pulled it with their login, which does not serve other sites. A login that cannot be read
     # counts as one.
-    if request.for_other_site and any(operators(name) != NOBODY for name in repositories):
-        return Denial.LOGIN
+    if request.for_other_site and any(load_operator_login(name) != ANONYMOUS for name in repositories):
+        return ImageDenial.LOGIN
     return None
 
 
-def is_built(listed: Image, denied: Denial) -> bool:
+def is_built_by_site(image: Image, denied: ImageDenial) -> bool:
     """Say whether an image of the engine's list comes from a site's build. Steps of release 0.2 have no label."""
-    return OWNER in (listed.get("Labels") or {}) or (
-        denied is Denial.NAMELESS and bool(listed.get("ParentId"))
+    return OWNER in (image.get("Labels") or {}) or (
+        denied is ImageDenial.NAMELESS and bool(image.get("ParentId"))
     )

@@ -17,9 +17,9 @@ from docker import APIClient
 from docker.errors import APIError, DockerException, ImageNotFound
 
 from deployments.storage.image.rules import FETCH, OWN
-from workers.images.base_files import Layer, busybox_layer, machine_layer
-from workers.images.exchange import event_in
-from workers.storage.fetch.image import with_fetch
+from workers.images.base_files import BaseImageLayer, build_busybox_layer, build_host_tools_layer
+from workers.images.engine_requests import parse_engine_event
+from workers.storage.fetch.image import add_fetch_command
 
 REPOSITORY = OWN
 REFERENCE = "dms.local/base:1"
@@ -30,24 +30,24 @@ MACHINES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "a
 PATH = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin"
 
 
-def ensure(client: APIClient, *, timeout_s: float, reference: str = REFERENCE) -> str:
+def ensure_base_image(client: APIClient, *, timeout_s: float, reference: str = REFERENCE) -> str:
     """Make sure that the engine has one of the images with the current content, and return the hash of this content.
 
     The caller must hold a lock. DockerException says why the image cannot be built here.
     """
-    demand_same_machine(client, reference)
-    return brought(client, reference, _layer(reference), timeout_s=timeout_s)
+    require_same_platform(client, reference)
+    return import_layer_as_image(client, reference, _build_layer(reference), timeout_s=timeout_s)
 
 
-def complete(client: APIClient, *, timeout_s: float) -> None:
+def build_missing_base_images(client: APIClient, *, timeout_s: float) -> None:
     """Build those of the node's own images that the engine lacks. The caller must hold a lock."""
     for reference in (REFERENCE, WITH_PYTHON):
         if not client.images(reference, quiet=True):
-            ensure(client, timeout_s=timeout_s, reference=reference)
+            ensure_base_image(client, timeout_s=timeout_s, reference=reference)
 
 
-def brought(
-    client: APIClient, reference: str, layer: Layer, *, timeout_s: float, changes: Sequence[str] = ()
+def import_layer_as_image(
+    client: APIClient, reference: str, layer: BaseImageLayer, *, timeout_s: float, changes: Sequence[str] = ()
 ) -> str:
     """Make sure that the engine has the image `reference` with the content of `layer`, and return its hash.
 
@@ -55,10 +55,10 @@ def brought(
     """
     digest, old = layer.digest(), ""
     try:
-        found = client.inspect_image(reference)  # type: ignore[no-untyped-call]
-        if ((found.get("Config") or {}).get("Labels") or {}).get(CONTENT_LABEL) == digest:
+        image = client.inspect_image(reference)  # type: ignore[no-untyped-call]
+        if ((image.get("Config") or {}).get("Labels") or {}).get(CONTENT_LABEL) == digest:
             return digest
-        old = str(found["Id"])
+        old = str(image["Id"])
     except ImageNotFound:
         pass
     repository, _, tag = reference.rpartition(":")
@@ -70,13 +70,13 @@ def brought(
             "tag": tag,
             "changes": [f"LABEL {CONTENT_LABEL}={digest}", f"ENV PATH={PATH}", 'CMD ["/bin/sh"]', *changes],
         },
-        data=layer.tar(),
+        data=layer.build_tar(),
         headers={"Content-Type": "application/tar"},
         timeout=timeout_s,
     )
     # A failure after the first byte arrives as a line in a body with status 200.
     for line in response.text.splitlines():
-        event = event_in(line) or {}
+        event = parse_engine_event(line) or {}
         if "error" in event or not response.ok:
             raise DockerException(str(event.get("error") or event.get("message") or line))
     if old:
@@ -85,21 +85,24 @@ def brought(
     return digest
 
 
-def demand_same_machine(client: APIClient, reference: str) -> None:
+def require_same_platform(client: APIClient, reference: str) -> None:
     """Raise DockerException if programs of this machine do not run where the engine is."""
     version = client.version()
-    here, there = MACHINES.get(platform.machine().lower(), platform.machine()), version.get("Arch")
-    if sys.platform != "linux" or version.get("Os") != "linux" or here != there:
+    local_arch, engine_arch = (
+        MACHINES.get(platform.machine().lower(), platform.machine()),
+        version.get("Arch"),
+    )
+    if sys.platform != "linux" or version.get("Os") != "linux" or local_arch != engine_arch:
         raise DockerException(
-            f"programs of this machine ({sys.platform}/{here}) do not run on the machine of the engine "
-            f"({version.get('Os')}/{there}); name an image of a registry instead of {reference}"
+            f"programs of this machine ({sys.platform}/{local_arch}) do not run on the machine of the engine "
+            f"({version.get('Os')}/{engine_arch}); name an image of a registry instead of {reference}"
         )
 
 
-def _layer(reference: str) -> Layer:
-    layer = (None if reference in (WITH_PYTHON, FETCH) else busybox_layer()) or machine_layer()
+def _build_layer(reference: str) -> BaseImageLayer:
+    layer = (None if reference in (WITH_PYTHON, FETCH) else build_busybox_layer()) or build_host_tools_layer()
     if layer is None:
         raise DockerException(
             f"{reference} cannot be built: this machine has neither busybox nor a shell; install busybox-static"
         )
-    return with_fetch(layer) if reference == FETCH else layer
+    return add_fetch_command(layer) if reference == FETCH else layer

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from capabilities.config.numbers import NUMBERS
-from workers.executors.docker.engine import unreachable
+from workers.executors.docker.engine import build_unreachable_error
 
 TOOLS = re.findall(
     r"\S+",
@@ -87,7 +87,7 @@ except OSError as error:
 """
 
 
-class Layer:
+class BaseImageLayer:
     """The files and links of an image layer, by their path in the image."""
 
     def __init__(self) -> None:
@@ -107,15 +107,15 @@ class Layer:
         # ldd reports the libraries of conda's Python by several paths such as bin/../lib/libz.so.
         self.add(path or os.path.normpath(source).lstrip("/"), source.read_bytes(), mode)
 
-    def folder(self, path: str, mode: int) -> None:
+    def add_folder(self, path: str, mode: int) -> None:
         """Make an empty folder at `path`."""
         self._folders[path] = mode
 
-    def link(self, path: str, target: str) -> None:
+    def add_link(self, path: str, target: str) -> None:
         """Put a symbolic link at `path`, unless the layer has a file there."""
         self._links[path] = target
 
-    def tar(self) -> bytes:
+    def build_tar(self) -> bytes:
         """Return the layer as a tar archive whose entries are sorted, belong to root and have no times."""
         buffer = io.BytesIO()
         folders = dict(self._folders)
@@ -141,67 +141,67 @@ class Layer:
 
     def digest(self) -> str:
         """Return the SHA-256 hash of the content in hexadecimal."""
-        return hashlib.sha256(self.tar()).hexdigest()
+        return hashlib.sha256(self.build_tar()).hexdigest()
 
 
-def busybox_layer() -> Layer | None:
+def build_busybox_layer() -> BaseImageLayer | None:
     """Return a layer with busybox and a link for each of its programs, or None on a machine without busybox."""
-    found = shutil.which("busybox")
-    if found is None:
+    path = shutil.which("busybox")
+    if path is None:
         return None
-    program = Path(found).resolve()
-    applets = output_of(program, "--list").split()
+    program = Path(path).resolve()
+    applets = read_program_output(program, "--list").split()
     if not {"sh", "wget", "httpd", "sleep"} <= set(applets):
         return None
-    layer = Layer()
+    layer = BaseImageLayer()
     layer.copy(program, "bin/busybox")
     for name in applets:
         if name != "busybox":
-            layer.link(f"bin/{name}", "busybox")
+            layer.add_link(f"bin/{name}", "busybox")
     if "nohup" not in applets:
         layer.add("bin/nohup", NOHUP.encode(), 0o755)
-    for library in libraries([program]):
+    for library in list_shared_libraries([program]):
         layer.copy(library)
     return layer
 
 
-def machine_layer() -> Layer | None:
+def build_host_tools_layer() -> BaseImageLayer | None:
     """Return a layer with the machine's shell, tools, Python and their libraries, or None without a shell."""
-    tools = {name: Path(found).resolve() for name in TOOLS if (found := shutil.which(name))}
+    tools = {name: Path(path).resolve() for name in TOOLS if (path := shutil.which(name))}
     if "sh" not in tools:
         return None
     # A virtual environment may have a copy of the interpreter, which would not find its standard library.
     installed = Path(sys.base_prefix, "bin", f"python{sysconfig.get_python_version()}")
     python = (installed if installed.exists() else Path(sys.executable)).resolve()
     standard = Path(sysconfig.get_path("stdlib", vars={"installed_base": sys.base_prefix})).resolve()
-    layer = Layer()
+    layer = BaseImageLayer()
     for name, program in tools.items():
         layer.copy(program, f"bin/{name}")
     layer.copy(python)
-    layer.link("bin/python3", str(python))
-    modules = list(_modules(standard))
+    layer.add_link("bin/python3", str(python))
+    modules = list(_list_stdlib_files(standard))
     for module in modules:
         layer.copy(module)
     loaded = [python, *tools.values(), *(module for module in modules if ".so" in module.suffixes)]
-    for library in libraries(loaded):
+    for library in list_shared_libraries(loaded):
         layer.copy(library)
     layer.add("bin/httpd", HTTPD.format(python=python).encode(), 0o755)
     layer.add("bin/wget", WGET.format(python=python).encode(), 0o755)
     return layer
 
 
-def libraries(programs: Iterable[Path]) -> list[Path]:
+def list_shared_libraries(programs: Iterable[Path]) -> list[Path]:
     """Return the shared libraries and the loader that the programs need. Static programs need none."""
     ldd = shutil.which("ldd")
     if ldd is None:
         return []
     # One call for each program, so that the time limit holds for a hundred of them as it does for one.
-    listed = "".join(output_of(ldd, program) for program in programs)
-    found = re.findall(r"(?:=>\s+)?(/\S+)\s+\(0x", listed)
-    return [Path(path) for path in sorted(set(found))]
+    ldd_output = "".join(read_program_output(ldd, program) for program in programs)
+    paths = re.findall(r"(?:=>\s+)?(/\S+)\s+\(0x", ldd_output)
+    return [Path(path) for path in sorted(set(paths))]
 
 
-def output_of(program: str | Path, *arguments: str | Path) -> str:
+def read_program_output(program: str | Path, *arguments: str | Path) -> str:
     """Return what a program of this machine prints. If it is late, the ExecutorError lets the node try again."""
     try:
         return subprocess.run(
@@ -212,15 +212,15 @@ def output_of(program: str | Path, *arguments: str | Path) -> str:
             check=False,
         ).stdout
     except subprocess.TimeoutExpired:
-        raise unreachable(
+        raise build_unreachable_error(
             f"the machine is too busy to build the node's helper image: {Path(program).name} did not answer "
             f"within {NUMBERS.docker_timeout_s:g} s"
         ) from None
 
 
-def _modules(folder: Path) -> Iterator[Path]:
+def _list_stdlib_files(folder: Path) -> Iterator[Path]:
     for entry in sorted(folder.iterdir()):
         if entry.is_dir() and entry.name not in SKIPPED and not entry.name.startswith("config-"):
-            yield from _modules(entry)
+            yield from _list_stdlib_files(entry)
         elif entry.is_file() and (entry.suffix == ".py" or ".so" in entry.suffixes):
             yield entry

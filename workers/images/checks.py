@@ -21,16 +21,28 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest
 from workers.images import marks, records
-from workers.images.access import EVERYBODY, Denial, Private, denial, is_built
-from workers.images.exchange import asked
-from workers.images.guests import demand_open_registry
-from workers.images.logins import NOBODY, Login, operators, own
-from workers.images.platforms import EMULATORS, chosen, inspected, misfit, platform_of
-from workers.images.pull import pull
-from workers.images.rules import failure
+from workers.images.access import (
+    EVERYBODY,
+    ImageAccessStore,
+    ImageDenial,
+    find_image_denial,
+    is_built_by_site,
+)
+from workers.images.engine_requests import stream_engine_request
+from workers.images.guests import require_allowed_registry
+from workers.images.logins import ANONYMOUS, RegistryAuth, find_workload_login, load_operator_login
+from workers.images.platforms import (
+    EMULATORS,
+    choose_image_platform,
+    describe_platform_mismatch,
+    inspect_image_for_platform,
+    normalize_platform,
+)
+from workers.images.pull import pull_image
+from workers.images.rules import build_pull_error
 
 
-def ready(engine: Engine, request: ExecutionRequest, private: Private) -> Image:
+def ensure_image_ready(engine: Engine, request: ExecutionRequest, private: ImageAccessStore) -> Image:
     """Make sure that the image is present, allowed and suitable, and return the engine's document of it.
 
     ExecutorError with a named cause says what is wrong.
@@ -41,70 +53,72 @@ def ready(engine: Engine, request: ExecutionRequest, private: Private) -> Image:
       their own, and get images only from public registries and those that the operator has named.
     """
     image, policy = request.workload.image, request.workload.pull_policy
-    found = look(engine, image, chosen(engine, request.workload))
+    document = find_engine_image(engine, image, choose_image_platform(engine, request.workload))
     platform = request.workload.platform
-    denied = denial(engine, found, request, private) if found else None
+    denied = find_image_denial(engine, document, request, private) if document else None
     if (
-        found
+        document
         and denied
-        and str(found["Id"]).removeprefix("sha256:").startswith(image.removeprefix("sha256:"))
+        and str(document["Id"]).removeprefix("sha256:").startswith(image.removeprefix("sha256:"))
     ):
-        found = denied = None  # so that nobody finds out the ids of others' images, digit by digit
-    if found is None and ID.fullmatch(image):
+        document = denied = None  # so that nobody finds out the ids of others' images, digit by digit
+    if document is None and ID.fullmatch(image):
         hint = "an image that was built or loaded by hand needs a name: docker tag ID NAME"
         raise ExecutorError(Cause.IMAGE_MISSING, f"you have no image {image} on this machine; {hint}")
-    if image.startswith(BUILT) and (found is None or denied):
+    if image.startswith(BUILT) and (document is None or denied):
         raise ExecutorError(Cause.IMAGE_MISSING, f"you have built no image {image} on this machine")
-    if found is None or not _is_for(found, platform):
+    if document is None or not _matches_platform(document, platform):
         if policy == NEVER:
-            which = f" for {platform}" if found else ""
+            which = f" for {platform}" if document else ""
             detail = f"image {image}{which} is not on this machine, and pull_policy is never"
             raise ExecutorError(Cause.IMAGE_MISSING, detail)
-        found = _pulled(engine, request, private)
+        document = _pull_and_record(engine, request, private)
     elif denied:
-        found = _asked_for(denied, engine, request, private)
+        document = _authorize_by_pull(denied, engine, request, private)
     elif policy == ALWAYS:
-        found = _pulled(engine, request, private)
+        document = _pull_and_record(engine, request, private)
     # The kernel of a remote engine is not visible from here.
     emulators = EMULATORS if engine.address.startswith("unix://") else None
-    if why := misfit(found, engine.platform, emulators):
+    if reason := describe_platform_mismatch(document, engine.platform, emulators):
         hint = "name an image for this machine, or ask for another machine (resources.cpu.architecture)"
-        raise ExecutorError(Cause.START_FAILED, f"image {image} does not run here: {why}; {hint}")
-    records.used(private.folder(str(found["Id"])))
-    return found
+        raise ExecutorError(Cause.START_FAILED, f"image {image} does not run here: {reason}; {hint}")
+    records.record_use(private.get_folder(str(document["Id"])))
+    return document
 
 
-def _is_for(found: Image, platform: str) -> bool:
+def _matches_platform(document: Image, platform: str) -> bool:
     """Say whether an image is for the platform. Without the containerd store, a name has only one."""
     wanted = parse_platform_architecture(platform)
-    return not wanted or platform_of(None, found.get("Architecture"))[1] == wanted
+    return not wanted or normalize_platform(None, document.get("Architecture"))[1] == wanted
 
 
-def _asked_for(denied: Denial, engine: Engine, request: ExecutionRequest, private: Private) -> Image:
+def _authorize_by_pull(
+    denied: ImageDenial, engine: Engine, request: ExecutionRequest, private: ImageAccessStore
+) -> Image:
     """Ask the registry whether the owner may use an image that is already here, and return what it delivers."""
     here = f"image {request.workload.image} is on this machine, but {denied.value}"
     if request.workload.pull_policy == NEVER:
         raise ExecutorError(Cause.IMAGE_UNAUTHORIZED, f"{here}, and pull_policy is never")
     try:
-        return _pulled(engine, request, private)
+        return _pull_and_record(engine, request, private)
     except ExecutorError as error:
         if error.cause is Cause.STOPPED:
             raise
         raise ExecutorError(error.cause, f"{here}; {error.detail}", transient=error.transient) from error
 
 
-def _pulled(engine: Engine, request: ExecutionRequest, private: Private) -> Image:
+def _pull_and_record(engine: Engine, request: ExecutionRequest, private: ImageAccessStore) -> Image:
     """Pull the image with the login that applies to its owner, and record who may use it."""
-    image, login = request.workload.image, _login(request)
+    image, login = request.workload.image, _choose_login(request)
     if request.of_other_site:
-        demand_open_registry(image, settings.GUEST_REGISTRIES)
+        require_allowed_registry(image, settings.GUEST_REGISTRIES)
     request.progress("image 0 %")
     # Docker pulls a digest that it already knows without asking the registry.
     if "@" in image and TAGS not in engine.traits.limitations:
-        _demand_manifest(engine, image, login, request.cancelled, NUMBERS.docker_timeout_s)
-    before, began = records.listed(engine), time.time()
-    with marks.pulling(engine, image, before):
-        pull(
+        _fetch_manifest_digest(engine, image, login, request.cancelled, NUMBERS.docker_timeout_s)
+    before, began = records.list_engine_images(engine), time.time()
+    with marks.mark_during_pull(engine, image, before):
+        pull_image(
             engine,
             image,
             timeout_s=NUMBERS.docker_pull_timeout_s,
@@ -116,86 +130,90 @@ def _pulled(engine: Engine, request: ExecutionRequest, private: Private) -> Imag
         )
         ended = time.time()
         request.progress("image 100 %")
-        found = look(engine, image, chosen(engine, request.workload))
-        if found is None:
+        document = find_engine_image(engine, image, choose_image_platform(engine, request.workload))
+        if document is None:
             detail = "the image vanished after it was obtained"
             raise ExecutorError(Cause.IMAGE_MISSING, detail, transient=True)
-        image_id = str(found["Id"])
-        earlier = next((item for item in before if item["Id"] == image_id), None)
-        denied = denial(engine, earlier, request, private) if earlier else None
-        if earlier and denied and is_built(earlier, denied):
-            _disown(engine, found, earlier)
-        if not login.header or _public(engine, image, request.cancelled):
-            private.note(image_id, EVERYBODY)
+        image_id = str(document["Id"])
+        earlier = next((listed_image for listed_image in before if listed_image["Id"] == image_id), None)
+        denied = find_image_denial(engine, earlier, request, private) if earlier else None
+        if earlier and denied and is_built_by_site(earlier, denied):
+            _disown(engine, document, earlier)
+        if not login.header or _is_public(engine, image, request.cancelled):
+            private.grant(image_id, EVERYBODY)
         # A pull does not take an image away from the others if the machine's owner has put it there.
         elif earlier is None or denied:
-            marks.put(engine, image_id)
-            private.note(image_id, request.owner_did)
-    records.note(private.folder(image_id), found, earlier, request, (began, ended))
-    return found
+            marks.mark_private(engine, image_id)
+            private.grant(image_id, request.owner_did)
+    records.record_pull(private.get_folder(image_id), document, earlier, request, (began, ended))
+    return document
 
 
-def _disown(engine: Engine, found: Image, earlier: Image) -> NoReturn:
+def _disown(engine: Engine, document: Image, earlier: Image) -> NoReturn:
     """Take the names of a pull away from an image that somebody else has built here, and refuse it.
 
     The engine downloads nothing if a manifest names an id that it has, so any registry can claim any image.
     """
     keys: tuple[Literal["RepoTags", "RepoDigests"], ...] = ("RepoTags", "RepoDigests")
     for key in keys:
-        for name in set(found.get(key) or ()) - set(earlier.get(key) or ()):
-            with engine.errors(f"removing the name {name}"), suppress(NotFound):
+        for name in set(document.get(key) or ()) - set(earlier.get(key) or ()):
+            with engine.translate_errors(f"removing the name {name}"), suppress(NotFound):
                 engine.client().remove_image(name, force=True, noprune=True)
     raise ExecutorError(
         Cause.IMAGE_UNAUTHORIZED, "its registry names an image that was built here for another"
     )
 
 
-def _login(request: ExecutionRequest) -> Login:
+def _choose_login(request: ExecutionRequest) -> RegistryAuth:
     repository, _ = parse_repository_tag(request.workload.image)
-    return own(request.workload) or (NOBODY if request.for_other_site else operators(repository))
+    return find_workload_login(request.workload) or (
+        ANONYMOUS if request.for_other_site else load_operator_login(repository)
+    )
 
 
-def look(engine: Engine, image: str, platform: str | None = None) -> Image | None:
+def find_engine_image(engine: Engine, image: str, platform: str | None = None) -> Image | None:
     """Return the engine's document of an image, or None when the engine does not have it."""
-    with engine.errors(f"looking for {image}"):
+    with engine.translate_errors(f"looking for {image}"):
         try:
-            return inspected(engine, image, platform)
+            return inspect_image_for_platform(engine, image, platform)
         except NotFound:
             return None
 
 
-def digest_now(engine: Engine, workload: Workload) -> str:
+def fetch_registry_digest(engine: Engine, workload: Workload) -> str:
     """Return the digest that its registry has for the image of an execution of this site. Nothing is pulled."""
-    engine.demand(TAGS)
+    engine.require_feature(TAGS)
     image = workload.image
-    login = own(workload) or operators(parse_repository_tag(image)[0])
-    return _demand_manifest(engine, image, login, lambda: False, NUMBERS.docker_public_s)
+    login = find_workload_login(workload) or load_operator_login(parse_repository_tag(image)[0])
+    return _fetch_manifest_digest(engine, image, login, lambda: False, NUMBERS.docker_public_s)
 
 
-def _public(engine: Engine, image: str, cancelled: Callable[[], bool]) -> bool:
+def _is_public(engine: Engine, image: str, cancelled: Callable[[], bool]) -> bool:
     """Say whether the registry returns the manifest of the image without a login, within `docker_public_s`."""
     with suppress(ExecutorError):
-        _demand_manifest(engine, image, NOBODY, cancelled, NUMBERS.docker_public_s)
+        _fetch_manifest_digest(engine, image, ANONYMOUS, cancelled, NUMBERS.docker_public_s)
         return True
     return False
 
 
-def _demand_manifest(
-    engine: Engine, image: str, login: Login, cancelled: Callable[[], bool], within_s: float
+def _fetch_manifest_digest(
+    engine: Engine, image: str, login: RegistryAuth, cancelled: Callable[[], bool], within_s: float
 ) -> str:
     """Return the digest of the image's manifest; ExecutorError unless the registry gives that to the login in time."""
     until = time.monotonic() + within_s
-    with engine.errors(f"asking for the manifest of {image}"):
-        for answer in asked(
+    with engine.translate_errors(f"asking for the manifest of {image}"):
+        for response in stream_engine_request(
             engine,
             "GET",
             f"/distribution/{image}/json",
             headers=login.headers,
             stopped=lambda: time.monotonic() > until or cancelled(),
         ):
-            if "error" in answer:
-                raise failure(image, answer["error"], login.fault, status=int(answer.get("status", 0)))
-            return str((answer.get("Descriptor") or {}).get("digest") or "")
+            if "error" in response:
+                raise build_pull_error(
+                    image, response["error"], login.fault, status=int(response.get("status", 0))
+                )
+            return str((response.get("Descriptor") or {}).get("digest") or "")
     if cancelled():
         raise ExecutorError(Cause.STOPPED, f"cancelled while pulling {image}")
     detail = f"the registry of {image} did not answer within {within_s:g} s"

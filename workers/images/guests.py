@@ -13,21 +13,21 @@ from deployments.storage.secret.rules.registries import HUB, parse_image_registr
 from workers.executors.base import Cause, ExecutorError
 
 
-def demand_open_registry(image: str, named: Collection[str]) -> None:
+def require_allowed_registry(image: str, allowed: Collection[str]) -> None:
     """Raise ExecutorError unless the image's registry has only public addresses, or the owner has named it."""
     registry = parse_image_registry(image).lower()
-    if registry == HUB or registry in map(str.lower, named):
+    if registry == HUB or registry in map(str.lower, allowed):
         return
     host = registry[1:].partition("]")[0] if registry.startswith("[") else registry.partition(":")[0]
     try:
-        found = [str(row[4][0]) for row in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
-    except (OSError, UnicodeError) as fault:
-        if isinstance(fault, socket.gaierror) and fault.errno == socket.EAI_AGAIN:
+        addresses = [str(row[4][0]) for row in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+    except (OSError, UnicodeError) as error:
+        if isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN:
             detail = f"the name server does not answer for the registry {registry}"
-            raise ExecutorError(Cause.REGISTRY_UNREACHABLE, detail, transient=True) from fault
-        found = []
+            raise ExecutorError(Cause.REGISTRY_UNREACHABLE, detail, transient=True) from error
+        addresses = []
     # The engine may take any of the addresses. One answer for all cases hides which private names exist.
-    if not found or not all(map(is_public, found)):
+    if not addresses or not all(map(is_public, addresses)):
         raise ExecutorError(
             Cause.CONFINEMENT,
             f"this machine pulls for other sites only from public addresses, and {registry} has none; "

@@ -34,7 +34,7 @@ FAULT_MAX: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class RegistryAuth:
     """A login for a registry.
 
     `header` is what the engine sends to the registry; empty means no login. `fault` says why the operator's login could
@@ -50,56 +50,56 @@ class Login:
         return {"X-Registry-Auth": self.header} if self.header else {}
 
 
-NOBODY: Final = Login()
+ANONYMOUS: Final = RegistryAuth()
 
 
-def own(workload: Workload) -> Login | None:
+def find_workload_login(workload: Workload) -> RegistryAuth | None:
     """Return the login that a workload brings along (`registry_login`), or None without one."""
-    given = workload.registry_login
-    if given is None or not given.username:
+    credentials = workload.registry_login
+    if credentials is None or not credentials.username:
         return None
-    return _login({"username": given.username, "password": given.password})
+    return _encode_login({"username": credentials.username, "password": credentials.password})
 
 
-def operators(repository: str) -> Login:
+def load_operator_login(repository: str) -> RegistryAuth:
     """Return the login of this machine's operator for the registry of `repository`. It never raises an exception."""
-    found = find_config_file()
-    if found is None:
-        return NOBODY
-    path = Path(str(found))
+    config_file = find_config_file()
+    if config_file is None:
+        return ANONYMOUS
+    path = Path(str(config_file))
     try:
         registry, _ = resolve_repository_name(repository)
-        return _configured(json.loads(path.read_text()), registry)
+        return _read_configured_login(json.loads(path.read_text()), registry)
     except (OSError, ValueError, TypeError, AttributeError, KeyError, DockerException) as error:
-        return Login(fault=f"{path} cannot be used: {type(error).__name__}")
+        return RegistryAuth(fault=f"{path} cannot be used: {type(error).__name__}")
 
 
-def _configured(document: dict[str, Any], registry: str) -> Login:
+def _read_configured_login(document: dict[str, Any], registry: str) -> RegistryAuth:
     if not any(part in document for part in PARTS):
         document = {"auths": document}  # the older format holds only the logins
-    fault = ""
-    helper = _of(document.get("credHelpers") or {}, registry) or document.get("credsStore")
+    problem = ""
+    helper = _find_registry_entry(document.get("credHelpers") or {}, registry) or document.get("credsStore")
     if helper:
-        found = _asked(str(helper), INDEX_URL if registry == INDEX_NAME else registry)
-        if found.header:
-            return found
-        fault = found.fault
-    entry = _of(document.get("auths") or {}, registry)
-    kept = AuthConfig.parse_auth({registry: entry}, raise_on_error=True)[registry] if entry else None
-    return Login(_login(kept).header, fault) if kept else Login(fault=fault)
+        helper_login = _run_credential_helper(str(helper), INDEX_URL if registry == INDEX_NAME else registry)
+        if helper_login.header:
+            return helper_login
+        problem = helper_login.fault
+    entry = _find_registry_entry(document.get("auths") or {}, registry)
+    stored = AuthConfig.parse_auth({registry: entry}, raise_on_error=True)[registry] if entry else None
+    return RegistryAuth(_encode_login(stored).header, problem) if stored else RegistryAuth(fault=problem)
 
 
-def _of(entries: Mapping[str, Any], registry: str) -> Any:
+def _find_registry_entry(entries: Mapping[str, Any], registry: str) -> Any:
     """Return the entry of a registry, which may be listed by name or by address."""
     if registry in entries:
         return entries[registry]
     return next((entry for name, entry in entries.items() if resolve_index_name(name) == registry), None)
 
 
-def _asked(helper: str, server: str) -> Login:
+def _run_credential_helper(helper: str, server: str) -> RegistryAuth:
     program = f"docker-credential-{helper}"
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             [program, "get"],
             input=server.encode(),
             capture_output=True,
@@ -107,31 +107,33 @@ def _asked(helper: str, server: str) -> Login:
             check=False,
         )
     except FileNotFoundError:
-        return Login(fault=f"{program} is not installed")
+        return RegistryAuth(fault=f"{program} is not installed")
     except subprocess.TimeoutExpired:
-        return Login(fault=f"{program} did not answer within {NUMBERS.docker_login_s:g} s")
+        return RegistryAuth(fault=f"{program} did not answer within {NUMBERS.docker_login_s:g} s")
     except OSError as error:
-        return Login(fault=f"{program} cannot be run: {error.strerror}")
-    if done.returncode:
+        return RegistryAuth(fault=f"{program} cannot be run: {error.strerror}")
+    if process.returncode:
         # Helpers print their errors to standard output.
-        said = " ".join((done.stdout + b" " + done.stderr).decode(errors="replace").split())
+        output = " ".join((process.stdout + b" " + process.stderr).decode(errors="replace").split())
         return (
-            NOBODY
-            if NOT_FOUND in said.casefold()
-            else Login(fault=f"{program} failed: {said}"[:FAULT_MAX].rstrip(": "))
+            ANONYMOUS
+            if NOT_FOUND in output.casefold()
+            else RegistryAuth(fault=f"{program} failed: {output}"[:FAULT_MAX].rstrip(": "))
         )
     try:
-        answer = json.loads(done.stdout)
-        name, secret = str(answer["Username"]), str(answer["Secret"])
+        response = json.loads(process.stdout)
+        name, secret = str(response["Username"]), str(response["Secret"])
     except (ValueError, KeyError, TypeError):
-        return Login(fault=f"{program} gave an invalid answer")  # the answer itself may hold the secret
+        return RegistryAuth(
+            fault=f"{program} gave an invalid answer"
+        )  # the answer itself may hold the secret
     if not name and not secret:
-        return NOBODY
+        return ANONYMOUS
     if name == TOKEN_USERNAME:
-        return _login({"identitytoken": secret})
-    return _login({"username": name, "password": secret, "serveraddress": server})
+        return _encode_login({"identitytoken": secret})
+    return _encode_login({"username": name, "password": secret, "serveraddress": server})
 
 
-def _login(document: Mapping[str, Any]) -> Login:
+def _encode_login(document: Mapping[str, Any]) -> RegistryAuth:
     header = encode_header(dict(document))
-    return Login(header if isinstance(header, str) else header.decode())
+    return RegistryAuth(header if isinstance(header, str) else header.decode())

@@ -21,7 +21,7 @@ from capabilities.config.numbers import NUMBERS
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Image
-from workers.images.records import listed, repositories_of
+from workers.images.records import list_engine_images, list_image_repositories
 
 PREFIX: Final = "dms-private-image-"
 MARK: Final = f"{LABEL}.private"
@@ -32,7 +32,7 @@ REFUSED: Final = (Cause.IMAGE_MISSING, Cause.IMAGE_UNAUTHORIZED)
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
+class PrivateImageMark:
     """The mark of one `image`, or of a pull that has not ended in good order.
 
     The latter covers the images of its `repository` except those that the engine had `before`. It stays at least
@@ -52,23 +52,25 @@ class Mark:
         return image["Id"] not in self.before and _is_from(image, self.repository)
 
 
-def cover(engine: Engine, image: Image) -> bool:
+def is_marked_private(engine: Engine, image: Image) -> bool:
     """Say whether a site has pulled the image with a login, or has not finished its pull."""
-    return any(mark.covers(image) for mark in _marks(engine))
+    return any(mark.covers(image) for mark in _list_marks(engine))
 
 
 @contextmanager
-def pulling(engine: Engine, image: str, before: Sequence[Image]) -> Iterator[None]:
+def mark_during_pull(engine: Engine, image: str, before: Sequence[Image]) -> Iterator[None]:
     """Cover what a pull brings, until the block ends. `before` are the images of the engine.
 
     After a failure a mark stays for a moment, because the engine may just be finishing the pull, and then for as long
-    as it covers an image. `forget_unused` removes it.
+    as it covers an image. `remove_unused_marks` removes it.
     """
-    repository = _canonical(parse_repository_tag(image)[0])
-    known = " ".join(str(item["Id"]) for item in before if _is_from(item, repository))
+    repository = _normalize_repository(parse_repository_tag(image)[0])
+    existing_ids = " ".join(
+        str(listed_image["Id"]) for listed_image in before if _is_from(listed_image, repository)
+    )
 
     def mark(for_s: float) -> str:
-        labels = {REPOSITORY: repository, BEFORE: known, UNTIL: str(time.time() + for_s)}
+        labels = {REPOSITORY: repository, BEFORE: existing_ids, UNTIL: str(time.time() + for_s)}
         return _create(engine, uuid.uuid4().hex, labels)
 
     volume = mark(NUMBERS.docker_pull_timeout_s + NUMBERS.docker_timeout_s)
@@ -78,37 +80,37 @@ def pulling(engine: Engine, image: str, before: Sequence[Image]) -> Iterator[Non
         with suppress(ExecutorError):  # without the engine, the first mark stays
             mark(0 if error.cause in REFUSED else ENDING_S)
             _remove(engine, volume)
-            forget_unused(engine)
+            remove_unused_marks(engine)
         raise
     _remove(engine, volume)
 
 
-def put(engine: Engine, image_id: str) -> None:
+def mark_private(engine: Engine, image_id: str) -> None:
     """Mark an image that its registry gives only to a login."""
-    _create(engine, _name_for(image_id), {IMAGE: image_id})
+    _create(engine, _strip_algorithm(image_id), {IMAGE: image_id})
 
 
-def forget(engine: Engine, image_id: str) -> None:
+def remove_mark(engine: Engine, image_id: str) -> None:
     """Remove the mark of an image that the engine does not have any more."""
-    _remove(engine, PREFIX + _name_for(image_id))
+    _remove(engine, PREFIX + _strip_algorithm(image_id))
 
 
-def forget_unused(engine: Engine) -> None:
+def remove_unused_marks(engine: Engine) -> None:
     """Remove the marks that cover no image and belong to no running pull."""
     now = time.time()
-    if due := [mark for mark in _marks(engine) if mark.until < now]:
-        images = listed(engine)  # after the marks, so that it has the image of each
+    if due := [mark for mark in _list_marks(engine) if mark.until < now]:
+        images = list_engine_images(engine)  # after the marks, so that it has the image of each
         for mark in due:
             if not any(map(mark.covers, images)):
                 _remove(engine, mark.volume)
 
 
-def _marks(engine: Engine) -> Iterator[Mark]:
-    with engine.errors("looking for the marks of private images"):
+def _list_marks(engine: Engine) -> Iterator[PrivateImageMark]:
+    with engine.translate_errors("looking for the marks of private images"):
         volumes = engine.client().volumes(filters={"label": MARK})["Volumes"] or ()
     for volume in volumes:
         labels = volume["Labels"]
-        yield Mark(
+        yield PrivateImageMark(
             volume=volume["Name"],
             image=labels.get(IMAGE, ""),
             repository=labels.get(REPOSITORY, ""),
@@ -118,26 +120,26 @@ def _marks(engine: Engine) -> Iterator[Mark]:
 
 
 def _create(engine: Engine, name: str, labels: dict[str, str]) -> str:
-    with engine.errors("marking a private image"):
+    with engine.translate_errors("marking a private image"):
         engine.client().create_volume(PREFIX + name, labels={MARK: "1", **labels})
     return PREFIX + name
 
 
 def _remove(engine: Engine, volume: str) -> None:
     # A mark that stays only makes a node ask the registry.
-    with suppress(ExecutorError), engine.errors("removing a mark"):
+    with suppress(ExecutorError), engine.translate_errors("removing a mark"):
         engine.client().remove_volume(volume)
 
 
-def _name_for(image_id: str) -> str:
+def _strip_algorithm(image_id: str) -> str:
     return image_id.rpartition(":")[2]
 
 
 def _is_from(image: Image, repository: str) -> bool:
-    return repository in map(_canonical, repositories_of(image))
+    return repository in map(_normalize_repository, list_image_repositories(image))
 
 
-def _canonical(repository: str) -> str:
+def _normalize_repository(repository: str) -> str:
     """Return one spelling for `postgres` and `docker.io/library/postgres`."""
     try:
         registry, path = resolve_repository_name(repository)

@@ -13,10 +13,10 @@ from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import ARCHITECTURES, parse_platform_architecture
 from deployments.storage.image.rules import OWN
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.documents import Container, Image, merged
+from workers.executors.docker.rules.documents import Container, Image, merge_fields
 
 # The further architectures that a processor runs.
-ALSO: Final = {"amd64": {"386"}, "arm64": {"arm"}}
+COMPATIBLE_ARCHITECTURES: Final = {"amd64": {"386"}, "arm64": {"arm"}}
 # The numbers of architectures in the header of an ELF program:
 # https://refspecs.linuxfoundation.org/elf/gabi4+/ch4.eheader.html
 MACHINES: Final = {"386": 3, "arm": 40, "amd64": 62, "arm64": 183, "ppc64le": 21, "s390x": 22, "riscv64": 243}
@@ -24,32 +24,43 @@ EMULATORS: Final = Path("/proc/sys/fs/binfmt_misc")
 MACHINE_AT: Final = slice(18, 20)
 
 
-def misfit(image: Image, machine: tuple[str, str], emulators: Path | None = EMULATORS) -> str:
+def describe_platform_mismatch(
+    image: Image, machine: tuple[str, str], emulators: Path | None = EMULATORS
+) -> str:
     """Return why the image (the engine's document) cannot run on `machine` (system, architecture); empty when it can.
 
     `emulators` is the folder in which the kernel lists them. It is None when the engine runs on another machine, which
     may have an emulator for any architecture.
     """
-    ours, theirs = platform_of(*machine), platform_of(image.get("Os"), image.get("Architecture"))
+    ours, theirs = (
+        normalize_platform(*machine),
+        normalize_platform(image.get("Os"), image.get("Architecture")),
+    )
     if not all((*ours, *theirs)) or theirs == ours:
         return ""
     if theirs[0] == ours[0] and (
-        theirs[1] in ALSO.get(ours[1], ()) or emulators is None or emulated(theirs[1], emulators)
+        theirs[1] in COMPATIBLE_ARCHITECTURES.get(ours[1], ())
+        or emulators is None
+        or has_emulator(theirs[1], emulators)
     ):
         return ""
     return f"it is made for {'/'.join(theirs)}, and this machine is {'/'.join(ours)}"
 
 
-def platforms(engine: Engine) -> list[str] | None:
+def list_runnable_architectures(engine: Engine) -> list[str] | None:
     """Return the architectures whose images run on the engine's machine; None when its kernel is not visible."""
-    system, own = platform_of(*engine.platform)
+    system, own = normalize_platform(*engine.platform)
     if not own or not engine.address.startswith("unix://"):
         return None
     ours = (system, own)
-    return sorted(name for name in {own, *MACHINES} if not misfit({"Os": system, "Architecture": name}, ours))
+    return sorted(
+        name
+        for name in {own, *MACHINES}
+        if not describe_platform_mismatch({"Os": system, "Architecture": name}, ours)
+    )
 
 
-def chosen(engine: Engine, workload: Workload) -> str | None:
+def choose_image_platform(engine: Engine, workload: Workload) -> str | None:
     """Return the platform that the engine must be told beside the name of the execution's image, if any.
 
     With the containerd store a name stands for all platforms, and the engine would take that of its machine.
@@ -62,29 +73,37 @@ def chosen(engine: Engine, workload: Workload) -> str | None:
     return "/".join(["linux", architecture, *platform.removeprefix("linux/").split("/")[1:]])
 
 
-def of_container(container: Container) -> str | None:
+def find_container_platform(container: Container) -> str | None:
     """Return the platform of an inspected container, where the id of its image does not say it."""
-    said = (container.get("ImageManifestDescriptor") or {}).get("platform") or {}
-    return "/".join(said[key] for key in ("os", "architecture", "variant") if said.get(key)) or None
+    descriptor = (container.get("ImageManifestDescriptor") or {}).get("platform") or {}
+    return (
+        "/".join(descriptor[key] for key in ("os", "architecture", "variant") if descriptor.get(key)) or None
+    )
 
 
-def inspected(engine: Engine, image: str, platform: str | None) -> Image:
+def inspect_image_for_platform(engine: Engine, image: str, platform: str | None) -> Image:
     """Return the engine's document of an image for a platform from `chosen`. It raises the SDK's exceptions."""
-    found: Image = engine.client().inspect_image(image)  # type: ignore[no-untyped-call]
+    document: Image = engine.client().inspect_image(image)  # type: ignore[no-untyped-call]
     if platform is None:
-        return found
-    asked = json.dumps(dict(zip(("os", "architecture", "variant"), platform.split("/"), strict=False)))
+        return document
+    platform_json = json.dumps(
+        dict(zip(("os", "architecture", "variant"), platform.split("/"), strict=False))
+    )
     try:
-        one = engine.fetch(
-            f"/images/{found['Id']}/json", params={"platform": asked}, timeout_s=NUMBERS.docker_timeout_s
+        variant = engine.fetch(
+            f"/images/{document['Id']}/json",
+            params={"platform": platform_json},
+            timeout_s=NUMBERS.docker_timeout_s,
         )
     except NotFound:
-        return found  # it shows the platform that is there
+        return document  # it shows the platform that is there
     # Containers, lists and the node's records know the image by the id of the whole.
-    return merged(found, {key: one.get(key) for key in ("Os", "Architecture", "Variant", "Config", "RootFS")})
+    return merge_fields(
+        document, {key: variant.get(key) for key in ("Os", "Architecture", "Variant", "Config", "RootFS")}
+    )
 
 
-def emulated(architecture: str, emulators: Path = EMULATORS) -> bool:
+def has_emulator(architecture: str, emulators: Path = EMULATORS) -> bool:
     """Say whether the kernel runs programs of the architecture in an emulator (binfmt_misc)."""
     number = MACHINES.get(architecture)
     if number is None:
@@ -102,6 +121,6 @@ def emulated(architecture: str, emulators: Path = EMULATORS) -> bool:
     return False
 
 
-def platform_of(system: object, architecture: object) -> tuple[str, str]:
+def normalize_platform(system: object, architecture: object) -> tuple[str, str]:
     name = str(architecture or "").lower()
     return str(system or "").lower(), ARCHITECTURES.get(name, name)

@@ -16,17 +16,17 @@ from capabilities.config.numbers import NUMBERS
 from node.workers.locks import hold_file_lock
 from workers.executors.docker.engine import Engine
 from workers.images import base
-from workers.images.base_files import Layer, libraries
+from workers.images.base_files import BaseImageLayer, list_shared_libraries
 
 Result = TypeVar("Result")
 # Programs for administrators are not on an ordinary user's PATH.
-ADMINISTRATORS: Final = ("/usr/local/sbin", "/usr/sbin", "/sbin")
+SBIN_FOLDERS: Final = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 
 
-def located(name: str) -> Path | None:
+def find_host_program(name: str) -> Path | None:
     """Return the file of a program of this machine; None if it is not installed."""
-    found = shutil.which(name, path=os.pathsep.join([os.environ.get("PATH", os.defpath), *ADMINISTRATORS]))
-    return Path(found).resolve() if found else None
+    path = shutil.which(name, path=os.pathsep.join([os.environ.get("PATH", os.defpath), *SBIN_FOLDERS]))
+    return Path(path).resolve() if path else None
 
 
 @dataclass(frozen=True)
@@ -41,27 +41,31 @@ class ProgramImage:
     needed: Mapping[str, str]
     optional: tuple[str, ...] = ()
 
-    def missing_packages(self) -> list[str]:
+    def list_missing_packages(self) -> list[str]:
         """Return the packages that the machine lacks for this image."""
-        return sorted({package for name, package in self.needed.items() if located(name) is None})
+        return sorted({package for name, package in self.needed.items() if find_host_program(name) is None})
 
-    def layer(self) -> Layer:
+    def build_layer(self) -> BaseImageLayer:
         """Return the files of the image."""
-        programs = {name: file for name in (*self.needed, *self.optional) if (file := located(name))}
-        layer = Layer()
+        programs = {
+            name: file for name in (*self.needed, *self.optional) if (file := find_host_program(name))
+        }
+        layer = BaseImageLayer()
         for name, file in programs.items():
             layer.copy(file, f"bin/{name}")
-        for library in libraries(programs.values()):
+        for library in list_shared_libraries(programs.values()):
             layer.copy(library)
         return layer
 
     def ensure(self, engine: Engine, lock: Path) -> None:
         """Give the engine the image with today's programs. DockerException says why that is impossible."""
         with hold_file_lock(lock):
-            base.demand_same_machine(engine.client(), self.reference)
-            base.brought(engine.client(), self.reference, self.layer(), timeout_s=NUMBERS.docker_timeout_s)
+            base.require_same_platform(engine.client(), self.reference)
+            base.import_layer_as_image(
+                engine.client(), self.reference, self.build_layer(), timeout_s=NUMBERS.docker_timeout_s
+            )
 
-    def using(self, engine: Engine, lock: Path, work: Callable[[], Result]) -> Result:
+    def run_with_image(self, engine: Engine, lock: Path, work: Callable[[], Result]) -> Result:
         """Do something that creates a container of the image, and build the image if it is missing."""
         with suppress(ImageNotFound):
             return work()

@@ -14,12 +14,12 @@ from node.workers.locks import hold_file_lock
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.images import base as base_image
-from workers.images.exchange import asked
-from workers.images.logins import Login, operators
-from workers.images.rules import Progress, failure
+from workers.images.engine_requests import stream_engine_request
+from workers.images.logins import RegistryAuth, load_operator_login
+from workers.images.rules import PullProgress, build_pull_error
 
 
-def obtain(
+def obtain_image(
     engine: Engine,
     image: str,
     *,
@@ -36,16 +36,16 @@ def obtain(
         progress("building the image")
         with (
             hold_file_lock(lock_path),
-            engine.errors(f"building the node's own image {image}", Cause.START_FAILED),
+            engine.translate_errors(f"building the node's own image {image}", Cause.START_FAILED),
         ):
-            base_image.ensure(engine.client(), timeout_s=timeout_s, reference=image)
+            base_image.ensure_base_image(engine.client(), timeout_s=timeout_s, reference=image)
         return
     progress("image 0 %")
-    pull(engine, image, timeout_s=timeout_s, progress=progress, cancelled=cancelled)
+    pull_image(engine, image, timeout_s=timeout_s, progress=progress, cancelled=cancelled)
     progress("image 100 %")
 
 
-def pull(
+def pull_image(
     engine: Engine,
     image: str,
     *,
@@ -53,7 +53,7 @@ def pull(
     progress: Callable[[str], None],
     cancelled: Callable[[], bool],
     retry_s: float = NUMBERS.docker_pull_retry_s,
-    login: Login | None = None,
+    login: RegistryAuth | None = None,
     platform: str = "",
     too_large: Callable[[int], str] = lambda bytes_: "",
 ) -> None:
@@ -63,32 +63,32 @@ def pull(
     `too_large` says why an image of at least so many bytes has no room; the pull then ends.
     """
     deadline = time.monotonic() + timeout_s
-    told = (0, time.monotonic())
+    last_report = (0, time.monotonic())
     lost_at: float | None = None  # the time since which the engine only waits for the registry
     repository, tag = parse_repository_tag(image)
-    login = operators(repository) if login is None else login
-    seen = Progress()
-    known, no_room = 0, ""
+    login = load_operator_login(repository) if login is None else login
+    tracker = PullProgress()
+    checked_bytes, space_problem = 0, ""
 
-    def tell(percent: int) -> None:
-        nonlocal told
-        told = (percent, time.monotonic())
+    def report_percent(percent: int) -> None:
+        nonlocal last_report
+        last_report = (percent, time.monotonic())
         progress(f"image {percent} %")
 
     def stopped() -> bool:
         now = time.monotonic()
-        if now > told[1] + NUMBERS.docker_progress_s:
-            tell(told[0])  # this renews the lease of the allocation that waits for the image
+        if now > last_report[1] + NUMBERS.docker_progress_s:
+            report_percent(last_report[0])  # this renews the lease of the allocation that waits for the image
         return (
-            bool(no_room)
+            bool(space_problem)
             or now > deadline
             or (lost_at is not None and now > lost_at + retry_s)
             or cancelled()
         )
 
-    with engine.errors(f"pulling {image}"):
+    with engine.translate_errors(f"pulling {image}"):
         # The engine ends a pull when its requester disconnects, so closing the connection cancels it.
-        for event in asked(
+        for event in stream_engine_request(
             engine,
             "POST",
             "/images/create",
@@ -99,22 +99,26 @@ def pull(
         ):
             if "error" in event:
                 status = event.get("status") or (event.get("errorDetail") or {}).get("code") or 0
-                raise failure(image, str(event["error"]), login.fault, status=int(status))
-            percent = seen.feed(event)
-            if seen.least_bytes > known:
-                known = seen.least_bytes
-                no_room = no_room or too_large(known * engine.traits.copies_of_layers)
-            lost_at = (lost_at or time.monotonic()) if seen.retrying else None
+                raise build_pull_error(image, str(event["error"]), login.fault, status=int(status))
+            percent = tracker.feed(event)
+            if tracker.min_bytes > checked_bytes:
+                checked_bytes = tracker.min_bytes
+                space_problem = space_problem or too_large(checked_bytes * engine.traits.copies_of_layers)
+            lost_at = (lost_at or time.monotonic()) if tracker.retrying else None
             if percent is not None:
-                tell(percent)
-    if no_room:
-        raise ExecutorError(Cause.START_FAILED, f"image {image} does not fit: {no_room}")
+                report_percent(percent)
+    if space_problem:
+        raise ExecutorError(Cause.START_FAILED, f"image {image} does not fit: {space_problem}")
     if cancelled():
         raise ExecutorError(Cause.STOPPED, f"cancelled while pulling {image}")
     if lost_at is not None and time.monotonic() > lost_at + retry_s:
-        detail = f"the registry of {image} has stopped answering: {seen.last}"
+        detail = f"the registry of {image} has stopped answering: {tracker.last}"
         raise ExecutorError(Cause.REGISTRY_UNREACHABLE, detail, transient=True)
     if time.monotonic() > deadline:
-        last = f"the engine's last message was {seen.last!r}" if seen.last else "the registry did not answer"
+        last = (
+            f"the engine's last message was {tracker.last!r}"
+            if tracker.last
+            else "the registry did not answer"
+        )
         detail = f"pulling {image} took longer than {timeout_s:g} s; {last}"
         raise ExecutorError(Cause.REGISTRY_UNREACHABLE, detail, transient=True)

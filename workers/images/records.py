@@ -1,6 +1,6 @@
 """The records of the images that this site has pulled. It never deletes others.
 
-The record of an image lies beside the files that say who may use it (`access.Private`). Its time is that of the image's
+The record of an image lies beside the files that say who may use it (`access.ImageAccessStore`). Its time is that of the image's
 last use.
 """
 
@@ -33,7 +33,7 @@ NO_REPOSITORIES: Final = frozenset({"<none>", "moby-dangling"})
 
 
 @dataclass(frozen=True, slots=True)
-class Brought:
+class PullRecord:
     """The record of an image: for whom and for which deployment the site pulled it first, its names since then, and
     the times of the pulls."""
 
@@ -43,52 +43,52 @@ class Brought:
     pulls: tuple[tuple[float, float], ...] = ()
     used_at: datetime = field(default_factory=lambda: datetime.now(UTC))
 
-    def pulled_at(self, moment: float) -> bool:
+    def was_pulled_at(self, moment: float) -> bool:
         """Say whether a pull that the engine reported at this moment was one of the site. The engine reports a pull
         shortly before it ends."""
         return any(began <= moment <= ended for began, ended in self.pulls)
 
 
-def names_of(document: Image) -> tuple[str, ...]:
+def list_image_tags(document: Image) -> tuple[str, ...]:
     """Return the names of an image, without the engine's text for an image that has none.
 
     The containerd store also lists the digest by which an image was pulled, which is no name.
     """
-    given: Iterable[str] = document.get("RepoTags") or ()
-    return tuple(name for name in given if name != "<none>:<none>" and "@" not in name)
+    tags: Iterable[str] = document.get("RepoTags") or ()
+    return tuple(name for name in tags if name != "<none>:<none>" and "@" not in name)
 
 
-def repositories_of(document: Image) -> set[str]:
+def list_image_repositories(document: Image) -> set[str]:
     """Return the repositories in which the engine knows an image by its digest, as it does after a pull."""
-    given: Iterable[str] = document.get("RepoDigests") or ()
-    return {name.partition("@")[0] for name in given} - NO_REPOSITORIES
+    digests: Iterable[str] = document.get("RepoDigests") or ()
+    return {name.partition("@")[0] for name in digests} - NO_REPOSITORIES
 
 
-def listed(engine: Engine) -> list[Image]:
+def list_engine_images(engine: Engine) -> list[Image]:
     """Return all images on the engine, also those on which others rest."""
-    with engine.errors("listing images"):
-        found: list[Image] = engine.fetch(
+    with engine.translate_errors("listing images"):
+        images: list[Image] = engine.fetch(
             "/images/json", params={"all": "true"}, timeout_s=NUMBERS.docker_timeout_s
         )
-    return found
+    return images
 
 
-def note(
+def record_pull(
     folder: Path,
-    found: Image,
+    image: Image,
     earlier: Image | None,
     request: ExecutionRequest,
     pull: tuple[float, float],
 ) -> None:
-    """Record that this site has pulled the image `found`, unless the engine had it already.
+    """Record that this site has pulled the image `image`, unless the engine had it already.
 
     `earlier` is the engine's document of the image from before the pull, if there was one.
     """
-    known = read(folder)
-    if known is None and earlier is not None:
+    existing = find_pull_record(folder)
+    if existing is None and earlier is not None:
         return
-    first = known or Brought(request.owner_did, request.deployment_id)
-    new = set(names_of(found)) - set(names_of(earlier or {}))
+    first = existing or PullRecord(request.owner_did, request.deployment_id)
+    new = set(list_image_tags(image)) - set(list_image_tags(earlier or {}))
     record = {
         "owner": first.owner,
         "deployment": first.deployment,
@@ -99,12 +99,12 @@ def note(
     (folder.parent / NEWS).touch(mode=0o600)
 
 
-def note_built(folder: Path, image: PinnedImage) -> None:
+def record_build(folder: Path, image: PinnedImage) -> None:
     """Record on which images a build rests."""
     _write(folder / BASES, str(image))
 
 
-def built(folder: Path) -> PinnedImage:
+def load_build_record(folder: Path) -> PinnedImage:
     """Return a built image with those on which it rests; nothing if an earlier release has built it."""
     try:
         return PinnedImage.parse((folder / BASES).read_text())
@@ -119,23 +119,23 @@ def _write(place: Path, text: str) -> None:
     beside.replace(place)
 
 
-def used(folder: Path) -> None:
+def record_use(folder: Path) -> None:
     """Record that something uses the image now."""
     with suppress(OSError):
         os.utime(folder / RECORD)
 
 
-def forget(folder: Path) -> None:
+def delete_pull_record(folder: Path) -> None:
     """Leave the image to the people who have pulled it by hand, too."""
     (folder / RECORD).unlink(missing_ok=True)
 
 
-def read(folder: Path) -> Brought | None:
+def find_pull_record(folder: Path) -> PullRecord | None:
     """Return the record of an image, or None if this site has not pulled it."""
     try:
         path = folder / RECORD
         document, changed = json.loads(path.read_text()), path.stat().st_mtime
-        return Brought(
+        return PullRecord(
             owner=str(document["owner"]),
             deployment=str(document["deployment"]),
             names=tuple(map(str, document["names"])),

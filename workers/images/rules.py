@@ -51,7 +51,7 @@ _STATUS = {
 } | dict.fromkeys((502, 503, 504), Cause.REGISTRY_UNREACHABLE)
 
 
-class Progress:
+class PullProgress:
     """Turns the events of one pull into a percentage that never falls.
 
     `retrying` is true while the engine waits before it tries a layer again.
@@ -65,7 +65,7 @@ class Progress:
         self.retrying = False
 
     @property
-    def least_bytes(self) -> int:
+    def min_bytes(self) -> int:
         """The compressed size of the layers that the engine has begun to download, so the image is larger."""
         return sum(self._sizes.values())
 
@@ -98,13 +98,13 @@ class Progress:
         return percent
 
 
-def failure(image: str, text: str, login_fault: str = "", status: int = 0) -> ExecutorError:
+def build_pull_error(image: str, text: str, login_problem: str = "", status: int = 0) -> ExecutorError:
     """Return the error for a pull that failed with the engine's message `text` and the status of its answer.
 
-    `login_fault` says why the operator's login could not be read and was therefore not sent.
+    `login_problem` says why the operator's login could not be read and was therefore not sent.
     """
-    parts = [part.strip().casefold() for part in _without_names(image, text).split(": ")]
-    if any(words in part for part in parts for words in OTHER_MACHINES):
+    parts = [part.strip().casefold() for part in _strip_names(image, text).split(": ")]
+    if any(phrase in part for part in parts for phrase in OTHER_MACHINES):
         return ExecutorError(Cause.IMAGE_MISSING, f"image {image} is not made for this machine: {text}")
     if FULL in parts[-1]:
         detail = f"image {image} could not be pulled: {text}; {FULL_HINT}"
@@ -115,7 +115,7 @@ def failure(image: str, text: str, login_fault: str = "", status: int = 0) -> Ex
             f"{DMS} registry login HOST keeps one for your deployments"
         )
         return ExecutorError(Cause.REGISTRY_UNREACHABLE, detail, transient=True)
-    kind = _kind(parts) or _STATUS.get(status)
+    kind = _classify_error(parts) or _STATUS.get(status)
     if kind is Cause.IMAGE_MISSING:
         return ExecutorError(kind, f"image {image} does not exist: {text}")
     if kind is Cause.IMAGE_UNAUTHORIZED:
@@ -123,24 +123,24 @@ def failure(image: str, text: str, login_fault: str = "", status: int = 0) -> Ex
             f"it does not exist or needs a login: {DMS} registry login HOST keeps one for your deployments; "
             "otherwise set registry_login, or let this machine's operator use docker login"
         )
-        if login_fault:
-            hint = f"{hint}; the operator's login cannot be read: {login_fault}"
+        if login_problem:
+            hint = f"{hint}; the operator's login cannot be read: {login_problem}"
         return ExecutorError(kind, f"the registry refuses image {image}: {text}; {hint}")
     if kind is Cause.REGISTRY_UNREACHABLE:
         return ExecutorError(kind, f"the registry of {image} cannot be reached: {text}", transient=True)
     return ExecutorError(Cause.START_FAILED, f"image {image} could not be pulled: {text}")
 
 
-def _kind(parts: Sequence[str]) -> Cause | None:
+def _classify_error(parts: Sequence[str]) -> Cause | None:
     """Return the kind of a chain of errors. The last ones are the causes of those before."""
     for part in reversed(parts):
-        for cause, words in _KINDS:
-            if words.search(part):
+        for cause, pattern in _KINDS:
+            if pattern.search(part):
                 return cause
     return None
 
 
-def _without_names(image: str, text: str) -> str:
+def _strip_names(image: str, text: str) -> str:
     """Return the message without quoted texts, addresses, and the names of the image: they may contain any word."""
     repository, tag = parse_repository_tag(image)
     path, tag = re.escape(repository.rpartition("/")[2]), re.escape(tag or "latest")

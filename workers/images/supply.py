@@ -12,16 +12,16 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Image
 from workers.executors.order import ExecutionRequest
 from workers.images import records
-from workers.images.access import Private
+from workers.images.access import ImageAccessStore
 from workers.images.base import REPOSITORY
-from workers.images.building.build import Builder
+from workers.images.building.build import ImageBuilder
 from workers.images.building.log import BuildLog
-from workers.images.checks import look, ready
-from workers.images.platforms import chosen, inspected
+from workers.images.checks import ensure_image_ready, find_engine_image
+from workers.images.platforms import choose_image_platform, inspect_image_for_platform
 from workers.network.firewall.firewall import Firewall
 
 
-class Images:
+class ImageSupplier:
     """The images of one executor. `make_own` brings the product's image, whose name is `own`, up to date."""
 
     def __init__(
@@ -29,14 +29,14 @@ class Images:
         engine: Engine,
         firewall: Firewall,
         home: Path,
-        private: Private,
+        private: ImageAccessStore,
         *,
         own: str,
         make_own: Callable[[ExecutionRequest], None],
     ) -> None:
         self._engine = engine
         self._private = private
-        self._builder = Builder(engine, firewall, home, private, self._base)
+        self._builder = ImageBuilder(engine, firewall, home, private, self._obtain_base_image)
         self._own = own
         self._make_own = make_own
         self._own_checked = False
@@ -49,34 +49,36 @@ class Images:
         `prepared`: the registry has been asked for this attempt, so it is asked again only if the image is gone.
         """
         if request.workload.build:
-            return self._builder.built(request, log)
+            return self._builder.ensure_built(request, log)
         name = request.workload.image
         if name == self._own and not self._own_checked:
             # This replaces an image that an older release made, or that holds older programs of the machine.
             self._make_own(request)
             self._own_checked = True
-        if kept := self._kept(request):
-            moved = (look(self._engine, name) or {}).get("Id") != kept["Id"]
-            request, image = replace(request, image_id=str(kept["Id"]) if moved else ""), kept
+        if pinned := self._find_pinned_image(request):
+            moved = (find_engine_image(self._engine, name) or {}).get("Id") != pinned["Id"]
+            request, image = replace(request, image_id=str(pinned["Id"]) if moved else ""), pinned
         elif prepared and request.workload.pull_policy == ALWAYS:
-            image = self._allowed(replace(request, workload=replace(request.workload, pull_policy="")))
+            image = self._ensure_allowed(replace(request, workload=replace(request.workload, pull_policy="")))
         else:
-            image = self._allowed(request)
+            image = self._ensure_allowed(request)
         ran = PinnedImage(
             str(image.get("Id") or ""), list_digest_references(name, image.get("RepoDigests") or ())
         )
         return replace(request, image=ran), image
 
-    def _kept(self, request: ExecutionRequest) -> Image | None:
+    def _find_pinned_image(self, request: ExecutionRequest) -> Image | None:
         """Return the image that the request has to run: from the engine, or else by its digest from the registry."""
-        platform = chosen(self._engine, request.workload)
-        if request.image.image_id and (found := look(self._engine, request.image.image_id, platform)):
-            records.used(self._private.folder(request.image.image_id))
-            return found
+        platform = choose_image_platform(self._engine, request.workload)
+        if request.image.image_id and (
+            image := find_engine_image(self._engine, request.image.image_id, platform)
+        ):
+            records.record_use(self._private.get_folder(request.image.image_id))
+            return image
         for source in request.image.sources:
             policy = NEVER if request.workload.pull_policy == NEVER else ""
             try:
-                return self._allowed(
+                return self._ensure_allowed(
                     replace(request, workload=replace(request.workload, image=source, pull_policy=policy))
                 )
             except ExecutorError as error:
@@ -94,19 +96,19 @@ class Images:
         if request.workload.image.startswith(REPOSITORY):
             self._make_own(request)
         else:
-            ready(self._engine, request, self._private)
+            ensure_image_ready(self._engine, request, self._private)
 
-    def _allowed(self, request: ExecutionRequest) -> Image:
+    def _ensure_allowed(self, request: ExecutionRequest) -> Image:
         """Return the engine's document of an image that the owner may use; nothing for the product's own."""
         name = request.workload.image
         # Some engines find an image by its digest alone, whatever the name before it is.
         own = name.startswith(REPOSITORY) and "@" not in name
-        return {} if own else ready(self._engine, request, self._private)
+        return {} if own else ensure_image_ready(self._engine, request, self._private)
 
-    def _base(self, request: ExecutionRequest) -> Image:
+    def _obtain_base_image(self, request: ExecutionRequest) -> Image:
         """Return the engine's document of an image on which a build rests."""
-        if usable := self._allowed(request):
+        if usable := self._ensure_allowed(request):
             return usable
         self._make_own(request)
-        with self._engine.errors("looking for the image"):
-            return inspected(self._engine, request.workload.image, None)
+        with self._engine.translate_errors("looking for the image"):
+            return inspect_image_for_platform(self._engine, request.workload.image, None)

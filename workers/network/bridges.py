@@ -1,4 +1,4 @@
-"""Gives each deployment its usual network, a private bridge. `names.separate` adds those that an ensemble names.
+"""Gives each deployment its usual network, a private bridge. `names.deployment_bridges` adds those that an ensemble names.
 
 An engine needs a tenth of a second to create or remove a network, and handles one at a time. A node therefore passes
 the empty network of an ended deployment on to the next one. The name and the labels of a network cannot change, so its
@@ -22,11 +22,15 @@ from docker.types import IPAMConfig, IPAMPool
 
 from node.workers.locks import hold_file_lock
 from workers.executors.base import LABEL, Cause, ExecutorError
-from workers.executors.docker.engine import Engine, words
-from workers.network.firewall.bridges import latch
-from workers.network.names.doubles import keep_one, network_inspect, network_remove
-from workers.network.names.routes import needed_here
-from workers.network.names.subnets import POOL_VARIABLE, Subnets, halves
+from workers.executors.docker.engine import Engine, describe_api_error
+from workers.network.firewall.bridges import build_latch_options
+from workers.network.names.duplicate_networks import (
+    deduplicate_network,
+    inspect_network_by_name,
+    remove_networks_by_name,
+)
+from workers.network.names.routes import list_host_networks
+from workers.network.names.subnets import POOL_VARIABLE, SubnetAllocator, split_subnet
 
 TRIES = 5
 # How Docker and Podman say that another network has taken the subnet meanwhile.
@@ -39,53 +43,53 @@ GUARDED = f"{SPARE}guarded-"
 RANGE = f"{LABEL}.addresses"
 # Labels: the key of a network that an ensemble names, and the mark of the one in which the firewall is tested.
 NETWORK = f"{LABEL}.network"
-PROOF = f"{LABEL}.proof"
+FIREWALL_TEST_LABEL = f"{LABEL}.proof"
 # The most empty networks that a busy node keeps. Each has rules in the machine's firewall.
 UNUSED_MAX = 8
 
 
-def network_name(node_did: str, label: str) -> str:
+def format_network_name(node_did: str, label: str) -> str:
     """Return the name of the network with a label. It is short, and unique among the nodes that share the engine."""
     return "dms-" + hashlib.sha256(f"{node_did}\0{label}".encode()).hexdigest()[:20]
 
 
 @dataclass(slots=True)
-class Assignments:
+class NetworkAssignments:
     """The labels of a node's networks: the `unused` ones, and the `taken` ones by the ids of their deployments."""
 
     unused: list[str] = field(default_factory=list)
     taken: dict[str, str] = field(default_factory=dict)
 
-    def spares(self, *, guarded: bool) -> list[str]:
+    def list_spares(self, *, guarded: bool) -> list[str]:
         """Return the unused networks of one kind."""
         return [label for label in self.unused if is_guarded(label) == guarded]
 
 
 class AssignmentsFile:
-    """Where all processes of a node read and change its `Assignments`."""
+    """Where all processes of a node read and change its `NetworkAssignments`."""
 
     def __init__(self, path: Path, lock_path: Path) -> None:
         self._path = path
         self._lock_path = lock_path
 
-    def _stored(self) -> Assignments | None:
+    def _load(self) -> NetworkAssignments | None:
         try:
             stored = json.loads(self._path.read_text())
         except (FileNotFoundError, ValueError):
             return None
-        return Assignments(stored.get("unused", []), stored["taken"])
+        return NetworkAssignments(stored.get("unused", []), stored["taken"])
 
-    def read(self) -> Assignments:
+    def read(self) -> NetworkAssignments:
         """Return the present state."""
-        return self._stored() or Assignments()
+        return self._load() or NetworkAssignments()
 
     @property
-    def lost(self) -> bool:
+    def is_lost(self) -> bool:
         """Whether there is no readable file: this is a new node, or the file was deleted or damaged."""
-        return self._stored() is None
+        return self._load() is None
 
     @contextmanager
-    def changing(self) -> Iterator[Assignments]:
+    def edit(self) -> Iterator[NetworkAssignments]:
         """Store what the block changes. Other processes wait meanwhile."""
         with hold_file_lock(self._lock_path):
             networks = self.read()
@@ -109,7 +113,7 @@ def is_guarded(label: str) -> bool:
     return label.startswith(GUARDED)
 
 
-class Networks:
+class NetworkPool:
     """The networks of one node. It remembers which ones exist, until a start proves otherwise.
 
     `home` is DMS_HOME. `guarded` says whether a deployment needs the firewall.
@@ -119,133 +123,140 @@ class Networks:
         self, engine: Engine, node_did: str, home: Path, guarded: Callable[[str], bool] = lambda _: False
     ) -> None:
         self._engine = engine
-        self._guarded = guarded
+        self._needs_firewall = guarded
         self._node_did = node_did
         # Without this lock, the engine would create two networks with the same name.
-        self._turn = home / "run" / "docker-network.create.lock"
+        self._create_lock = home / "run" / "docker-network.create.lock"
         self._file = AssignmentsFile(home / "work" / "networks.json", home / "run" / "docker-network.lock")
-        self._used: set[bool] = set()  # the kinds, guarded or not, needed since the last `stand_by`
-        self._keeps = True  # whether the next deployments may have the networks of ended ones
+        self._used: set[bool] = set()  # the kinds, guarded or not, needed since the last `keep_spares`
+        self._reuses_networks = True  # whether the next deployments may have the networks of ended ones
         self._known: set[str] = set()
-        self._subnets = Subnets(engine, self._probe, needed_here)
+        self._subnets = SubnetAllocator(engine, self._probe, list_host_networks)
 
     def name(self, deployment_id: str) -> str:
         """Return the name of the deployment's network, whether it exists or not."""
-        return self.named(self._label(deployment_id))
+        return self.format_name(self._get_label(deployment_id))
 
-    def _label(self, deployment_id: str) -> str:
+    def _get_label(self, deployment_id: str) -> str:
         return self._file.read().taken.get(deployment_id, deployment_id)
 
-    def born_guarded(self, deployment_id: str) -> bool:
+    def was_created_guarded(self, deployment_id: str) -> bool:
         """Say whether the deployment's network was made for the firewall."""
-        return is_guarded(self._label(deployment_id))
+        return is_guarded(self._get_label(deployment_id))
 
-    def holders(self) -> dict[str, str]:
+    def get_deployments_by_label(self) -> dict[str, str]:
         """Return the deployments by the labels of their usual networks."""
-        if self._file.lost:
-            self.deployments(self._node_did)
+        if self._file.is_lost:
+            self.list_deployments(self._node_did)
         return {label: deployment_id for deployment_id, label in self._file.read().taken.items()}
 
-    def named(self, label: str) -> str:
+    def format_name(self, label: str) -> str:
         """Return the name of the usual network with this label."""
-        return network_name(self._node_did, label)
+        return format_network_name(self._node_did, label)
 
     def ensure(self, deployment_id: str, planned: IPv4Network | None = None) -> str:
         """Return the name of the deployment's network. One without a network gets an unused one, or a new one.
 
         A deployment over several machines gets a new one with the `planned` subnet, if that is free.
         """
-        self._keeps = True
-        self._used.add(self._guarded(deployment_id))
-        if self._file.lost:
-            self.deployments(self._node_did)  # finds out whose the networks are
+        self._reuses_networks = True
+        self._used.add(self._needs_firewall(deployment_id))
+        if self._file.is_lost:
+            self.list_deployments(self._node_did)  # finds out whose the networks are
         if (name := self.name(deployment_id)) in self._known:
             return name
-        with self._engine.errors("making the deployment's network"):
-            if keep_one(self._engine.client(), name):
+        with self._engine.translate_errors("making the deployment's network"):
+            if deduplicate_network(self._engine.client(), name):
                 self._known.add(name)
                 return name
             if planned:
-                with hold_file_lock(self._turn):
-                    return self.named(self._make(deployment_id, planned))
-            if label := self._take(deployment_id):
-                return self.named(label)
+                with hold_file_lock(self._create_lock):
+                    return self.format_name(self._create_and_assign(deployment_id, planned))
+            if label := self._claim_spare(deployment_id):
+                return self.format_name(label)
             # Deployments wait for their turn here and not in the engine, because a network may become free meanwhile.
-            with hold_file_lock(self._turn):
-                return self.named(self._take(deployment_id) or self._make(deployment_id))
+            with hold_file_lock(self._create_lock):
+                return self.format_name(
+                    self._claim_spare(deployment_id) or self._create_and_assign(deployment_id)
+                )
 
-    def _take(self, deployment_id: str) -> str:
+    def _claim_spare(self, deployment_id: str) -> str:
         """Return the label of the deployment's network, which may be an unused one; nothing if it has to be made."""
-        guarded = self._guarded(deployment_id)
-        with self._file.changing() as networks:
-            if (fitting := networks.spares(guarded=guarded)) and deployment_id not in networks.taken:
+        guarded = self._needs_firewall(deployment_id)
+        with self._file.edit() as networks:
+            if (fitting := networks.list_spares(guarded=guarded)) and deployment_id not in networks.taken:
                 networks.unused.remove(fitting[-1])
                 networks.taken[deployment_id] = fitting[-1]
-                self._known.add(self.named(networks.taken[deployment_id]))
+                self._known.add(self.format_name(networks.taken[deployment_id]))
             label = networks.taken.get(deployment_id, "")
-            return label if self.named(label) in self._known else ""
+            return label if self.format_name(label) in self._known else ""
 
-    def _make(self, deployment_id: str, planned: IPv4Network | None = None) -> str:
+    def _create_and_assign(self, deployment_id: str, planned: IPv4Network | None = None) -> str:
         """Create the deployment's network and return its label."""
         # The file comes first, because the sweep removes a network that belongs to nobody.
-        with self._file.changing() as networks:
-            label = networks.taken.setdefault(deployment_id, _new_label(guarded=self._guarded(deployment_id)))
+        with self._file.edit() as networks:
+            label = networks.taken.setdefault(
+                deployment_id, _new_label(guarded=self._needs_firewall(deployment_id))
+            )
         self._create(label, planned)
-        self._known.add(self.named(label))
+        self._known.add(self.format_name(label))
         return label
 
     def forget(self, deployment_id: str) -> None:
         """Forget that the network exists, so that the next `ensure` asks the engine."""
         self._known.discard(self.name(deployment_id))
 
-    def stand_by(self, *, wanted: bool) -> bool:
+    def keep_spares(self, *, wanted: bool) -> bool:
         """Have one unused network of each kind that a deployment has needed lately, and none if it is not `wanted`.
 
         Return whether a guarded one has come or gone.
         """
         # If the engine cannot create one, the next deployment leads here again.
         used, self._used = self._used, set()
-        self._keeps = wanted
-        self._stand_by(int(wanted), needed=False in used, guarded=False)
-        return self._stand_by(int(wanted), needed=True in used, guarded=True)
+        self._reuses_networks = wanted
+        self._adjust_spares(int(wanted), needed=False in used, guarded=False)
+        return self._adjust_spares(int(wanted), needed=True in used, guarded=True)
 
-    def _stand_by(self, most: int, *, needed: bool, guarded: bool) -> bool:
-        unused = self._file.read().spares(guarded=guarded)
-        if len(unused) > most:
-            with self._file.changing() as networks:
-                surplus = networks.spares(guarded=guarded)[most:]
+    def _adjust_spares(self, maximum: int, *, needed: bool, guarded: bool) -> bool:
+        unused = self._file.read().list_spares(guarded=guarded)
+        if len(unused) > maximum:
+            with self._file.edit() as networks:
+                surplus = networks.list_spares(guarded=guarded)[maximum:]
                 networks.unused = [label for label in networks.unused if label not in surplus]
             for label in surplus:
                 self.remove(label)
             return True
-        if not most or not needed or unused:
+        if not maximum or not needed or unused:
             return False
         label = _new_label(guarded=guarded)
-        with hold_file_lock(self._turn), self._engine.errors("making a network for the next deployment"):
+        with (
+            hold_file_lock(self._create_lock),
+            self._engine.translate_errors("making a network for the next deployment"),
+        ):
             self._create(label)
-        if not self._offer(label):
+        if not self._add_spare(label):
             self.remove(label)
         return True
 
-    def _offer(self, label: str) -> bool:
+    def _add_spare(self, label: str) -> bool:
         """Let the next deployment have an empty network. Return False if there are enough."""
-        with self._file.changing() as networks:
+        with self._file.edit() as networks:
             if len(networks.unused) < UNUSED_MAX:
                 networks.unused.append(label)
             return label in networks.unused
 
-    def _keep(self, deployment_id: str, label: str) -> bool:
+    def _recycle(self, deployment_id: str, label: str) -> bool:
         """Keep the network of an ended deployment for the next one. Return False if the caller has to remove it."""
-        with self._file.changing() as networks:
+        with self._file.edit() as networks:
             if networks.taken.get(deployment_id) != label:
                 return (
                     True  # another caller was first, and the network may belong to the next deployment by now
                 )
             # First of all: a container that is created later finds that its deployment has another network by now.
             del networks.taken[deployment_id]
-        if self.is_empty(self.named(label)) and self._offer(label):
+        if self.is_empty(self.format_name(label)) and self._add_spare(label):
             return True
-        with self._file.changing() as networks:
+        with self._file.edit() as networks:
             networks.taken.setdefault(deployment_id, label)
         return False
 
@@ -253,80 +264,86 @@ class Networks:
         """Return whether the network exists and no container is in it, not even one that does not run."""
         client = self._engine.client()
         with suppress(NotFound):
-            found = network_inspect(client, name)
-            return not found.get("Containers") and not client.containers(all=True, filters={"network": name})
+            network = inspect_network_by_name(client, name)
+            return not network.get("Containers") and not client.containers(
+                all=True, filters={"network": name}
+            )
         return False
 
     def remove(self, deployment_id: str) -> None:
         """Remove the deployment's network. Harmless when it is gone; ExecutorError while executions use it."""
-        label = self._label(deployment_id)
-        name = self.named(label)
-        with self._engine.errors("removing the deployment's network"):
-            if label != deployment_id and self._keeps and self._keep(deployment_id, label):
+        label = self._get_label(deployment_id)
+        name = self.format_name(label)
+        with self._engine.translate_errors("removing the deployment's network"):
+            if label != deployment_id and self._reuses_networks and self._recycle(deployment_id, label):
                 return
             self.discard(name)
         if label != deployment_id:
-            with self._file.changing() as networks:
+            with self._file.edit() as networks:
                 if networks.taken.get(deployment_id) == label:
                     del networks.taken[deployment_id]
 
     def discard(self, name: str) -> None:
         """Remove the network with this name from the engine. ExecutorError while it is in use."""
         self._known.discard(name)
-        refusal, advice = self._refusal(name), "remove its executions first"
-        if refusal and self._forgotten_disconnect(name):
-            refusal = self._refusal(name)
+        refusal, advice = self._try_remove(name), "remove its executions first"
+        if refusal and self._disconnect_stale_endpoints(name):
+            refusal = self._try_remove(name)
             # An engine that starts and removes many containers at once may miscount them until it restarts.
             advice = "no execution is in it: the removal works later, or after the engine has been restarted"
         if refusal:
             detail = f"the deployment's network is in use: {refusal}; {advice}"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 
-    def give_up(self, name: str) -> bool:
+    def remove_if_spare(self, name: str) -> bool:
         """Remove the network with this name if it waits for the next deployment. Return whether it did."""
-        with self._file.changing() as networks:
-            label = next((one for one in networks.unused if self.named(one) == name), "")
-            networks.unused = [one for one in networks.unused if one != label]
+        with self._file.edit() as networks:
+            label = next((spare for spare in networks.unused if self.format_name(spare) == name), "")
+            networks.unused = [spare for spare in networks.unused if spare != label]
         if label:
             self.remove(label)
         return bool(label)
 
-    def _refusal(self, name: str) -> str:
+    def _try_remove(self, name: str) -> str:
         """Remove the network; return the engine's message when it is still in use, else an empty text."""
         try:
-            network_remove(self._engine.client(), name)
+            remove_networks_by_name(self._engine.client(), name)
         except APIError as error:
-            if not any(mark in words(error) for mark in IN_USE):
+            if not any(mark in describe_api_error(error) for mark in IN_USE):
                 raise
-            return words(error)
+            return describe_api_error(error)
         return ""
 
-    def deployments(self, node_did: str) -> list[str]:
+    def list_deployments(self, node_did: str) -> list[str]:
         """Return the ids of the deployments that have a network with the node's label.
 
         A spare network of which the file says nothing belongs to the deployment whose containers are in it.
         """
-        with self._engine.errors("listing networks", Cause.ENGINE_UNREACHABLE):
-            found = self._engine.client().networks(filters={"label": [f"{LABEL}.node={node_did}"]})
-            marks = [(network.get("Labels") or {}).get(f"{LABEL}.deployment") for network in found]
+        with self._engine.translate_errors("listing networks", Cause.ENGINE_UNREACHABLE):
+            engine_networks = self._engine.client().networks(filters={"label": [f"{LABEL}.node={node_did}"]})
+            marks = [(network.get("Labels") or {}).get(f"{LABEL}.deployment") for network in engine_networks]
             labels = [str(label) for label in marks if label]
             networks = self._file.read()
-            known = {*networks.unused, *networks.taken.values()}
-            unknown = [label for label in labels if label.startswith(SPARE) and label not in known]
-            users = {user: label for label in unknown if (user := self._user(self.named(label)))}
-        if users or self._file.lost:
-            with self._file.changing() as networks:
+            known_labels = {*networks.unused, *networks.taken.values()}
+            unknown = [label for label in labels if label.startswith(SPARE) and label not in known_labels]
+            users = {
+                user: label
+                for label in unknown
+                if (user := self._find_using_deployment(self.format_name(label)))
+            }
+        if users or self._file.is_lost:
+            with self._file.edit() as networks:
                 networks.taken = users | networks.taken
-        whose = {label: deployment_id for deployment_id, label in networks.taken.items()}
-        return [whose.get(label, label) for label in labels if label not in networks.unused]
+        deployment_by_label = {label: deployment_id for deployment_id, label in networks.taken.items()}
+        return [deployment_by_label.get(label, label) for label in labels if label not in networks.unused]
 
-    def _user(self, name: str) -> str:
+    def _find_using_deployment(self, name: str) -> str:
         """Return the deployment whose containers are in the network; an empty text without any."""
-        found = self._engine.client().containers(all=True, filters={"network": name})
-        marks = [(container.get("Labels") or {}).get(f"{LABEL}.deployment") for container in found]
+        containers = self._engine.client().containers(all=True, filters={"network": name})
+        marks = [(container.get("Labels") or {}).get(f"{LABEL}.deployment") for container in containers]
         return next((str(mark) for mark in marks if mark), "")
 
-    def _forgotten_disconnect(self, name: str) -> bool:
+    def _disconnect_stale_endpoints(self, name: str) -> bool:
         """Disconnect the endpoints of removed containers. Return False when a container is still in the network.
 
         An engine under load sometimes removes a container without its endpoint in the network. The network would then
@@ -336,7 +353,7 @@ class Networks:
         if client.containers(all=True, filters={"network": name}):
             return False
         with suppress(NotFound):
-            for end in (network_inspect(client, name).get("Containers") or {}).values():
+            for end in (inspect_network_by_name(client, name).get("Containers") or {}).values():
                 # The engine may have removed the endpoint in the meantime.
                 with suppress(NotFound):
                     client.disconnect_container_from_network(end["Name"], name, force=True)
@@ -352,39 +369,39 @@ class Networks:
         planned: IPv4Network | None = None,
     ) -> None:
         """Create a network that is never passed on, unless it exists. Without a `pool` it gets a free subnet."""
-        with hold_file_lock(self._turn):
+        with hold_file_lock(self._create_lock):
             if pool is None:
                 self._create_anywhere(name, labels, planned, internal=internal)
             else:
-                self._created(name, labels, pool, internal=internal)
+                self._create_if_missing(name, labels, pool, internal=internal)
 
     @contextmanager
-    def none_in_making(self) -> Iterator[None]:
+    def block_creation(self) -> Iterator[None]:
         """Keep the node from making networks. The engine sets the route of a new one before it lists it."""
-        with hold_file_lock(self._turn):
+        with hold_file_lock(self._create_lock):
             yield
 
     def _create(self, label: str, planned: IPv4Network | None = None) -> None:
         """Create a usual network unless it exists. The caller has the turn."""
-        self._create_anywhere(self.named(label), {f"{LABEL}.deployment": label}, planned)
+        self._create_anywhere(self.format_name(label), {f"{LABEL}.deployment": label}, planned)
 
     def _probe(self) -> str:
         label = _new_label()
-        return self._created(self.named(label), {f"{LABEL}.deployment": label}, None)
+        return self._create_if_missing(self.format_name(label), {f"{LABEL}.deployment": label}, None)
 
     def _create_anywhere(
         self, name: str, labels: Mapping[str, str], planned: IPv4Network | None, *, internal: bool = False
     ) -> None:
         refused: list[IPv4Network] = []
-        while len(refused) < TRIES and (subnet := self._subnets.free(refused, planned)):
-            engines, nodes = halves(subnet)
+        while len(refused) < TRIES and (subnet := self._subnets.find_free(refused, planned)):
+            engines, nodes = split_subnet(subnet)
             try:
-                self._created(
+                self._create_if_missing(
                     name, {**labels, RANGE: nodes}, IPAMPool(str(subnet), engines), internal=internal
                 )
                 return
             except APIError as error:
-                if not any(mark in words(error) for mark in SUBNET_TAKEN):
+                if not any(mark in describe_api_error(error) for mark in SUBNET_TAKEN):
                     raise
             refused.append(subnet)
         detail = (
@@ -393,16 +410,20 @@ class Networks:
         )
         raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 
-    def _created(
+    def _create_if_missing(
         self, name: str, labels: Mapping[str, str], pool: IPAMPool | None, *, internal: bool = False
     ) -> str:
         """Create a network unless one has its name. Return the id of the one that has it now."""
-        whose = labels.get(f"{LABEL}.deployment", "")
-        guarded = is_guarded(whose) or PROOF in labels or (NETWORK in labels and self._guarded(whose))
-        options = latch(self._engine, self._node_did, name, pool) if guarded and pool else None
+        deployment_label = labels.get(f"{LABEL}.deployment", "")
+        guarded = (
+            is_guarded(deployment_label)
+            or FIREWALL_TEST_LABEL in labels
+            or (NETWORK in labels and self._needs_firewall(deployment_label))
+        )
+        options = build_latch_options(self._engine, self._node_did, name, pool) if guarded and pool else None
         client = self._engine.client()
         try:
-            made = client.create_network(
+            network = client.create_network(
                 name,
                 driver="bridge",
                 options=options,
@@ -412,8 +433,8 @@ class Networks:
                 internal=internal,
             )
         except APIError:
-            if existing := keep_one(client, name):
+            if existing := deduplicate_network(client, name):
                 return existing
             raise
         # An earlier request for this name may have timed out, and have succeeded all the same.
-        return keep_one(client, name) or str(made["Id"])
+        return deduplicate_network(client, name) or str(network["Id"])

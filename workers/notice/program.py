@@ -14,19 +14,19 @@ NOT_UNDERSTOOD: Final = 4
 
 def main() -> int:
     """Send the message and return the exit code."""
-    asked = json.load(sys.stdin)
-    signal.alarm(asked["limit_s"])  # it ends in time even if its worker was killed
+    request = json.load(sys.stdin)
+    signal.alarm(request["limit_s"])  # it ends in time even if its worker was killed
     import apprise
 
-    asset = apprise.AppriseAsset(app_id="dmsweb", app_desc=asked["site"], async_mode=False)
+    asset = apprise.AppriseAsset(app_id="dmsweb", app_desc=request["site"], async_mode=False)
     # `Apprise.add` would split the text into several addresses, of which only the first was checked.
-    service = apprise.Apprise.instantiate(asked["address"], asset=asset)
+    service = apprise.Apprise.instantiate(request["address"], asset=asset)
     if service is None:
         return NOT_UNDERSTOOD
     sent = apprise.Apprise(service, asset=asset).notify(
-        asked["body"],
-        title=asked["title"],
-        notify_type=apprise.NotifyType.FAILURE if asked["trouble"] else apprise.NotifyType.INFO,
+        request["body"],
+        title=request["title"],
+        notify_type=apprise.NotifyType.FAILURE if request["trouble"] else apprise.NotifyType.INFO,
         body_format=apprise.NotifyFormat.TEXT,
     )
     return SENT if sent else REFUSED

@@ -10,15 +10,15 @@ from node.models import Channel
 from node.notice.deliveries import deliver_next_notice, list_due_channel_ids, route_new_notices
 from node.notice.services import SWEEP
 from node.wake import NETWORK_QUEUE, enqueue_on_commit
-from workers.notice.sending import send
-from workers.runtime.alone import alone
-from workers.runtime.pool import Lane, holder_in, send_once
+from workers.notice.senders import send_to_channel
+from workers.runtime.pool import Lane, build_holder_lookup, send_once
+from workers.runtime.task_locks import run_exclusively
 
 NOTICES = Lane("notices", NUMBERS.notices_at_once)
 
 
 @shared_task(name=SWEEP)
-@alone
+@run_exclusively
 def sweep() -> None:
     """Give new notices to their channels, and send a task for each channel that has something due."""
     route_new_notices()
@@ -27,9 +27,9 @@ def sweep() -> None:
 
 
 @shared_task
-@NOTICES(holder_in(Channel))
-@alone
+@NOTICES(build_holder_lookup(Channel))
+@run_exclusively
 def deliver(channel_pk: int) -> None:
     """Try one delivery. The next one queues behind other people's, so a slow receiver keeps no thread for long."""
-    if deliver_next_notice(channel_pk, send):
+    if deliver_next_notice(channel_pk, send_to_channel):
         enqueue_on_commit(deliver.name, channel_pk, queue=NETWORK_QUEUE)

@@ -24,9 +24,9 @@ from node.notice.rules.outbound import (
     build_signed_webhook_headers,
 )
 from node.workers.stopping import raise_if_stopping, shut_down_socket_on_stop
-from workers.storage.files.web import Guarded, header
+from workers.storage.files.web import PublicAddressBackend, get_response_header
 
-FAULTS = (httpcore.NetworkError, httpcore.TimeoutException, httpcore.ProtocolError)
+NETWORK_ERRORS = (httpcore.NetworkError, httpcore.TimeoutException, httpcore.ProtocolError)
 
 
 def send_webhook(target: DeliveryTarget, letter: OutboundNotice) -> DeliveryOutcome:
@@ -50,7 +50,7 @@ def send_webhook(target: DeliveryTarget, letter: OutboundNotice) -> DeliveryOutc
         with (
             _cut_after(limit_s) as trace,
             httpcore.ConnectionPool(
-                ssl_context=ssl.create_default_context(), network_backend=Guarded()
+                ssl_context=ssl.create_default_context(), network_backend=PublicAddressBackend()
             ) as pool,
             pool.stream(
                 "POST",
@@ -58,44 +58,46 @@ def send_webhook(target: DeliveryTarget, letter: OutboundNotice) -> DeliveryOutc
                 headers=list(headers.items()),
                 content=letter.payload(),
                 extensions={"timeout": timeouts, "trace": trace},
-            ) as answer,
+            ) as response,
         ):
-            return _answer(answer.status, header(answer, "retry-after"))
+            return _interpret_status(response.status, get_response_header(response, "retry-after"))
     except Refusal as refusal:
         return DeliveryOutcome(False, refusal.detail_with_hint)
-    except httpcore.ConnectError as fault:
+    except httpcore.ConnectError as error:
         raise_if_stopping()
-        return DeliveryOutcome(False, f"no connection: {fault}")
-    except FAULTS:
+        return DeliveryOutcome(False, f"no connection: {error}")
+    except NETWORK_ERRORS:
         # The library's words may quote what the receiver has sent.
         raise_if_stopping()
         return DeliveryOutcome(False, f"no valid answer within {limit_s:g} s")
 
 
-def _answer(status: int, retry_after: str) -> DeliveryOutcome:
-    said = f"status {status}"
+def _interpret_status(status: int, retry_after: str) -> DeliveryOutcome:
+    detail = f"status {status}"
     if status == HTTPStatus.GONE:
-        return DeliveryOutcome(False, f"{said}: the receiver wants no more, so the channel is off", gone=True)
+        return DeliveryOutcome(
+            False, f"{detail}: the receiver wants no more, so the channel is off", gone=True
+        )
     if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
-        return DeliveryOutcome(False, f"{said}: a webhook follows no redirection, so add the final address")
+        return DeliveryOutcome(False, f"{detail}: a webhook follows no redirection, so add the final address")
     wait_s = float(retry_after) if retry_after.isdecimal() else 0.0
-    return DeliveryOutcome(HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES, said, wait_s=wait_s)
+    return DeliveryOutcome(HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES, detail, wait_s=wait_s)
 
 
 @contextmanager
 def _cut_after(seconds: float) -> Iterator[Callable[[str, Mapping[str, Any]], None]]:
     """Give a `trace` for httpcore that cuts the connection in time: each byte of a slow answer restarts a timeout."""
-    with ExitStack() as held:
+    with ExitStack() as stack:
 
         def trace(event: str, facts: Mapping[str, Any]) -> None:
             if event.endswith(".connect_tcp.complete"):
                 # TLS takes the original socket over.
-                link = held.enter_context(facts["return_value"].get_extra_info("socket").dup())
+                link = stack.enter_context(facts["return_value"].get_extra_info("socket").dup())
                 shut_down_socket_on_stop(link)
                 timer = threading.Timer(seconds, _cut, [link])
                 timer.name, timer.daemon = "webhook", True
                 timer.start()
-                held.callback(timer.cancel)
+                stack.callback(timer.cancel)
 
         yield trace
 

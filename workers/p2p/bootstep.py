@@ -21,13 +21,13 @@ from node.models import Peer
 from node.peers.rules import hosting
 from node.wake import NETWORK_QUEUE
 from node.workers.locks import lock_file_until_exit
-from workers.runtime.queues import consumed
+from workers.runtime.queues import list_consumed_queues
 
 if TYPE_CHECKING:
-    from workers.p2p.hosting import Host
+    from workers.p2p.host_runner import HostRunner
 
 logger = logging.getLogger(__name__)
-LOOK_S = 0.5
+POLL_S = 0.5
 
 
 class Network(bootsteps.StartStopStep):
@@ -39,12 +39,14 @@ class Network(bootsteps.StartStopStep):
     def __init__(self, worker: Any, without_libp2p: bool = False, **options: Any) -> None:
         super().__init__(worker, **options)
         self.enabled = (
-            not without_libp2p and hosting.is_p2p_enabled() and NETWORK_QUEUE in consumed(worker.app)
+            not without_libp2p
+            and hosting.is_p2p_enabled()
+            and NETWORK_QUEUE in list_consumed_queues(worker.app)
         )
         self._bind = os.environ.get("DMS_BIND", "127.0.0.1")
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, name="libp2p", daemon=True)
-        self._host: Host | None = None
+        self._host: HostRunner | None = None
 
     def start(self, worker: Any) -> None:
         if find_spec("libp2p") is None:
@@ -69,13 +71,13 @@ class Network(bootsteps.StartStopStep):
     def _run(self) -> None:
         home = settings.DMS_HOME
         while not home.network_needed.exists():
-            if self._stop.wait(LOOK_S):
+            if self._stop.wait(POLL_S):
                 return
             # A supervisor of this home deletes the file when it stops.
             if not home.network_later.exists():
                 home.network_later.touch()
         lock_file_until_exit(home.path("run", "libp2p.lock"), wait=True)
-        from workers.p2p.hosting import Host
+        from workers.p2p.host_runner import HostRunner
 
-        self._host = Host(self._bind, self._stop)
+        self._host = HostRunner(self._bind, self._stop)
         self._host.run()

@@ -20,7 +20,13 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.workers.stopping import shut_down_socket_on_stop
-from workers.p2p.rules.framing import LENGTH_BYTES, PART_BYTES, FrameFault, framed, length_of
+from workers.p2p.rules.framing import (
+    LENGTH_BYTES,
+    PART_BYTES,
+    FrameError,
+    parse_frame_length,
+    prefix_with_length,
+)
 
 SOCKET = "p2p.sock"
 # Each web process has a socket of this name beside it, at which it serves the tunnels of other sites.
@@ -31,36 +37,38 @@ GRACE_S = 1.0
 HEAD_MAX_BYTES = 1 << 20
 BODY_MAX_BYTES = 4 << 20
 # Lists of all members of a large network. The host is the site's own, so its answers may be long.
-ANSWER_MAX_BYTES = 64 << 20
+RESPONSE_MAX_BYTES = 64 << 20
 IDLE_MAX = 32
 
 
-def packed(head: Mapping[str, Any], body: bytes = b"") -> bytes:
+def encode_control_message(head: Mapping[str, Any], body: bytes = b"") -> bytes:
     """Return a question or an answer as the bytes for the socket."""
-    return framed(json.dumps(head).encode()) + framed(body)
+    return prefix_with_length(json.dumps(head).encode()) + prefix_with_length(body)
 
 
-def failure(fault: Exception) -> dict[str, Any]:
-    """Return `fault` as a JSON object, from which `raise_failure` makes the exception again."""
-    if isinstance(fault, Unreachable):
-        more = {name: value for name, value in fault.members.items() if name not in ("step", "address")}
+def serialize_failure(error: Exception) -> dict[str, Any]:
+    """Return `error` as a JSON object, from which `raise_failure` makes the exception again."""
+    if isinstance(error, Unreachable):
+        extra_fields = {
+            name: value for name, value in error.members.items() if name not in ("step", "address")
+        }
         return {
             "unreachable": {
-                "step": fault.step,
-                "detail": fault.detail,
-                "address": str(fault.members.get("address", "")),
-                "again": fault.again,
-                "lasting": fault.lasting,
-                **more,
+                "step": error.step,
+                "detail": error.detail,
+                "address": str(error.members.get("address", "")),
+                "again": error.again,
+                "lasting": error.lasting,
+                **extra_fields,
             }
         }
-    if isinstance(fault, RefusedThere):
-        who = str(fault.members.get("by", ""))
-        detail = fault.detail.removeprefix(f"{who} refuses: ")
-        return {"refused": {**fault.to_problem(), "detail": detail}, "who": who, "status": fault.status}
-    if isinstance(fault, Refusal):
-        return {"problem": fault.to_problem()}
-    return {"problem": Refusal("internal_error", f"{type(fault).__name__}: {fault}", status=500).to_problem()}
+    if isinstance(error, RefusedThere):
+        who = str(error.members.get("by", ""))
+        detail = error.detail.removeprefix(f"{who} refuses: ")
+        return {"refused": {**error.to_problem(), "detail": detail}, "who": who, "status": error.status}
+    if isinstance(error, Refusal):
+        return {"problem": error.to_problem()}
+    return {"problem": Refusal("internal_error", f"{type(error).__name__}: {error}", status=500).to_problem()}
 
 
 def raise_failure(head: Mapping[str, Any]) -> None:
@@ -73,7 +81,7 @@ def raise_failure(head: Mapping[str, Any]) -> None:
         raise Refusal.from_problem(head["problem"])
 
 
-class Control:
+class HostControlClient:
     """Asks the host, from any number of threads; connections are kept for later questions."""
 
     def __init__(self, path: Path) -> None:
@@ -85,69 +93,71 @@ class Control:
         self, head: Mapping[str, Any], body: bytes = b"", *, timeout_s: float
     ) -> tuple[dict[str, Any], bytes]:
         """Ask the host and return its answer; Unreachable when no host runs. A failure in the answer is raised."""
-        question = packed(head, body)
+        request = encode_control_message(head, body)
         ends_at = time.monotonic() + timeout_s + GRACE_S
         # A kept connection may lead to a host that has ended. It has not received the question, so ask again.
-        for link in (self._kept(), None):
+        for link in (self._take_idle(), None):
             fresh = link is None
             try:
-                used = link or self._connected()
-            except OSError as fault:
-                raise no_host(str(fault)) from None
+                used = link or self._connect()
+            except OSError as error:
+                raise build_no_host_error(str(error)) from None
             try:
                 used.settimeout(max(0.1, ends_at - time.monotonic()))
-                used.sendall(question)
-                answer = self._answer(used, ends_at)
-            except (OSError, FrameFault) as fault:
+                used.sendall(request)
+                response = self._read_response(used, ends_at)
+            except (OSError, FrameError) as error:
                 used.close()
-                if fresh or isinstance(fault, TimeoutError):
+                if fresh or isinstance(error, TimeoutError):
                     raise Unreachable(
-                        "answer", f"the libp2p host of this site did not answer: {fault}"
+                        "answer", f"the libp2p host of this site did not answer: {error}"
                     ) from None
-                if not isinstance(fault, BrokenPipeError | ConnectionResetError | FrameFault):
-                    raise no_host(str(fault)) from None
+                if not isinstance(error, BrokenPipeError | ConnectionResetError | FrameError):
+                    raise build_no_host_error(str(error)) from None
                 continue
-            self._keep(used)
-            raise_failure(answer[0])
-            return answer
-        raise no_host("its connections end at once")
+            self._return_idle(used)
+            raise_failure(response[0])
+            return response
+        raise build_no_host_error("its connections end at once")
 
-    def tunnel(self, address: str, timeout_s: float) -> socket.socket:
+    def open_tunnel(self, address: str, timeout_s: float) -> socket.socket:
         """Return a connection that the host carries to the WebSockets of another site; Refusal if it cannot."""
         try:
-            link = self._connected()
-        except OSError as fault:
-            raise no_host(str(fault)) from None
+            link = self._connect()
+        except OSError as error:
+            raise build_no_host_error(str(error)) from None
         with ExitStack() as unless_open:
             unless_open.enter_context(link)
             try:
-                link.sendall(packed({"ask": TUNNEL, "address": address, "timeout_s": timeout_s}))
-                raise_failure(self._answer(link, time.monotonic() + timeout_s + GRACE_S)[0])
-            except (OSError, FrameFault) as fault:
-                raise no_host(str(fault)) from None
+                link.sendall(
+                    encode_control_message({"ask": TUNNEL, "address": address, "timeout_s": timeout_s})
+                )
+                raise_failure(self._read_response(link, time.monotonic() + timeout_s + GRACE_S)[0])
+            except (OSError, FrameError) as error:
+                raise build_no_host_error(str(error)) from None
             unless_open.pop_all()
         link.settimeout(None)
         return link
 
-    def _answer(self, link: socket.socket, ends_at: float) -> tuple[dict[str, Any], bytes]:
-        head = json.loads(self._frame(link, ANSWER_MAX_BYTES, ends_at))
-        return head, self._frame(link, BODY_MAX_BYTES, ends_at)
+    def _read_response(self, link: socket.socket, ends_at: float) -> tuple[dict[str, Any], bytes]:
+        head = json.loads(self._read_frame(link, RESPONSE_MAX_BYTES, ends_at))
+        return head, self._read_frame(link, BODY_MAX_BYTES, ends_at)
 
-    def _frame(self, link: socket.socket, most: int, ends_at: float) -> bytes:
-        length = length_of(self._exactly(link, LENGTH_BYTES, ends_at), most)
-        return self._exactly(link, length, ends_at)
+    def _read_frame(self, link: socket.socket, max_bytes: int, ends_at: float) -> bytes:
+        length = parse_frame_length(self._read_exactly(link, LENGTH_BYTES, ends_at), max_bytes)
+        return self._read_exactly(link, length, ends_at)
 
-    def _exactly(self, link: socket.socket, count: int, ends_at: float) -> bytes:
+    def _read_exactly(self, link: socket.socket, count: int, ends_at: float) -> bytes:
         parts = bytearray()
         while len(parts) < count:
             link.settimeout(max(0.01, ends_at - time.monotonic()))
             part = link.recv(min(count - len(parts), PART_BYTES))
             if not part:
-                raise FrameFault("it went away")
+                raise FrameError("it went away")
             parts += part
         return bytes(parts)
 
-    def _connected(self) -> socket.socket:
+    def _connect(self) -> socket.socket:
         link = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         link.settimeout(NUMBERS.peer_connect_timeout_s)
         try:
@@ -158,11 +168,11 @@ class Control:
         shut_down_socket_on_stop(link)
         return link
 
-    def _kept(self) -> socket.socket | None:
+    def _take_idle(self) -> socket.socket | None:
         with self._lock:
             return self._idle.pop() if self._idle else None
 
-    def _keep(self, link: socket.socket) -> None:
+    def _return_idle(self, link: socket.socket) -> None:
         with self._lock:
             if len(self._idle) < IDLE_MAX:
                 self._idle.append(link)
@@ -170,10 +180,10 @@ class Control:
         link.close()
 
 
-def no_host(why: str) -> Unreachable:
+def build_no_host_error(reason: str) -> Unreachable:
     """Return the failure for a site whose libp2p host does not run."""
     return Unreachable(
         "connect",
-        f"the libp2p host of this site does not run ({why}); {DMS} status and {DMS} doctor say more",
+        f"the libp2p host of this site does not run ({reason}); {DMS} status and {DMS} doctor say more",
         again=True,
     )

@@ -7,22 +7,22 @@ from ipaddress import ip_address
 from pathlib import Path
 
 
-def port_choose(file: Path, bind: str, usual: int) -> int:
+def choose_p2p_port(file: Path, bind: str, usual: int) -> int:
     """Return a port that is free for TCP and UDP: the last one (stored in `file`), the `usual` one, or any."""
     try:
-        kept = int(file.read_text())
+        last_port = int(file.read_text())
     except (OSError, ValueError):
-        kept = 0
-    for port in (kept or usual, usual, 0):
-        found = _free(bind, port)
-        if found:
-            if found != kept:
-                file.write_text(f"{found}\n")
-            return found
+        last_port = 0
+    for port in (last_port or usual, usual, 0):
+        free_port = _try_bind(bind, port)
+        if free_port:
+            if free_port != last_port:
+                file.write_text(f"{free_port}\n")
+            return free_port
     return usual
 
 
-def _free(bind: str, port: int) -> int:
+def _try_bind(bind: str, port: int) -> int:
     try:
         family = socket.AF_INET6 if ip_address(bind or "0.0.0.0").version == 6 else socket.AF_INET
     except ValueError:

@@ -18,7 +18,7 @@ from node.actors.invocation import receive
 from node.actors.refusal_limiter import RefusalLimiter
 from node.actors.rules.envelope import Envelope
 from node.peers.services import network, peers, revocations
-from workers.p2p.loop.outside import Said, Wanted
+from workers.p2p.loop.outside import SiteResponse, WantedPeer
 
 
 class PacedCall:
@@ -30,24 +30,24 @@ class PacedCall:
     def __init__(self, work: Callable[[], object], pause_s: float) -> None:
         self._work, self._pause_s = work, pause_s
         self._lock = threading.Lock()
-        self._waits = False
+        self._scheduled = False
         self._next = 0.0
 
-    def ask(self) -> None:
+    def schedule(self) -> None:
         """Request a run, without waiting for it."""
         with self._lock:
-            if self._waits:
+            if self._scheduled:
                 return
-            self._waits = True
+            self._scheduled = True
             begins = max(time.monotonic(), self._next)
             self._next = begins + self._pause_s
-        timer = threading.Timer(begins - time.monotonic(), self._do)
+        timer = threading.Timer(begins - time.monotonic(), self._run)
         timer.daemon = True
         timer.start()
 
-    def _do(self) -> None:
+    def _run(self) -> None:
         with self._lock:
-            self._waits = False
+            self._scheduled = False
         self._work()
 
 
@@ -57,45 +57,45 @@ R = TypeVar("R")
 INTERNAL = Refusal("internal_error", "the message could not be handled; the site's log says more", status=500)
 
 
-def from_a_thread(work: Callable[P, R]) -> Callable[P, R]:
+def close_connections_after(work: Callable[P, R]) -> Callable[P, R]:
     """Close the thread's old connections to the database after `work`, as Django does after a request."""
 
     @functools.wraps(work)
-    def done(*args: P.args, **kwargs: P.kwargs) -> R:
+    def wrapper(*args: P.args, **kwargs: P.kwargs) -> R:
         try:
             return work(*args, **kwargs)
         finally:
             close_old_connections()
 
-    return done
+    return wrapper
 
 
 class SiteCalls:
-    """Implements `workers.p2p.loop.outside.Calls`. `up` is called with the addresses once the host listens."""
+    """Implements `workers.p2p.loop.outside.SiteCallbacks`. `up` is called with the addresses once the host listens."""
 
     def __init__(self, up: Callable[[Sequence[str]], None]) -> None:
         self._up = up
-        self._patience = RefusalLimiter(NUMBERS.refusals_per_s, NUMBERS.refusals_burst)
+        self._refusal_limiter = RefusalLimiter(NUMBERS.refusals_per_s, NUMBERS.refusals_burst)
         self._hello = PacedCall(self._announce, NUMBERS.p2p_gossip_hello_pause_s)
         self._quiet_until = 0.0
         self._hello_missed = False
-        self._wanted: Sequence[Wanted] = ()
+        self._wanted: Sequence[WantedPeer] = ()
 
-    @from_a_thread
-    def receive(self, data: bytes, peer_id: str) -> Said:
+    @close_connections_after
+    def receive(self, data: bytes, peer_id: str) -> SiteResponse:
         """Handle an envelope that came over a stream. The connection proves which peer sent it."""
         where = f"/p2p/{peer_id}"
         try:
-            reply = receive(data, remote_addr=where, patience=self._patience)
+            reply = receive(data, remote_addr=where, patience=self._refusal_limiter)
         except Refusal as refusal:
-            return Said(problem=refusal.to_problem())
+            return SiteResponse(problem=refusal.to_problem())
         except Exception:
             logger.exception("a message of %s", peer_id)
-            return Said(problem=INTERNAL.to_problem())
-        return Said(answer=reply.to_json()) if reply else Said()
+            return SiteResponse(problem=INTERNAL.to_problem())
+        return SiteResponse(answer=reply.to_json()) if reply else SiteResponse()
 
-    @from_a_thread
-    def gossip(self, data: bytes, peer_id: str) -> tuple[str, bytes] | None:
+    @close_connections_after
+    def receive_gossip(self, data: bytes, peer_id: str) -> tuple[str, bytes] | None:
         """Handle an envelope that came on a topic; return the receiver and the answer, if there is one to send.
 
         Refusals are not sent: a broadcast reaches all sites, and all of them would answer.
@@ -104,7 +104,7 @@ class SiteCalls:
             envelope = Envelope.parse(data)
             reply = receive(envelope, remote_addr=f"/p2p/{peer_id}")
             revocations.record_gossiped_revocations(envelope)
-            if reply is not None and not reply.problem and _asked_there(envelope, peer_id):
+            if reply is not None and not reply.problem and _is_reply_host_authentic(envelope, peer_id):
                 return envelope.sender.host, reply.to_json()
         except Refusal as refusal:
             logger.debug("gossip of %s: %s", peer_id, refusal.detail)
@@ -112,19 +112,19 @@ class SiteCalls:
             logger.exception("gossip of %s", peer_id)
         return None
 
-    @from_a_thread
-    def wanted(self) -> Sequence[Wanted]:
+    @close_connections_after
+    def wanted(self) -> Sequence[WantedPeer]:
         """Return the known sites that have published libp2p addresses."""
         if self._hello_missed and time.monotonic() >= self._quiet_until:
-            self._hello.ask()
+            self._hello.schedule()
         try:
-            self._wanted = [Wanted(*one) for one in network.list_peers_to_connect()]
+            self._wanted = [WantedPeer(*peer) for peer in network.list_peers_to_connect()]
         except Exception:
             # The database does not answer: the last known sites still count.
             logger.exception("the sites to connect to")
         return self._wanted
 
-    @from_a_thread
+    @close_connections_after
     def met(self, peer_id: str, addresses: Sequence[str]) -> bool:
         """Say hello to a peer that has just connected; return whether it has answered."""
         try:
@@ -135,10 +135,10 @@ class SiteCalls:
             logger.exception("a hello to %s", peer_id)
         finally:
             # The new peer passes the hello on, so the members behind it learn of this site, too.
-            self._hello.ask()
+            self._hello.schedule()
         return False
 
-    @from_a_thread
+    @close_connections_after
     def _announce(self) -> None:
         # In a large network peers connect all the time: a hello for each of them would flood it.
         self._hello_missed = time.monotonic() < self._quiet_until
@@ -152,13 +152,13 @@ class SiteCalls:
         except Exception:
             logger.exception("a hello on the topic")
 
-    @from_a_thread
-    def listening(self, addresses: Sequence[str]) -> None:
+    @close_connections_after
+    def record_addresses(self, addresses: Sequence[str]) -> None:
         """Store the addresses at which the host listens."""
         self._up(addresses)
 
-    @from_a_thread
-    def changed(self) -> None:
+    @close_connections_after
+    def notify_peers_changed(self) -> None:
         """Tell open pages that the state of the peers has changed."""
         try:
             peers.refresh_peer_pages()
@@ -166,10 +166,10 @@ class SiteCalls:
             logger.exception("telling pages of peers")
 
 
-def _asked_there(question: Envelope, peer_id: str) -> bool:
+def _is_reply_host_authentic(request: Envelope, peer_id: str) -> bool:
     """Say whether the host that a broadcast names for the answers has asked for them, so that no third one is flooded.
 
     That host has signed the broadcast itself, or has published it for one of its users.
     """
-    key = question.sender.public_key
-    return question.sender.host == peer_id or (key is not None and question.sender.host == key.peer_id())
+    key = request.sender.public_key
+    return request.sender.host == peer_id or (key is not None and request.sender.host == key.peer_id())

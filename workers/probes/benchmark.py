@@ -51,29 +51,30 @@ print(done)
 """
 
 
-def measure(
+def benchmark_machine(
     work: Path, budget_s: float, cores: int, search: str | None = None, gpu_library: Any = None
 ) -> Figures:
     """Return the figures. A figure that cannot be measured is `{"error": reason}`. `search` is a PATH for the tools."""
-    part = budget_s / PARTS
+    duration_s = budget_s / PARTS
     sysbench, fio = shutil.which("sysbench", path=search), shutil.which("fio", path=search)
-    found: Figures = {}
+    figures: Figures = {}
     for count, name in ((1, "cpu_single"), (cores, "cpu_all")):
-        found[name] = _first(
-            sysbench and (lambda count=count: _sysbench_cpu(str(sysbench), count, part)),
-            lambda count=count: _loops(count, part),
+        figures[name] = _try_methods(
+            sysbench and (lambda count=count: _sysbench_cpu(str(sysbench), count, duration_s)),
+            lambda count=count: _measure_cpu_loops(count, duration_s),
         )
-    found["memory"] = _first(
-        sysbench and (lambda: _sysbench_memory(str(sysbench), part)), lambda: _copies(part)
+    figures["memory"] = _try_methods(
+        sysbench and (lambda: _sysbench_memory(str(sysbench), duration_s)),
+        lambda: _measure_memory_copies(duration_s),
     )
-    _clear(work)
-    with tempfile.TemporaryDirectory(prefix=FOLDER, dir=_place(work)) as folder:
-        found |= _disk(Path(folder), fio, part)
-    found["loopback"] = _first(None, lambda: _loopback(part))
-    return found | _gpu(part, gpu_library)
+    _remove_leftovers(work)
+    with tempfile.TemporaryDirectory(prefix=FOLDER, dir=_find_existing_parent(work)) as folder:
+        figures |= _measure_disk(Path(folder), fio, duration_s)
+    figures["loopback"] = _try_methods(None, lambda: _measure_loopback(duration_s))
+    return figures | _measure_gpu(duration_s, gpu_library)
 
 
-def _clear(work: Path) -> None:
+def _remove_leftovers(work: Path) -> None:
     """Delete the files of benchmarks whose worker was killed."""
     for folder in work.glob(f"{FOLDER}*/"):
         with suppress(FileNotFoundError):
@@ -81,50 +82,52 @@ def _clear(work: Path) -> None:
                 shutil.rmtree(folder, ignore_errors=True)
 
 
-def _place(work: Path) -> Path:
+def _find_existing_parent(work: Path) -> Path:
     while not work.exists():
         work = work.parent
     return work
 
 
-def _first(*ways: Any) -> Figure:
+def _try_methods(*methods: Any) -> Figure:
     """Return the figure of the first way that works, or the last error when none does."""
-    fault = "this machine has no tool to measure it"
-    for way in ways:
-        if not way:
+    problem = "this machine has no tool to measure it"
+    for method in methods:
+        if not method:
             continue
         raise_if_stopping()
         try:
-            done: Figure = way()
-            return done
+            measured: Figure = method()
+            return measured
         except (OSError, subprocess.SubprocessError, BenchmarkOutputError) as error:
             logger.warning("benchmark: %s", error)
-            fault = str(error)
-    return {"error": fault[:200]}
+            problem = str(error)
+    return {"error": problem[:200]}
 
 
-def _output(*command: str, timeout_s: float) -> str:
+def _run_tool(*command: str, timeout_s: float) -> str:
     return subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=True).stdout
 
 
-def _sysbench_cpu(tool: str, threads: int, part: float) -> Figure:
-    seconds = str(max(1, int(part)))
+def _sysbench_cpu(tool: str, threads: int, duration_s: float) -> Figure:
+    seconds = str(max(1, int(duration_s)))
     return benchmark.parse_sysbench_cpu(
-        _output(tool, "cpu", f"--threads={threads}", f"--time={seconds}", "run", timeout_s=part * 3)
+        _run_tool(tool, "cpu", f"--threads={threads}", f"--time={seconds}", "run", timeout_s=duration_s * 3)
     )
 
 
-def _sysbench_memory(tool: str, part: float) -> Figure:
-    options = (f"--time={max(1, int(part))}", "--memory-block-size=1M", "--memory-total-size=100T")
-    return benchmark.parse_sysbench_memory(_output(tool, "memory", *options, "run", timeout_s=part * 3))
+def _sysbench_memory(tool: str, duration_s: float) -> Figure:
+    options = (f"--time={max(1, int(duration_s))}", "--memory-block-size=1M", "--memory-total-size=100T")
+    return benchmark.parse_sysbench_memory(
+        _run_tool(tool, "memory", *options, "run", timeout_s=duration_s * 3)
+    )
 
 
-def _loops(count: int, part: float) -> Figure:
+def _measure_cpu_loops(count: int, duration_s: float) -> Figure:
     """Count loops in `count` processes, because threads of one Python would share a core."""
-    command = [sys.executable, "-I", "-c", _LOOP, str(part)]
+    command = [sys.executable, "-I", "-c", _LOOP, str(duration_s)]
     running = [subprocess.Popen(command, stdout=subprocess.PIPE, text=True) for _ in range(count)]
     try:
-        done = sum(int(process.communicate(timeout=part * 4 + LATE_S)[0] or 0) for process in running)
+        done = sum(int(process.communicate(timeout=duration_s * 4 + LATE_S)[0] or 0) for process in running)
     except ValueError as error:
         raise BenchmarkOutputError(str(error)) from None
     finally:
@@ -133,60 +136,63 @@ def _loops(count: int, part: float) -> Figure:
                 process.kill()
                 process.wait()
     return build_benchmark_figure(
-        done / part, "events/s", f"{BUILT_IN}: loops of 10,000 steps, {count} processes"
+        done / duration_s, "events/s", f"{BUILT_IN}: loops of 10,000 steps, {count} processes"
     )
 
 
-def _timed(part: float, step: Callable[[], int]) -> float:
-    """Repeat a step for `part` seconds, but at least once, and return the units that it did per second."""
+def _measure_rate(duration_s: float, step: Callable[[], int]) -> float:
+    """Repeat a step for `duration_s` seconds, but at least once, and return the units that it did per second."""
     begin = time.perf_counter()
     done = 0
-    while (taken := time.perf_counter() - begin) < part or not done:
+    while (taken := time.perf_counter() - begin) < duration_s or not done:
         done += step()
     return done / taken
 
 
-def _copies(part: float) -> Figure:
+def _measure_memory_copies(duration_s: float) -> Figure:
     source, target = bytearray(32 * BLOCK_BYTES), bytearray(32 * BLOCK_BYTES)
 
     def copy() -> int:
         target[:] = source
         return len(source)
 
-    return build_benchmark_figure(_timed(part, copy), "bytes/s", f"{BUILT_IN}: copies of 32 MiB, one core")
+    return build_benchmark_figure(
+        _measure_rate(duration_s, copy), "bytes/s", f"{BUILT_IN}: copies of 32 MiB, one core"
+    )
 
 
-def _disk(folder: Path, fio: str | None, part: float) -> Figures:
+def _measure_disk(folder: Path, fio: str | None, duration_s: float) -> Figures:
     names = ("disk_write", "disk_read", "disk_latency")
     if fio:
         try:
-            return benchmark.parse_fio_output(_fio(fio, folder, part))
+            return benchmark.parse_fio_output(_run_fio(fio, folder, duration_s))
         except (OSError, subprocess.SubprocessError, BenchmarkOutputError) as error:
             logger.warning("benchmark: %s", error)
-    ways = (_write, _read, _latency)
+    methods = (_measure_disk_write, _measure_disk_read, _measure_disk_latency)
     return {
-        name: _first(None, lambda way=way: way(folder, part)) for name, way in zip(names, ways, strict=True)
+        name: _try_methods(None, lambda way=method: way(folder, duration_s))
+        for name, method in zip(names, methods, strict=True)
     }
 
 
-def _fio(tool: str, folder: Path, part: float) -> str:
+def _run_fio(tool: str, folder: Path, duration_s: float) -> str:
     shared = (
         f"--directory={folder}",
         f"--size={FILE_BYTES}",
-        f"--runtime={max(1, int(part))}",
+        f"--runtime={max(1, int(duration_s))}",
         "--time_based",
     )
-    return _output(
+    return _run_tool(
         tool,
         "--output-format=json",
         *("--name=write", *shared, "--rw=write", "--bs=1M", "--end_fsync=1"),
         *("--name=read", *shared, "--stonewall", "--rw=read", "--bs=1M", "--invalidate=1"),
         *("--name=latency", *shared, "--stonewall", "--rw=randwrite", "--bs=4k", "--sync=1"),
-        timeout_s=part * 8,
+        timeout_s=duration_s * 8,
     )
 
 
-def _write(folder: Path, part: float) -> Figure:
+def _measure_disk_write(folder: Path, duration_s: float) -> Figure:
     block = os.urandom(BLOCK_BYTES)
     with (folder / "data").open("wb", buffering=0) as file:
 
@@ -197,10 +203,12 @@ def _write(folder: Path, part: float) -> Figure:
             os.fsync(file.fileno())
             return FILE_BYTES
 
-        return build_benchmark_figure(_timed(part, write), "bytes/s", f"{BUILT_IN}: 64 MiB and fsync")
+        return build_benchmark_figure(
+            _measure_rate(duration_s, write), "bytes/s", f"{BUILT_IN}: 64 MiB and fsync"
+        )
 
 
-def _read(folder: Path, part: float) -> Figure:
+def _measure_disk_read(folder: Path, duration_s: float) -> Figure:
     with (folder / "data").open("rb", buffering=0) as file:
 
         def read() -> int:
@@ -213,11 +221,11 @@ def _read(folder: Path, part: float) -> Figure:
             return max(1, done)
 
         return build_benchmark_figure(
-            _timed(part, read), "bytes/s", f"{BUILT_IN}: 64 MiB past the page cache"
+            _measure_rate(duration_s, read), "bytes/s", f"{BUILT_IN}: 64 MiB past the page cache"
         )
 
 
-def _latency(folder: Path, part: float) -> Figure:
+def _measure_disk_latency(folder: Path, duration_s: float) -> Figure:
     block = os.urandom(4096)
     with (folder / "small").open("wb", buffering=0) as file:
 
@@ -226,18 +234,20 @@ def _latency(folder: Path, part: float) -> Figure:
             os.fsync(file.fileno())
             return 1
 
-        return build_benchmark_figure(1_000 / _timed(part, write), "ms", f"{BUILT_IN}: 4 KiB and fsync, mean")
+        return build_benchmark_figure(
+            1_000 / _measure_rate(duration_s, write), "ms", f"{BUILT_IN}: 4 KiB and fsync, mean"
+        )
 
 
-def _loopback(part: float) -> Figure:
+def _measure_loopback(duration_s: float) -> Figure:
     block = bytes(BLOCK_BYTES)
     with socket.create_server(("127.0.0.1", 0)) as server:
-        server.settimeout(part * 2 + LATE_S)
+        server.settimeout(duration_s * 2 + LATE_S)
 
         def send() -> None:
             try:
-                with socket.create_connection(server.getsockname(), timeout=part * 2 + LATE_S) as out:
-                    end = time.perf_counter() + part
+                with socket.create_connection(server.getsockname(), timeout=duration_s * 2 + LATE_S) as out:
+                    end = time.perf_counter() + duration_s
                     out.sendall(block)
                     while time.perf_counter() < end:
                         out.sendall(block)
@@ -248,18 +258,18 @@ def _loopback(part: float) -> Figure:
         sender.start()
         inward, _ = server.accept()
         with inward:
-            inward.settimeout(part * 2 + LATE_S)
+            inward.settimeout(duration_s * 2 + LATE_S)
             begin, done = time.perf_counter(), 0
             while count := len(inward.recv(BLOCK_BYTES)):
                 done += count
             taken = time.perf_counter() - begin
-        sender.join(part + LATE_S)
+        sender.join(duration_s + LATE_S)
     return build_benchmark_figure(
         done / max(taken, 1e-6), "bytes/s", f"{BUILT_IN}: one TCP connection over 127.0.0.1"
     )
 
 
-def _gpu(part: float, library: Any = None) -> Figures:
+def _measure_gpu(duration_s: float, library: Any = None) -> Figures:
     """Return how fast the first NVIDIA GPU copies within its memory, or nothing without such a GPU.
 
     If it cannot be measured, return the nominal bandwidth from the clock and the bus of its memory, named as such.
@@ -275,21 +285,26 @@ def _gpu(part: float, library: Any = None) -> Figures:
         handle = library.nvmlDeviceGetHandleByIndex(0)
         uuid = library.nvmlDeviceGetUUID(handle)
         name = uuid.decode() if isinstance(uuid, bytes) else str(uuid)
-        return {"gpu_memory": _first(lambda: _gpu_copies(name, part), lambda: _gpu_nominal(library, handle))}
+        return {
+            "gpu_memory": _try_methods(
+                lambda: _measure_gpu_copies(name, duration_s),
+                lambda: _read_nominal_bandwidth(library, handle),
+            )
+        }
     except library.NVMLError as error:
         return {"gpu_memory": {"error": str(error)}}
     finally:
         library.nvmlShutdown()
 
 
-def _gpu_copies(uuid: str, part: float) -> Figure:
-    command = [sys.executable, "-I", gpu_copies.__file__, str(part)]
+def _measure_gpu_copies(uuid: str, duration_s: float) -> Figure:
+    command = [sys.executable, "-I", gpu_copies.__file__, str(duration_s)]
     # The first use of the driver may take seconds, because it initialises the GPU.
     done = subprocess.run(
         command,
         capture_output=True,
         text=True,
-        timeout=part * 3 + GPU_SET_UP_S,
+        timeout=duration_s * 3 + GPU_SET_UP_S,
         env={**os.environ, "CUDA_VISIBLE_DEVICES": uuid},
         check=False,
     )
@@ -298,6 +313,6 @@ def _gpu_copies(uuid: str, part: float) -> Figure:
     return benchmark.parse_gpu_copy_output(done.stdout)
 
 
-def _gpu_nominal(library: Any, handle: Any) -> Figure:
+def _read_nominal_bandwidth(library: Any, handle: Any) -> Figure:
     clock = library.nvmlDeviceGetMaxClockInfo(handle, library.NVML_CLOCK_MEM)
     return benchmark.compute_nominal_gpu_bandwidth(clock, library.nvmlDeviceGetMemoryBusWidth(handle))

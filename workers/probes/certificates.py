@@ -13,16 +13,16 @@ from node.alarm.rules import CertificateValidity
 logger = logging.getLogger(__name__)
 
 
-def validity_in(file: Path) -> CertificateValidity | None:
+def read_certificate_validity(file: Path) -> CertificateValidity | None:
     """Return the validity of the certificate in a file; None if it cannot be read."""
     try:
-        return _validity(file.read_bytes())
-    except (OSError, ValueError) as fault:
-        logger.info("the certificate in %s cannot be read: %s", file, fault)
+        return _parse_validity(file.read_bytes())
+    except (OSError, ValueError) as error:
+        logger.info("the certificate in %s cannot be read: %s", file, error)
         return None
 
 
-def validity_at(address: str) -> CertificateValidity | None:
+def fetch_certificate_validity(address: str) -> CertificateValidity | None:
     """Return the validity of the certificate that an https address shows; None if it shows none.
 
     The certificate is not verified: one that has ended must be read, too, and nothing is sent.
@@ -31,16 +31,16 @@ def validity_at(address: str) -> CertificateValidity | None:
         parts = urlsplit(address)
         if parts.scheme != "https" or not parts.hostname or not NUMBERS.certificate_answer_s:
             return None
-        shown = ssl.get_server_certificate(
+        pem = ssl.get_server_certificate(
             (parts.hostname, parts.port or 443), timeout=NUMBERS.certificate_answer_s
         )
-        return _validity(shown.encode())
-    except (OSError, ValueError) as fault:
-        logger.info("the certificate of %s cannot be read: %s", address, fault)
+        return _parse_validity(pem.encode())
+    except (OSError, ValueError) as error:
+        logger.info("the certificate of %s cannot be read: %s", address, error)
         return None
 
 
-def _validity(pem: bytes) -> CertificateValidity:
+def _parse_validity(pem: bytes) -> CertificateValidity:
     # Most sites have no certificate, and the module takes a moment to load.
     from cryptography import x509
 

@@ -15,31 +15,31 @@ _MODEL_KEYS = ("model name", "Processor", "cpu model", "Hardware")
 _VENDORS = {"GenuineIntel": "Intel", "AuthenticAMD": "AMD", "0x41": "ARM", "0x61": "Apple"}
 
 
-def usable_centicores() -> int:
+def count_usable_centicores() -> int:
     """Return the cores that this process may use, in centicores: those of its CPU affinity, or its quota if lower."""
     online = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else psutil.cpu_count() or 1
-    limit = cgroup.cpu_limit_centicores()
+    limit = cgroup.read_cpu_limit_centicores()
     return min(online * 100, limit) if limit else online * 100
 
 
-def traits(
+def read_cpu_traits(
     cpuinfo: Path = Path("/proc/cpuinfo"), devices: Path = Path("/sys/devices/system/cpu")
 ) -> CpuTraits:
     """Return the properties of the CPU. Unknown ones stay empty."""
-    info = _cpuinfo(cpuinfo)
+    info = _read_cpuinfo(cpuinfo)
     model = next((info[key] for key in _MODEL_KEYS if info.get(key)), platform.processor())
     vendor = info.get("vendor_id") or info.get("CPU implementer", "")
     return CpuTraits(
         architectures=frozenset({normalize_architecture(platform.machine())}),
         vendors=frozenset({_VENDORS.get(vendor, vendor)}) if vendor else frozenset(),
         models=frozenset({model}) if model else frozenset(),
-        clock_hz=_clock_hz(info),
+        clock_hz=_read_clock_hz(info),
         threads=psutil.cpu_count(logical=True) or 0,
-        cache_bytes=_cache_bytes(info, devices),
+        cache_bytes=_read_cache_bytes(info, devices),
     )
 
 
-def _cpuinfo(path: Path) -> dict[str, str]:
+def _read_cpuinfo(path: Path) -> dict[str, str]:
     """Return the entries of the first processor."""
     try:
         first = path.read_text().split("\n\n", 1)[0]
@@ -49,7 +49,7 @@ def _cpuinfo(path: Path) -> dict[str, str]:
     return {key.strip(): value.strip() for key, _, value in pairs if value.strip()}
 
 
-def _clock_hz(info: dict[str, str]) -> int:
+def _read_clock_hz(info: dict[str, str]) -> int:
     try:
         frequency = psutil.cpu_freq()
     except (OSError, NotImplementedError, RuntimeError):  # psutil on machines without cpufreq
@@ -60,7 +60,7 @@ def _clock_hz(info: dict[str, str]) -> int:
     return round(float(megahertz) * 1_000_000) if megahertz else 0
 
 
-def _cache_bytes(info: dict[str, str], devices: Path) -> int:
+def _read_cache_bytes(info: dict[str, str], devices: Path) -> int:
     """Return the size of the first core's largest cache."""
     sizes = []
     for size in devices.glob("cpu0/cache/index*/size"):

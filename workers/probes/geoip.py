@@ -16,13 +16,13 @@ from node.capability.rules.location import CONTINENT_BY_CODE, COORDINATES_KM, pa
 VARIABLE = "DMS_GEOIP_MMDB"
 
 
-def database() -> Path | None:
+def find_geoip_database() -> Path | None:
     """Return the file that the operator has set, or None."""
-    named = os.environ.get(VARIABLE, "").strip()
-    return Path(named) if named else None
+    configured = os.environ.get(VARIABLE, "").strip()
+    return Path(configured) if configured else None
 
 
-def place_of(path: Path, address: str) -> tuple[dict[str, str], list[float]]:
+def geolocate_address(path: Path, address: str) -> tuple[dict[str, str], list[float]]:
     """Return continent, country and city of an address, and its latitude and longitude to about 10 km.
 
     What the file does not know is empty. Refusal when the file cannot be read.
@@ -32,7 +32,7 @@ def place_of(path: Path, address: str) -> tuple[dict[str, str], list[float]]:
 
     try:
         with maxminddb.open_database(path) as reader:
-            found = reader.get(address)
+            raw_record = reader.get(address)
     except (OSError, ValueError, maxminddb.InvalidDatabaseError) as error:
         raise Refusal(
             "bad_geoip_database",
@@ -40,38 +40,41 @@ def place_of(path: Path, address: str) -> tuple[dict[str, str], list[float]]:
             hint="name a file in MaxMind's DB format (.mmdb) that this user may read",
             status=500,
         ) from None
-    record = found if isinstance(found, dict) else {}
-    place = _place(record)
-    return place, _coordinates(record) if "city" in place else []
+    record = raw_record if isinstance(raw_record, dict) else {}
+    place = _parse_place(record)
+    return place, _parse_coordinates(record) if "city" in place else []
 
 
-def _place(found: dict[str, Any]) -> dict[str, str]:
+def _parse_place(record: dict[str, Any]) -> dict[str, str]:
     """Return the place in a record, which has the members of MaxMind's files or the flat ones of other vendors."""
-    continent = _text(found, "continent", "code") or _text(found, "continent_code")
+    continent = _get_nested_text(record, "continent", "code") or _get_nested_text(record, "continent_code")
     place = {
         "continent": CONTINENT_BY_CODE.get(continent.upper(), ""),
-        "country": _text(found, "country", "iso_code") or _text(found, "country_code"),
-        "city": _text(found, "city", "names", "en") or _text(found, "city"),
+        "country": _get_nested_text(record, "country", "iso_code")
+        or _get_nested_text(record, "country_code"),
+        "city": _get_nested_text(record, "city", "names", "en") or _get_nested_text(record, "city"),
     }
     return {name: value for name, value in place.items() if value}
 
 
-def _coordinates(found: dict[str, Any]) -> list[float]:
+def _parse_coordinates(record: dict[str, Any]) -> list[float]:
     """Return the coordinates in a record, unless they are too inexact.
 
     The record must name a city. Without one, the coordinates are the middle of a country.
     """
-    where = found["location"] if isinstance(found.get("location"), dict) else found
+    location = record["location"] if isinstance(record.get("location"), dict) else record
     try:
-        if float(where.get("accuracy_radius", 0)) >= COORDINATES_KM:
+        if float(location.get("accuracy_radius", 0)) >= COORDINATES_KM:
             return []
         # Round them, because other sites will see them.
-        return [round(degrees, 1) for degrees in parse_coordinates((where["latitude"], where["longitude"]))]
+        return [
+            round(degrees, 1) for degrees in parse_coordinates((location["latitude"], location["longitude"]))
+        ]
     except (KeyError, TypeError, ValueError):
         return []
 
 
-def _text(found: Any, *path: str) -> str:
+def _get_nested_text(value: Any, *path: str) -> str:
     for name in path:
-        found = found.get(name) if isinstance(found, dict) else None
-    return found[:100] if isinstance(found, str) else ""
+        value = value.get(name) if isinstance(value, dict) else None
+    return value[:100] if isinstance(value, str) else ""

@@ -14,7 +14,7 @@ from capabilities.config.numbers import NUMBERS
 from node.machine.rules.gpus import NVIDIA, Gpu, get_gpu_root, normalize_pci_address
 from node.machine.rules.hardware import GpuUse
 from workers.probes import gpu_nvidia
-from workers.probes.cgroup import text_of
+from workers.probes.cgroup import read_kernel_file
 from workers.probes.gpu_sysfs import read_sysfs_gpus
 
 logger = logging.getLogger(__name__)
@@ -54,7 +54,7 @@ def read_gpus(library: Any = None, drm: Path | None = None) -> GpuReading:
     return GpuReading(tuple(uses), driver_problem, tuple(card_problems.values()))
 
 
-def gpus(library: Any = None, drm: Path | None = None) -> tuple[GpuUse, ...]:
+def list_gpu_uses(library: Any = None, drm: Path | None = None) -> tuple[GpuUse, ...]:
     """Return every GPU that answers, with its use."""
     return read_gpus(library, drm).uses
 
@@ -84,4 +84,4 @@ class GpuProbe:
 def _is_suspended(gpu: Gpu) -> bool:
     """Say whether the kernel has switched off a card that nothing uses, as laptops do."""
     device = get_gpu_root() / "sys/bus/pci/devices" / normalize_pci_address(gpu.pci_address)
-    return text_of(device / "power/runtime_status") == "suspended"
+    return read_kernel_file(device / "power/runtime_status") == "suspended"

@@ -8,7 +8,7 @@ from __future__ import annotations
 import ctypes
 import sys
 
-from workers.probes.gpu_copies import DriverError, ask, driver, open_first_gpu
+from workers.probes.gpu_copies import DriverError, call_driver, load_cuda_driver, open_first_gpu
 
 THREADS = 256
 KERNEL = b"""
@@ -36,19 +36,19 @@ def compute_squares(library: ctypes.CDLL) -> list[int]:
     module, kernel, on_device = ctypes.c_void_p(), ctypes.c_void_p(), ctypes.c_uint64()
     results = (ctypes.c_uint32 * THREADS)()
     size = ctypes.c_size_t(ctypes.sizeof(results))
-    ask(library, "cuModuleLoadData", ctypes.byref(module), KERNEL)
-    ask(library, "cuModuleGetFunction", ctypes.byref(kernel), module, b"square")
-    ask(library, "cuMemAlloc_v2", ctypes.byref(on_device), size)
+    call_driver(library, "cuModuleLoadData", ctypes.byref(module), KERNEL)
+    call_driver(library, "cuModuleGetFunction", ctypes.byref(kernel), module, b"square")
+    call_driver(library, "cuMemAlloc_v2", ctypes.byref(on_device), size)
     grid, block, arguments = (1, 1, 1), (THREADS, 1, 1), (ctypes.c_void_p * 1)(ctypes.addressof(on_device))
-    ask(library, "cuLaunchKernel", kernel, *grid, *block, 0, None, arguments, None)
-    ask(library, "cuMemcpyDtoH_v2", results, on_device, size)  # waits for the kernel
+    call_driver(library, "cuLaunchKernel", kernel, *grid, *block, 0, None, arguments, None)
+    call_driver(library, "cuMemcpyDtoH_v2", results, on_device, size)  # waits for the kernel
     return list(results)
 
 
 def main() -> None:
     """Exit with the reason if the GPU fails."""
     try:
-        if compute_squares(driver()) != [number**2 for number in range(THREADS)]:
+        if compute_squares(load_cuda_driver()) != [number**2 for number in range(THREADS)]:
             sys.exit("it computes wrong results")
     except DriverError as error:
         sys.exit(str(error))

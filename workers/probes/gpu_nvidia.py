@@ -17,7 +17,7 @@ import psutil
 
 from node.machine.rules.gpus import NVIDIA, Gpu, GpuTraits
 from node.machine.rules.hardware import GpuUse
-from workers.probes.cgroup import text_of
+from workers.probes.cgroup import read_kernel_file
 
 VERSION_MISMATCH: Final = 18  # NVML_ERROR_LIB_RM_VERSION_MISMATCH
 NEEDS_RESTART: Final = "the NVIDIA driver was updated, and works only after a restart of the machine"
@@ -44,7 +44,7 @@ def read_nvidia_gpus(library: Any) -> tuple[list[GpuUse], dict[int, str]]:
         if count and _was_library_replaced():
             raise DriverError(NEEDS_RESTART)
         for index, handle, card in _list_devices(library, count, problems):
-            with _note_problem(library, index, problems):
+            with _record_problem(library, index, problems):
                 uses.append(_read_device(library, index, handle, card))
     return uses, problems
 
@@ -83,12 +83,12 @@ def _open_driver(library: Any) -> Iterator[int]:
 
 def _was_library_replaced() -> bool:
     """Say whether the driver was updated. This process still has the old library, but containers get the new one."""
-    deleted = _DELETED_LIBRARY.search(text_of(Path("/proc/self/maps")))
+    deleted = _DELETED_LIBRARY.search(read_kernel_file(Path("/proc/self/maps")))
     return deleted is not None and not Path(deleted[1]).exists()
 
 
 @contextmanager
-def _note_problem(library: Any, index: int, problems: dict[int, str]) -> Iterator[None]:
+def _record_problem(library: Any, index: int, problems: dict[int, str]) -> Iterator[None]:
     try:
         yield
     except library.NVMLError as error:
@@ -102,9 +102,12 @@ def _list_devices(library: Any, count: int, problems: dict[int, str]) -> list[tu
     """
     devices, next_index = [], count
     for index in range(count):
-        with _note_problem(library, index, problems):
+        with _record_problem(library, index, problems):
             card = library.nvmlDeviceGetHandleByIndex(index)
-            is_divided, _pending = _ask(library, library.nvmlDeviceGetMigMode, card) or (False, False)
+            is_divided, _pending = _query_optional(library, library.nvmlDeviceGetMigMode, card) or (
+                False,
+                False,
+            )
             if not is_divided:
                 devices.append((index, card, card))
                 continue
@@ -117,7 +120,7 @@ def _list_devices(library: Any, count: int, problems: dict[int, str]) -> list[tu
 
 
 def _read_device(library: Any, index: int, handle: Any, card: Any) -> GpuUse:
-    processes = _ask(library, _read_process_memory, library, handle)
+    processes = _query_optional(library, _read_process_memory, library, handle)
     size = used = 0
     with suppress(library.NVMLError_NotSupported):
         memory = library.nvmlDeviceGetMemoryInfo(handle)
@@ -138,26 +141,28 @@ def _read_device(library: Any, index: int, handle: Any, card: Any) -> GpuUse:
         unified=unified,
         traits=_read_traits(library, card, size),
     )
-    rates = _ask(library, library.nvmlDeviceGetUtilizationRates, handle)  # slices have none
+    rates = _query_optional(library, library.nvmlDeviceGetUtilizationRates, handle)  # slices have none
     return GpuUse(
         gpu,
         used,
         None if rates is None else float(rates.gpu),
-        temperature_celsius=_ask(
+        temperature_celsius=_query_optional(
             library, library.nvmlDeviceGetTemperature, card, library.NVML_TEMPERATURE_GPU
         ),
-        power_watts=_convert_milliwatts(_ask(library, library.nvmlDeviceGetPowerUsage, card)),
-        power_limit_watts=_convert_milliwatts(_ask(library, library.nvmlDeviceGetEnforcedPowerLimit, card)),
+        power_watts=_convert_milliwatts(_query_optional(library, library.nvmlDeviceGetPowerUsage, card)),
+        power_limit_watts=_convert_milliwatts(
+            _query_optional(library, library.nvmlDeviceGetEnforcedPowerLimit, card)
+        ),
         process_count=None if processes is None else len(processes),
     )
 
 
 def _read_traits(library: Any, card: Any, memory_bytes: int) -> GpuTraits:
-    cuda = _ask(library, library.nvmlSystemGetCudaDriverVersion)  # 12040 means 12.4
-    capability = _ask(library, library.nvmlDeviceGetCudaComputeCapability, card)
+    cuda = _query_optional(library, library.nvmlSystemGetCudaDriverVersion)  # 12040 means 12.4
+    capability = _query_optional(library, library.nvmlDeviceGetCudaComputeCapability, card)
     return GpuTraits(
         memory_bytes=memory_bytes,
-        driver=_decode(_ask(library, library.nvmlSystemGetDriverVersion) or ""),
+        driver=_decode(_query_optional(library, library.nvmlSystemGetDriverVersion) or ""),
         cuda=f"{cuda // 1000}.{cuda % 1000 // 10}" if cuda else "",
         compute_capability=".".join(map(str, capability or ())),
     )
@@ -177,16 +182,16 @@ def _read_process_loads(library: Any, handle: Any) -> dict[int, float]:
     """Return the highest recent load of each process that had any."""
     since_us = int((time.time() - LOAD_WINDOW_S) * 1e6)
     loads: dict[int, float] = {}
-    for sample in _ask(library, library.nvmlDeviceGetProcessUtilization, handle, since_us) or ():
+    for sample in _query_optional(library, library.nvmlDeviceGetProcessUtilization, handle, since_us) or ():
         if sample.pid:
             loads[sample.pid] = max(loads.get(sample.pid, 0.0), float(sample.smUtil))
     return loads
 
 
-def _ask(library: Any, question: Callable[..., Any], *arguments: object) -> Any:
+def _query_optional(library: Any, query: Callable[..., Any], *arguments: object) -> Any:
     """Return the driver's answer; None if this card or this version of the driver has none."""
     try:
-        return question(*arguments)
+        return query(*arguments)
     except library.NVMLError:
         return None
 

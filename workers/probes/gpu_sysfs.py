@@ -6,7 +6,7 @@ from pathlib import Path
 
 from node.machine.rules.gpus import AMD, INTEL, Gpu, GpuTraits
 from node.machine.rules.hardware import GpuUse
-from workers.probes.cgroup import text_of
+from workers.probes.cgroup import read_kernel_file
 
 SYSFS_VENDORS = {"0x1002": AMD, "0x8086": INTEL}
 INTEGRATED_MAX_BYTES = 1 << 30
@@ -17,21 +17,22 @@ def read_sysfs_gpus(drm: Path, first_index: int) -> list[GpuUse]:
     uses: list[GpuUse] = []
     for card in sorted(drm.glob("card[0-9]*"), key=lambda path: (len(path.name), path.name)):
         device = card / "device"
-        vendor = SYSFS_VENDORS.get(text_of(device / "vendor"))
+        vendor = SYSFS_VENDORS.get(read_kernel_file(device / "vendor"))
         if vendor is None or "-" in card.name:  # card0-HDMI-A-1 is a connector
             continue
-        busy = text_of(device / "gpu_busy_percent")
-        size = _parse_number(text_of(device / "mem_info_vram_total"))
+        busy = read_kernel_file(device / "gpu_busy_percent")
+        size = _parse_number(read_kernel_file(device / "mem_info_vram_total"))
         gpu = Gpu(
             index=first_index + len(uses),
             vendor=vendor,
-            model=text_of(device / "product_name") or f"{vendor} {text_of(device / 'device')}".strip(),
-            uuid=text_of(device / "unique_id"),
+            model=read_kernel_file(device / "product_name")
+            or f"{vendor} {read_kernel_file(device / 'device')}".strip(),
+            uuid=read_kernel_file(device / "unique_id"),
             pci_address=device.resolve().name.lower(),
             vram_bytes=size,
             traits=GpuTraits(memory_bytes=size, integrated=_is_integrated(vendor, device, size)),
         )
-        used = _parse_number(text_of(device / "mem_info_vram_used"))
+        used = _parse_number(read_kernel_file(device / "mem_info_vram_used"))
         uses.append(
             GpuUse(
                 gpu,
@@ -49,13 +50,13 @@ def _is_integrated(vendor: str, device: Path, vram_bytes: int) -> bool:
     if vendor == INTEL:
         return device.resolve().name.startswith("0000:00:")  # a card is behind a bridge, on another bus
     # The firmware may set much memory aside for a processor's graphics, but only that has a northbridge voltage.
-    sensors = map(text_of, device.glob("hwmon/hwmon*/in1_label"))
+    sensors = map(read_kernel_file, device.glob("hwmon/hwmon*/in1_label"))
     return vram_bytes <= INTEGRATED_MAX_BYTES or "vddnb" in sensors
 
 
 def _read_sensor(device: Path, name: str, unit: int) -> float | None:
     """Return what a sensor of the card says, divided by `unit`; None if there is no such sensor."""
-    texts = (text_of(folder / name) for folder in sorted((device / "hwmon").glob("hwmon*")))
+    texts = (read_kernel_file(folder / name) for folder in sorted((device / "hwmon").glob("hwmon*")))
     return next((int(text) / unit for text in texts if text.isdigit()), None)
 
 

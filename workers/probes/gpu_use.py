@@ -18,7 +18,7 @@ from deployments.lifecycle.allocation.rules.usage import GpuPortion
 from node.machine.rules.gpu_state import compute_desktop_bytes
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
-from workers.probes.gpu import gpus
+from workers.probes.gpu import list_gpu_uses
 from workers.probes.gpu_nvidia import GpuProcess, read_gpu_processes
 
 # A program that has opened a GPU uses more of its memory than this.
@@ -26,43 +26,43 @@ CONTEXT_MIN_BYTES = 64 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class GpuLook:
+class GpuSnapshot:
     """The state of all GPUs at one moment. `by_process` is by GPU (its UUID) and process id."""
 
     uses: Sequence[GpuUse]
     by_process: Mapping[str, Mapping[int, GpuProcess]] = field(default_factory=dict)
 
-    def portions(self, granted: Iterable[Gpu], processes: Iterable[int]) -> list[GpuPortion]:
+    def compute_portions(self, granted: Iterable[Gpu], processes: Iterable[int]) -> list[GpuPortion]:
         """Return for each granted GPU how much of it `processes` use."""
-        known = {use.gpu.identity: use for use in self.uses}
-        mine = set(processes)
-        found: list[GpuPortion] = []
+        use_by_identity = {use.gpu.identity: use for use in self.uses}
+        own_pids = set(processes)
+        portions: list[GpuPortion] = []
         for gpu in granted:
-            use = known.get(gpu.identity)
+            use = use_by_identity.get(gpu.identity)
             if use is None:
                 continue  # the GPU has vanished, or its driver does not report it
-            listed = self.by_process.get(use.gpu.uuid)
-            found.append(
+            gpu_processes = self.by_process.get(use.gpu.uuid)
+            portions.append(
                 {
                     "index": use.gpu.index,
                     "model": use.gpu.model,
-                    "busy_percent": _sum_load(use, listed, mine),
-                    "vram_used_bytes": _sum_memory(listed, mine),
+                    "busy_percent": _sum_load(use, gpu_processes, own_pids),
+                    "vram_used_bytes": _sum_memory(gpu_processes, own_pids),
                     "vram_used_by_all_bytes": use.vram_used_bytes,
                     "vram_granted_bytes": gpu.vram_bytes,
                 }
             )
-        return found
+        return portions
 
     def find_cards_used_by_others(self, workload_pids: Set[int]) -> list[Gpu]:
         """Return the cards on which other programs compute, play or hold much memory. A desktop does none of that."""
         used = []
         for use in self.uses:
-            listed = self.by_process.get(use.gpu.uuid, {})
+            gpu_processes = self.by_process.get(use.gpu.uuid, {})
             # In a container or under WSL2, the driver knows workloads by ids that do not exist here.
             others = [
                 process
-                for pid, process in listed.items()
+                for pid, process in gpu_processes.items()
                 if pid not in workload_pids and psutil.pid_exists(pid)
             ]
             load = sum(process.busy_percent or 0 for process in others)
@@ -72,26 +72,26 @@ class GpuLook:
         return used
 
 
-def look(library: Any = None) -> GpuLook:
+def take_gpu_snapshot(library: Any = None) -> GpuSnapshot:
     """Return the present state of every GPU. `library` replaces `pynvml` in tests."""
-    return GpuLook(gpus(library), read_gpu_processes(library or import_module("pynvml")))
+    return GpuSnapshot(list_gpu_uses(library), read_gpu_processes(library or import_module("pynvml")))
 
 
-def _sum_memory(listed: Mapping[int, GpuProcess] | None, pids: Set[int]) -> int | None:
-    if listed is None or any(process.memory_bytes is None for process in listed.values()):
+def _sum_memory(gpu_processes: Mapping[int, GpuProcess] | None, pids: Set[int]) -> int | None:
+    if gpu_processes is None or any(process.memory_bytes is None for process in gpu_processes.values()):
         return None
-    return sum(process.memory_bytes or 0 for pid, process in listed.items() if pid in pids)
+    return sum(process.memory_bytes or 0 for pid, process in gpu_processes.items() if pid in pids)
 
 
-def _sum_load(use: GpuUse, listed: Mapping[int, GpuProcess] | None, pids: Set[int]) -> float | None:
+def _sum_load(use: GpuUse, gpu_processes: Mapping[int, GpuProcess] | None, pids: Set[int]) -> float | None:
     """Return the load of these processes, so that the desktop on a card does not keep work awake."""
-    if not listed or not pids:
+    if not gpu_processes or not pids:
         is_unused_slice = (
-            use.busy_percent is None and listed == {} and use.vram_used_bytes < CONTEXT_MIN_BYTES
+            use.busy_percent is None and gpu_processes == {} and use.vram_used_bytes < CONTEXT_MIN_BYTES
         )
         return 0.0 if is_unused_slice else use.busy_percent
-    loads = [process.busy_percent for pid, process in listed.items() if pid in pids]
+    loads = [process.busy_percent for pid, process in gpu_processes.items() if pid in pids]
     # In a container or under WSL2, the driver knows processes by other ids than this node does.
-    if None in loads or not (loads or all(map(psutil.pid_exists, listed))):
+    if None in loads or not (loads or all(map(psutil.pid_exists, gpu_processes))):
         return use.busy_percent
     return min(100.0, sum(filter(None, loads)))

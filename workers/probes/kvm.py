@@ -21,7 +21,7 @@ from pathlib import Path
 
 DEVICE = Path("/dev/kvm")
 LIMIT_S = 0.1
-PATIENCE_S = 10.0
+TIMEOUT_S = 10.0
 CREATE_VM, CREATE_VCPU, VCPU_SIZE, RUN = 0xAE01, 0xAE41, 0xAE04, 0xAE80
 SET_MEMORY, GET_SREGS, SET_SREGS, SET_REGS = 0x4020AE46, 0x8138AE83, 0x4138AE84, 0x4090AE82
 ENDED = 5  # the guest has executed `hlt`
@@ -31,24 +31,26 @@ CODE_AT, TABLES_AT = 0x1000, 0x2000
 CODE = b"\xb9" + struct.pack("<I", 100_000) + b"\x89\x0c\x25\x00\x90\x00\x00\xff\xc9\x75\xf5\xf4"
 
 
-def group_of_kvm(device: Path = DEVICE) -> int | None:
+def find_kvm_group(device: Path = DEVICE) -> int | None:
     """Return the group with which a program without rights can use KVM; None if KVM does not work for it."""
     try:
-        found = device.stat()
+        device_stat = device.stat()
     except OSError:
         return None
     everybody, group = stat.S_IROTH | stat.S_IWOTH, stat.S_IRGRP | stat.S_IWGRP
-    if found.st_mode & everybody != everybody and found.st_mode & group != group:
+    if device_stat.st_mode & everybody != everybody and device_stat.st_mode & group != group:
         return None
     try:
         # A process of its own: the signal that ends a slow guest needs a main thread.
-        done = subprocess.run([sys.executable, "-I", __file__, str(device)], timeout=PATIENCE_S, check=False)
+        process = subprocess.run(
+            [sys.executable, "-I", __file__, str(device)], timeout=TIMEOUT_S, check=False
+        )
     except (OSError, subprocess.TimeoutExpired):
         return None
-    return None if done.returncode else found.st_gid
+    return None if process.returncode else device_stat.st_gid
 
 
-def runs(device: str) -> bool:
+def run_test_guest(device: str) -> bool:
     """Run the program in a guest, in 64-bit mode. OSError or TimeoutError if that fails or takes too long."""
     kvm = os.open(device, os.O_RDWR | os.O_CLOEXEC)
     machine = fcntl.ioctl(kvm, CREATE_VM, 0)
@@ -62,29 +64,29 @@ def runs(device: str) -> bool:
     processor = fcntl.ioctl(machine, CREATE_VCPU, 0)
     state = mmap.mmap(processor, fcntl.ioctl(kvm, VCPU_SIZE, 0))
     special = bytearray(fcntl.ioctl(processor, GET_SREGS, bytes(312)))
-    special[:144] = _segment(11, code=True) + _segment(3, code=False) * 5
+    special[:144] = _pack_segment(11, code=True) + _pack_segment(3, code=False) * 5
     # cr0, cr2, cr3, cr4, cr8 and efer: paging and 64-bit mode are on.
     struct.pack_into("=6Q", special, 224, 0x80000033, 0, TABLES_AT, 0x20, 0, 0x500)
     fcntl.ioctl(processor, SET_SREGS, bytes(special))
     fcntl.ioctl(processor, SET_REGS, struct.pack("=18Q", *[0] * 16, CODE_AT, 2))
     # Processor time, because the machine may be busy.
-    signal.signal(signal.SIGPROF, _late)
+    signal.signal(signal.SIGPROF, _raise_timeout)
     signal.setitimer(signal.ITIMER_PROF, LIMIT_S)
     fcntl.ioctl(processor, RUN, 0)
     return bool(struct.unpack_from("=I", state, 8)[0] == ENDED)
 
 
-def _segment(kind: int, *, code: bool) -> bytes:
+def _pack_segment(kind: int, *, code: bool) -> bytes:
     """Return a flat segment of memory in the form of KVM."""
     return struct.pack("=QIH10B", 0, 0xFFFFFFFF, 8 if code else 16, kind, 1, 0, not code, 1, code, 1, 0, 0, 0)
 
 
-def _late(*_: object) -> None:
+def _raise_timeout(*_: object) -> None:
     raise TimeoutError
 
 
 if __name__ == "__main__":
     try:
-        sys.exit(not runs(sys.argv[1]))
+        sys.exit(not run_test_guest(sys.argv[1]))
     except OSError:
         sys.exit(1)

@@ -18,8 +18,8 @@ from node.capability.rules.benchmark import Figure
 from node.machine.rules.hardware import HardwareDocument, HardwareFacts, MachineUsage, UsageDocument
 from node.outside import Interface
 from workers.probes import cgroup, cpu, gpu
-from workers.probes.benchmark import measure
-from workers.probes.network import own_address, port_busy
+from workers.probes.benchmark import benchmark_machine
+from workers.probes.network import detect_own_address, is_port_busy
 
 CPU_WINDOW_S = 1.0
 
@@ -42,8 +42,8 @@ class MachineProbe:
     def hardware(self) -> HardwareDocument:
         """Return the facts (`HardwareFacts.document()`)."""
         total = psutil.virtual_memory().total
-        memory = min(total, cgroup.memory_limit_bytes() or total)
-        cores = cpu.usable_centicores()
+        memory = min(total, cgroup.read_memory_limit_bytes() or total)
+        cores = cpu.count_usable_centicores()
         reading = self._gpus.read(max_age_s=2 * NUMBERS.usage_sample_s)  # that of the last `usage`
         notes = list(reading.card_problems)
         if memory < total:
@@ -51,19 +51,19 @@ class MachineProbe:
         if cores < (psutil.cpu_count() or 1) * 100:
             notes.append(f"limits allow the node {cores / 100:g} of {psutil.cpu_count()} cores")
         root = find_engine_root(self.work.parent)
-        if root and root.stat().st_dev != self._place().stat().st_dev:
+        if root and root.stat().st_dev != self._find_work_folder().stat().st_dev:
             notes.append(
                 f"containers and images are on the disk of {root}, volumes on that of {self.work}: "
                 "the one with less free space counts"
             )
         return HardwareFacts(
             hostname=socket.gethostname(),
-            address=own_address(),
+            address=detect_own_address(),
             system=f"{platform.system()} {platform.release()}",
             cpu_centicores=cores,
-            cpu=cpu.traits(),
+            cpu=cpu.read_cpu_traits(),
             ram_bytes=memory,
-            disk_bytes=self._disk().total,
+            disk_bytes=self._read_disk_usage().total,
             gpus=tuple(use.gpu for use in reading.uses),
             gpu_driver_problem=reading.driver_problem,
             notes=tuple(notes),
@@ -71,7 +71,7 @@ class MachineProbe:
 
     def benchmark(self, budget_s: float) -> dict[str, Figure]:
         """Measure the machine within the time (`node.capability.rules.benchmark.FIGURE_LABELS`)."""
-        return measure(self.work, budget_s, max(1, round(cpu.usable_centicores() / 100)))
+        return benchmark_machine(self.work, budget_s, max(1, round(cpu.count_usable_centicores() / 100)))
 
     def interfaces(self) -> list[Interface]:
         """Return the network interfaces that are up (`node.outside.HardwareProbe.interfaces`)."""
@@ -80,8 +80,10 @@ class MachineProbe:
         return [
             {
                 "name": name,
-                "ip": [one.address.partition("%")[0] for one in addresses if one.family in kinds],
-                "mac_address": next((one.address for one in addresses if one.family == psutil.AF_LINK), ""),
+                "ip": [address.address.partition("%")[0] for address in addresses if address.family in kinds],
+                "mac_address": next(
+                    (address.address for address in addresses if address.family == psutil.AF_LINK), ""
+                ),
             }
             for name, addresses in sorted(psutil.net_if_addrs().items())
             if name in up and up[name].isup
@@ -90,16 +92,16 @@ class MachineProbe:
     def usage(self) -> UsageDocument:
         """Return the current use (`MachineUsage.document()`). The CPU figure is the mean since the last call."""
         memory = psutil.virtual_memory()
-        disk = self._disk()
+        disk = self._read_disk_usage()
         size, used = memory.total, memory.total - memory.available
-        limit = cgroup.memory_limit_bytes()
+        limit = cgroup.read_memory_limit_bytes()
         if limit is not None and limit < size:
             # The free memory is the lesser of what the group's limit leaves and what the machine has.
-            room = min(limit - (cgroup.memory_used_bytes() or 0), memory.available)
-            size, used = limit, limit - max(0, room)
+            free_bytes = min(limit - (cgroup.read_memory_used_bytes() or 0), memory.available)
+            size, used = limit, limit - max(0, free_bytes)
         return MachineUsage(
-            cpu_percent=self._cpu_percent(),
-            cpu_centicores=cpu.usable_centicores(),
+            cpu_percent=self._measure_cpu_percent(),
+            cpu_centicores=cpu.count_usable_centicores(),
             ram_bytes=size,
             ram_used_bytes=used,
             disk_bytes=disk.total,
@@ -110,27 +112,27 @@ class MachineProbe:
 
     def is_port_busy(self, port: int) -> bool:
         """Say whether something on the host uses `port`."""
-        return port_busy(port)
+        return is_port_busy(port)
 
-    def _disk(self) -> Any:
+    def _read_disk_usage(self) -> Any:
         """Return the use of the disk that counts."""
-        places = [self._place()]
+        places = [self._find_work_folder()]
         if root := find_engine_root(self.work.parent):
             places.append(root)
         return min((psutil.disk_usage(str(place)) for place in places), key=lambda disk: disk.free)
 
-    def _place(self) -> Path:
+    def _find_work_folder(self) -> Path:
         """Return the folder for workloads, or its nearest existing parent."""
         return next(path for path in (self.work, *self.work.parents) if path.exists())
 
-    def _cpu_percent(self) -> float:
+    def _measure_cpu_percent(self) -> float:
         """Return how busy all cores were since the last call. Within `CPU_WINDOW_S`, repeat the last answer."""
         with self._lock:
             now = time.monotonic()
             if now - self._before_at < CPU_WINDOW_S:
                 return self._percent
             times = psutil.cpu_times()
-            busy = _busy(times) - _busy(self._before)
+            busy = _sum_busy_time(times) - _sum_busy_time(self._before)
             total = sum(times) - sum(self._before)
             # The time spent waiting for disks may decrease (proc_stat(5)), which could push the result beyond 100 %.
             self._percent = min(100.0, max(0.0, round(100 * busy / total, 2))) if total > 0 else self._percent
@@ -138,7 +140,7 @@ class MachineProbe:
             return self._percent
 
 
-def _busy(times: Any) -> float:
+def _sum_busy_time(times: Any) -> float:
     idle = times.idle + getattr(times, "iowait", 0.0)
     # The times of guests are already included in `user` and `nice`.
     guests = getattr(times, "guest", 0.0) + getattr(times, "guest_nice", 0.0)

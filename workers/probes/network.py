@@ -18,26 +18,26 @@ DISCARD = 9
 SHARED_FILE_SYSTEMS = ("nfs", "cifs", "smb", "ceph", "fuse.", "lustre", "beegfs", "gpfs", "gfs2", "ocfs2")
 
 
-def own_address() -> str:
+def detect_own_address() -> str:
     """Return the host in DMS_ADVERTISE, else this machine's address on the route to the database or to the Internet.
 
     It is empty on a machine with only a loopback.
     """
-    said = os.environ.get("DMS_ADVERTISE", "").partition(",")[0].strip()
-    if said and said != "none":
-        return urlsplit(said if "//" in said else f"//{said}").hostname or ""
-    for place in (*str(settings.DATABASES["default"].get("HOST") or "").split(","), OUTSIDE):
-        if found := address_towards(place):
-            return found
+    advertised = os.environ.get("DMS_ADVERTISE", "").partition(",")[0].strip()
+    if advertised and advertised != "none":
+        return urlsplit(advertised if "//" in advertised else f"//{advertised}").hostname or ""
+    for host in (*str(settings.DATABASES["default"].get("HOST") or "").split(","), OUTSIDE):
+        if address := find_source_address(host):
+            return address
     return ""
 
 
-def routed_address() -> str:
+def detect_outbound_address() -> str:
     """Return this machine's address on the route to the Internet; empty without such a route."""
-    return address_towards(OUTSIDE)
+    return find_source_address(OUTSIDE)
 
 
-def address_of(host: str) -> str:
+def resolve_host_address(host: str) -> str:
     """Return the first IP address of a host's name, or the name if it has none."""
     try:
         return str(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)[0][4][0])
@@ -53,18 +53,18 @@ def is_shared_folder(path: str) -> bool:
     return deepest is not None and deepest.fstype.startswith(SHARED_FILE_SYSTEMS)
 
 
-def address_towards(place: str) -> str:
+def find_source_address(host: str) -> str:
     """Return this machine's address on the route to a host. Empty without a route, or when the host is this machine."""
-    if not place or place.startswith("/"):
+    if not host or host.startswith("/"):
         return ""
     try:
-        kind, how, _, _, where = socket.getaddrinfo(place, DISCARD, type=socket.SOCK_DGRAM)[0]
-        with socket.socket(kind, how) as way:
-            way.connect(where)
-            found = str(way.getsockname()[0]).partition("%")[0]
+        kind, how, _, _, destination = socket.getaddrinfo(host, DISCARD, type=socket.SOCK_DGRAM)[0]
+        with socket.socket(kind, how) as probe:
+            probe.connect(destination)
+            address = str(probe.getsockname()[0]).partition("%")[0]
     except OSError:
         return ""
-    return "" if ip_address(found).is_loopback else found
+    return "" if ip_address(address).is_loopback else address
 
 
 _PROBES = (
@@ -73,16 +73,16 @@ _PROBES = (
 )
 
 
-def port_busy(port: int) -> bool:
+def is_port_busy(port: int) -> bool:
     """Say whether a process uses `port` for TCP or UDP, on any IPv4 or IPv6 address."""
     return any(
-        _taken(family, kind, address, port)
+        _is_bound(family, kind, address, port)
         for family, address in _PROBES
         for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)
     )
 
 
-def _taken(family: socket.AddressFamily, kind: socket.SocketKind, address: str, port: int) -> bool:
+def _is_bound(family: socket.AddressFamily, kind: socket.SocketKind, address: str, port: int) -> bool:
     try:
         with socket.socket(family, kind) as probe:
             if family == socket.AF_INET6:

@@ -35,57 +35,68 @@ from node.peers.services.sending import build_peer_destination, invoke_peer
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 
 logger = logging.getLogger(__name__)
-LOOK_S = 0.05
+POLL_S = 0.05
 EVERYONE = Wave(0, 0.0, EVERYBODY)
 
 
-def bids_ask(
-    request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidRequest, Peer], None] | None = None
+def collect_remote_bids(
+    request: BidRequest, peers: Sequence[Peer], request_bids: Callable[[BidRequest, Peer], None] | None = None
 ) -> None:
     """Collect the bids of a round, until there are enough, all sites have answered, or its time is over.
 
-    `asks`: asks one site and stores its answer.
+    `request_bids`: asks one site and stores its answer.
     """
-    asks = wrap_with_current_context(asks or bids_of)
+    request_bids = wrap_with_current_context(request_bids or request_bids_from_site)
     if len(peers) > NUMBERS.bid_unicast_max:
-        _in_waves(request, peers, asks)
+        _request_in_waves(request, peers, request_bids)
         return
-    _together(request, peers, asks)
-    if sampling.lacks_bids(request) and (others := _others_there(peers)):
-        _ask_unknown(request, others)
+    _request_from_all(request, peers, request_bids)
+    if sampling.lacks_bids(request) and (others := _count_unasked_members(peers)):
+        _request_from_unknown(request, others)
 
 
-def _together(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidRequest, Peer], None]) -> None:
+def _request_from_all(
+    request: BidRequest, peers: Sequence[Peer], request_bids: Callable[[BidRequest, Peer], None]
+) -> None:
     """Ask all sites at once. Stop waiting for slow ones as soon as the bids so far suffice for a placement."""
     pool = ThreadPoolExecutor(max(1, min(len(peers), NUMBERS.bid_requests_at_once)), "bids")
-    asking = {peer.did: pool.submit(asks, request, peer) for peer in peers}
-    began = heard = time.monotonic()
-    until, came, looked = began + rounds.compute_round_remaining_s(request), 0, False
-    while (late := [did for did, one in asking.items() if not one.done()]) and time.monotonic() < until:
+    futures = {peer.did: pool.submit(request_bids, request, peer) for peer in peers}
+    started_at = last_response_at = time.monotonic()
+    deadline, response_count, checked = started_at + rounds.compute_round_remaining_s(request), 0, False
+    while (
+        late := [did for did, future in futures.items() if not future.done()]
+    ) and time.monotonic() < deadline:
         now = time.monotonic()
-        if len(peers) - len(late) > came:
-            came, heard, looked = len(peers) - len(late), now, False
+        if len(peers) - len(late) > response_count:
+            response_count, last_response_at, checked = len(peers) - len(late), now, False
         # Wait longer when all sites are slow.
-        elif not looked and 2 * came >= len(peers) and now - heard >= max(NUMBERS.bid_quiet_s, heard - began):
+        elif (
+            not checked
+            and 2 * response_count >= len(peers)
+            and now - last_response_at >= max(NUMBERS.bid_quiet_s, last_response_at - started_at)
+        ):
             if has_sufficient_bids(request, timezone.now()):
                 break
-            looked = True
-        time.sleep(LOOK_S)
+            checked = True
+        time.sleep(POLL_S)
     pool.shutdown(wait=False, cancel_futures=True)
     raise_if_stopping()
     for did in late:
         rounds.record_unanswered_site(
-            request, did, rounds.UNASKED if asking[did].cancelled() else rounds.LATE
+            request, did, rounds.UNASKED if futures[did].cancelled() else rounds.LATE
         )
 
 
-def _others_there(peers: Sequence[Peer]) -> int:
+def _count_unasked_members(peers: Sequence[Peer]) -> int:
     """Return the number of members of the network that were not asked."""
-    asked = {key for peer in peers for key in map_peer_signing_keys(peer)}
-    return len({one for one, row in host.fetch_network_members().items() if row["state"] == "alive"} - asked)
+    requested_ids = {key for peer in peers for key in map_peer_signing_keys(peer)}
+    return len(
+        {peer_id for peer_id, row in host.fetch_network_members().items() if row["state"] == "alive"}
+        - requested_ids
+    )
 
 
-def _ask_unknown(request: BidRequest, count: int) -> None:
+def _request_from_unknown(request: BidRequest, count: int) -> None:
     """Ask `count` unknown sites, any of which may accept this one: few at once, many in waves until one bids."""
     tally: BidTally | None = start_tally(NUMBERS.bids_wanted, count)
     while (
@@ -97,102 +108,110 @@ def _ask_unknown(request: BidRequest, count: int) -> None:
             tally = replace(tally, wave=Wave(tally.wave.number + 1, tally.wave.above, rate))
         if not sampling.publish_wave(request, tally.wave, timezone.now()):
             return
-        _wait(lambda: not sampling.lacks_bids(request), _gossip_until(request, tally.wave))
+        _wait(lambda: not sampling.lacks_bids(request), _compute_gossip_deadline(request, tally.wave))
         tally = plan_next_wave(sampling.recount_tally(tally, request))
 
 
-def _in_waves(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidRequest, Peer], None]) -> None:
+def _request_in_waves(
+    request: BidRequest, peers: Sequence[Peer], request_bids: Callable[[BidRequest, Peer], None]
+) -> None:
     key = sampling.format_request_lot_key(request)
     pinned = {item["V1"].get("Peer", "") for item in request.request["Request"]} - {""}
     lending = list_sites_with_predecessors(request, peers)
     drawn = {
         peer.did: peer for peer in peers if peer.did in lending or pinned & set(map_peer_signing_keys(peer))
     }
-    asking: dict[str, Future[None]] = {}
-    told: set[str] = set()
+    futures: dict[str, Future[None]] = {}
+    gossiped_to: set[str] = set()
     pool = ThreadPoolExecutor(NUMBERS.bid_requests_at_once, "bids")
 
-    def directly(dids: Collection[str]) -> None:
+    def request_directly(dids: Collection[str]) -> None:
         for did in dids:
-            if did not in asking:
-                asking[did] = pool.submit(asks, request, drawn[did])
+            if did not in futures:
+                futures[did] = pool.submit(request_bids, request, drawn[did])
 
-    def settled() -> bool:
-        return all(one.done() for one in asking.values())
+    def are_all_done() -> bool:
+        return all(future.done() for future in futures.values())
 
     try:
-        directly(named := list(drawn))
+        request_directly(named := list(drawn))
         tally = start_tally(NUMBERS.bids_wanted, len(peers))
         # A site answers a round once, and gossip does not name the predecessors: it must not arrive first.
-        _wait(lambda: all(asking[did].done() for did in lending), _until(request, tally.wave))
+        _wait(
+            lambda: all(futures[did].done() for did in lending), _compute_wave_deadline(request, tally.wave)
+        )
         while True:
             wave = tally.wave
-            now = {peer.did: peer for peer in peers if wave.includes_provider(key, peer.did)}
-            drawn |= now
+            wave_peers = {peer.did: peer for peer in peers if wave.includes_provider(key, peer.did)}
+            drawn |= wave_peers
             if by_gossip := sampling.publish_wave(request, wave, timezone.now()):
-                told |= set(now)
+                gossiped_to |= set(wave_peers)
             else:
-                directly(now)
+                request_directly(wave_peers)
             if wave.rate >= EVERYBODY and not tally.good:
                 # Either gossip has failed, or no site can bid: ask some of the silent ones directly to find out.
-                silent = sorted(set(drawn) - sampling.list_responding_sites(request) - set(asking))
-                directly(silent[: NUMBERS.bid_unicast_max])
+                silent = sorted(set(drawn) - sampling.list_responding_sites(request) - set(futures))
+                request_directly(silent[: NUMBERS.bid_unicast_max])
             # All sites of the first wave answer.
-            until = _gossip_until(request, wave) if by_gossip and wave.number else _until(request, wave)
-            tally = _after(request, tally, drawn, until)
+            deadline = (
+                _compute_gossip_deadline(request, wave)
+                if by_gossip and wave.number
+                else _compute_wave_deadline(request, wave)
+            )
+            tally = _wait_for_wave(request, tally, drawn, deadline)
             wider = plan_next_wave(tally)
             if wider is None or rounds.compute_round_remaining_s(request) <= 0:
                 break
             if not wave.number:
-                directly(set(drawn) - sampling.list_responding_sites(request))
+                request_directly(set(drawn) - sampling.list_responding_sites(request))
             tally = wider
         if not tally.good:
-            _wait(settled, _until(request, EVERYONE))
+            _wait(are_all_done, _compute_wave_deadline(request, EVERYONE))
         # No other site can replace one that the ensemble names.
-        _wait(lambda: all(asking[did].done() for did in named), _until(request, EVERYONE))
+        _wait(lambda: all(futures[did].done() for did in named), _compute_wave_deadline(request, EVERYONE))
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
         raise_if_stopping()
         sampling.record_sampled_sites(
-            request, told | {did for did, one in asking.items() if not one.cancelled()}
+            request, gossiped_to | {did for did, future in futures.items() if not future.cancelled()}
         )
 
 
-def _after(request: BidRequest, tally: BidTally, drawn: Collection[str], until: float) -> BidTally:
+def _wait_for_wave(request: BidRequest, tally: BidTally, drawn: Collection[str], deadline: float) -> BidTally:
     """Wait for the bids of a wave; return the tally with them."""
 
-    def enough() -> bool:
+    def has_enough() -> bool:
         everybody = set(drawn) <= sampling.list_responding_sites(request)
         return sampling.recount_tally(tally, request).good >= tally.wanted or everybody
 
-    _wait(enough, until)
+    _wait(has_enough, deadline)
     return sampling.recount_tally(tally, request)
 
 
-def _gossip_until(request: BidRequest, wave: Wave) -> float:
+def _compute_gossip_deadline(request: BidRequest, wave: Wave) -> float:
     """Return the time until which a wave by gossip is waited for.
 
     Even the last wave does not get the rest of the round, because sites that cannot bid stay silent.
     """
-    until = _until(request, wave)
-    return min(time.monotonic() + NUMBERS.bid_gossip_wait_s, until) if wave.rate >= EVERYBODY else until
+    deadline = _compute_wave_deadline(request, wave)
+    return min(time.monotonic() + NUMBERS.bid_gossip_wait_s, deadline) if wave.rate >= EVERYBODY else deadline
 
 
-def _until(request: BidRequest, wave: Wave) -> float:
+def _compute_wave_deadline(request: BidRequest, wave: Wave) -> float:
     now = timezone.now()
     return time.monotonic() + (sampling.compute_wave_deadline(request, wave, now) - now).total_seconds()
 
 
-def _wait(condition: Callable[[], bool], until: float) -> None:
-    while not condition() and time.monotonic() < until:
-        sleep_unless_stopping(LOOK_S)
+def _wait(condition: Callable[[], bool], deadline: float) -> None:
+    while not condition() and time.monotonic() < deadline:
+        sleep_unless_stopping(POLL_S)
 
 
-def bids_of(request: BidRequest, peer: Peer) -> None:
+def request_bids_from_site(request: BidRequest, peer: Peer) -> None:
     """Ask one site directly; store its answer, or the reason why there is none."""
     try:
-        wanted = rounds.build_site_bid_request(request, peer)
-        if wanted is None:
+        payload = rounds.build_site_bid_request(request, peer)
+        if payload is None:
             return
         left_s = rounds.compute_round_remaining_s(request)
         if left_s <= 0:
@@ -200,27 +219,27 @@ def bids_of(request: BidRequest, peer: Peer) -> None:
             return
         # End a little before the round does, so that it has the reason when no site answers.
         timeout_s = left_s * 0.9
-        named = any(item["V1"].get("Peer") for item in wanted["Request"])
+        named = any(item["V1"].get("Peer") for item in payload["Request"])
         if (
             peer.state == "unreachable"
             and not named
             and peer.did not in rounds.list_previously_late_sites(request)
         ):
             timeout_s = min(timeout_s, NUMBERS.bid_unreachable_s)
-        answer = invoke_peer(
-            build_peer_destination(peer), rounds.REQUEST, wanted, timeout_s=timeout_s, rounds=2
+        response = invoke_peer(
+            build_peer_destination(peer), rounds.REQUEST, payload, timeout_s=timeout_s, rounds=2
         )
         if rounds.is_round_closed(request):
             raise Unreachable("answer", "it answered after the end of the round")
-        rounds.record_site_bids(request, peer, answer.payload)
+        rounds.record_site_bids(request, peer, response.payload)
     except Refusal as refusal:
         late = isinstance(refusal, Unreachable) and refusal.step == "answer"
         rounds.record_unanswered_site(
             request, peer.did, f"{rounds.LATE}: {refusal.detail}" if late else refusal.detail
         )
-    except DatabaseError as fault:
+    except DatabaseError as error:
         # That is this site's own trouble, and says nothing about the other one.
-        logger.warning("bids of %s: %s; it is asked again", peer, fault)
+        logger.warning("bids of %s: %s; it is asked again", peer, error)
         rounds.record_unanswered_site(request, peer.did, rounds.UNASKED)
     except Exception:
         logger.exception("bids of %s", peer)

@@ -24,20 +24,20 @@ from deployments.remote.services.routing import route_to_allocation
 from deployments.rules import states
 from node.models import Node
 from node.peers.rules.delivery import Unreachable
-from workers.runtime.alone import alone
-from workers.storage.site.attempts import logs_fetch
-from workers.streams.log.storage import WHOLE, attempt_folder, keep_pieces
+from workers.runtime.task_locks import run_exclusively
+from workers.storage.site.attempts import fetch_stored_logs
+from workers.streams.log.storage import COMPLETE_MARKER, get_attempt_folder, store_log_pieces
 
 logger = logging.getLogger(__name__)
-MOST_BYTES = 4 * NUMBERS.stream_part_text_bytes
-LEAST_BYTES = NUMBERS.stream_part_bytes // 32
+PART_MAX_BYTES = 4 * NUMBERS.stream_part_text_bytes
+PART_MIN_BYTES = NUMBERS.stream_part_bytes // 32
 # Error codes of a busy site.
-PASSING = {"mailbox_full", "rate_limit_exceeded", "request_timeout"}
-LOOKED_AT = ("status", "attempt")
+TRANSIENT_CODES = {"mailbox_full", "rate_limit_exceeded", "request_timeout"}
+POLLED_FIELDS = ("status", "attempt")
 
 
 @dataclass(slots=True)
-class Pulled:
+class RemoteLogPart:
     """The answer to one request."""
 
     pieces: list[LogPiece]
@@ -47,35 +47,37 @@ class Pulled:
     waited: bool
 
 
-def pull(allocation: Allocation, query: LogQuery, cursor: str) -> Pulled:
+def fetch_remote_log_part(allocation: Allocation, query: LogQuery, cursor: str) -> RemoteLogPart:
     """Fetch the next part of the log from the allocation's site; Refusal says why there is none."""
-    wanted: dict[str, object] = {
+    request: dict[str, object] = {
         "Cursor": cursor,
         "Stream": query.stream,
         "Follow": query.follow,
         "Attempt": query.attempt,
     }
     if query.tail is not None:
-        wanted["Tail"] = query.tail
-    wanted |= {
+        request["Tail"] = query.tail
+    request |= {
         name: at.isoformat()
         for name, at in (("Since", query.since), ("Until", query.until))
         if at is not None
     }
-    answer = route_to_allocation(allocation, "logs", wanted).payload
+    response = route_to_allocation(allocation, "logs", request).payload
     try:
-        return Pulled(
-            unpack_log_pieces(str(answer["Data"]), MOST_BYTES),
-            str(answer["Cursor"]),
-            bool(answer["EOF"]),
-            [int(number) for number in answer.get("Attempts") or ()],
-            bool(answer.get("Waited")),
+        return RemoteLogPart(
+            unpack_log_pieces(str(response["Data"]), PART_MAX_BYTES),
+            str(response["Cursor"]),
+            bool(response["EOF"]),
+            [int(number) for number in response.get("Attempts") or ()],
+            bool(response.get("Waited")),
         )
-    except (KeyError, ValueError, TypeError) as fault:
-        raise Unreachable("http", f"the answer is not a part of a log: {fault}") from None
+    except (KeyError, ValueError, TypeError) as error:
+        raise Unreachable("http", f"the answer is not a part of a log: {error}") from None
 
 
-def read(allocation: Allocation, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
+def read_remote_log(
+    allocation: Allocation, query: LogQuery, stopped: Callable[[], bool]
+) -> Iterator[list[LogPiece]]:
     """Yield pieces of the log, with `follow` until its end or until `stopped()`. Wait for the start of the allocation.
 
     A failure before the first piece raises Refusal, a later one appears in the log. This yields at least once.
@@ -88,16 +90,16 @@ def read(allocation: Allocation, query: LogQuery, stopped: Callable[[], bool]) -
             yield []
             begun = True
         time.sleep(NUMBERS.stream_pause_s)
-        allocation.refresh_from_db(fields=LOOKED_AT)
+        allocation.refresh_from_db(fields=POLLED_FIELDS)
     if not allocation.attempt and not query.attempt:
         yield []
         return
     cursor, lost_at = "", 0.0
     while not stopped():
         try:
-            pulled = pull(allocation, query, cursor)
+            part = fetch_remote_log_part(allocation, query, cursor)
         except Refusal as refusal:
-            waits = isinstance(refusal, Unreachable) or refusal.code in PASSING
+            waits = isinstance(refusal, Unreachable) or refusal.code in TRANSIENT_CODES
             if not begun:
                 raise
             now = time.monotonic()
@@ -111,77 +113,84 @@ def read(allocation: Allocation, query: LogQuery, stopped: Callable[[], bool]) -
             time.sleep(NUMBERS.stream_pause_s)
             continue
         lost_at = 0.0
-        cursor = pulled.cursor
-        yield pulled.pieces
+        cursor = part.cursor
+        yield part.pieces
         begun = True
-        if pulled.end:
+        if part.end:
             return
-        if query.follow and not pulled.pieces and not pulled.waited:
+        if query.follow and not part.pieces and not part.waited:
             time.sleep(NUMBERS.stream_pause_s)
 
 
-def whole(allocation: Allocation) -> bool:
+def has_complete_log(allocation: Allocation) -> bool:
     """Say whether the log of an ended allocation is stored here, as far as its site still had it."""
-    mark = attempt_folder(allocation, allocation.attempt) / WHOLE
+    mark = get_attempt_folder(allocation, allocation.attempt) / COMPLETE_MARKER
     if not mark.exists():
         with suppress(Refusal):  # its site may still have it
-            logs_fetch(allocation)
+            fetch_stored_logs(allocation)
     return mark.exists()
 
 
-def comes(allocation: Allocation, now: datetime) -> bool:
+def is_log_pending(allocation: Allocation, now: datetime) -> bool:
     """Say whether the log of an allocation that has ended on another site is still on its way."""
     recent = (allocation.end_reported_at or allocation.ended_at or now) > now - timedelta(
         seconds=NUMBERS.remote_logs_late_s
     )
-    return bool(allocation.node.site and allocation.attempt) and recent and not whole(allocation)
+    return bool(allocation.node.site and allocation.attempt) and recent and not has_complete_log(allocation)
 
 
-def keep(allocation: Allocation) -> None:
+def store_remote_logs(allocation: Allocation) -> None:
     """Copy the logs of all attempts from the allocation's site, ended ones only once; Refusal when it has none."""
-    over = allocation.status in states.ALLOCATION_TERMINAL
-    for attempt in pull(allocation, LogQuery(tail=0), "").attempts[-NUMBERS.log_attempts_kept :]:
-        folder = attempt_folder(allocation, attempt)
-        if (folder / WHOLE).exists():
+    has_ended = allocation.status in states.ALLOCATION_TERMINAL
+    for attempt in fetch_remote_log_part(allocation, LogQuery(tail=0), "").attempts[
+        -NUMBERS.log_attempts_kept :
+    ]:
+        folder = get_attempt_folder(allocation, attempt)
+        if (folder / COMPLETE_MARKER).exists():
             continue
-        keep_pieces(allocation, attempt, _bounded(allocation, attempt))
-        if over or attempt < allocation.attempt:
-            (folder / WHOLE).touch()
+        store_log_pieces(allocation, attempt, _stream_bounded_log(allocation, attempt))
+        if has_ended or attempt < allocation.attempt:
+            (folder / COMPLETE_MARKER).touch()
 
 
-def _bounded(allocation: Allocation, attempt: int) -> Iterator[list[LogPiece]]:
+def _stream_bounded_log(allocation: Allocation, attempt: int) -> Iterator[list[LogPiece]]:
     cursor, left = "", 4 * NUMBERS.log_max_bytes
     query = LogQuery(attempt=attempt)
     while left > 0:
-        pulled = pull(allocation, query, cursor)
-        yield pulled.pieces
-        if pulled.end or pulled.cursor == cursor:
+        part = fetch_remote_log_part(allocation, query, cursor)
+        yield part.pieces
+        if part.end or part.cursor == cursor:
             return
         # Even an empty part counts, so that a site that sends next to nothing cannot keep this loop running.
-        left -= max(LEAST_BYTES, sum(len(piece[2]) for piece in pulled.pieces))
-        cursor = pulled.cursor
+        left -= max(PART_MIN_BYTES, sum(len(piece[2]) for piece in part.pieces))
+        cursor = part.cursor
 
 
-@alone
+@run_exclusively
 def keep_if_due(allocation_id: str) -> None:
     """Store the log of an allocation that has ended on another site; do not ask again for a lost one."""
     row = Allocation.objects.select_related("node__identity").filter(pk=allocation_id).first()
-    if row is None or not row.attempt or row.status not in states.ALLOCATION_TERMINAL or whole(row):
+    if (
+        row is None
+        or not row.attempt
+        or row.status not in states.ALLOCATION_TERMINAL
+        or has_complete_log(row)
+    ):
         return
     try:
-        keep(row)
-    except Unreachable as fault:
-        logger.info("the log of %s: %s", row.pk, fault.detail)
+        store_remote_logs(row)
+    except Unreachable as error:
+        logger.info("the log of %s: %s", row.pk, error.detail)
     except Refusal as refusal:
-        if refusal.code in PASSING:
+        if refusal.code in TRANSIENT_CODES:
             return
         logger.warning("the log of %s is not available: %s", row.pk, refusal.detail)
-        folder = attempt_folder(row, row.attempt)
+        folder = get_attempt_folder(row, row.attempt)
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        (folder / WHOLE).touch()
+        (folder / COMPLETE_MARKER).touch()
 
 
-def due(now: datetime) -> list[str]:
+def list_pending_remote_logs(now: datetime) -> list[str]:
     """Return the allocations on other sites that have ended recently and whose logs are not stored here."""
     remote = Node.known.exclude(site="").values("pk")
     rows = (
@@ -194,4 +203,8 @@ def due(now: datetime) -> list[str]:
         )
         .defer("spec")
     )
-    return [row.pk for row in rows.select_related("deployment").order_by("ended_at")[:1000] if not whole(row)]
+    return [
+        row.pk
+        for row in rows.select_related("deployment").order_by("ended_at")[:1000]
+        if not has_complete_log(row)
+    ]

@@ -30,7 +30,7 @@ from node.peers.services.sending import (
 
 
 @dataclass(frozen=True, slots=True)
-class Sending:
+class OutgoingReport:
     """A report on its way, and the time at which it was written."""
 
     report: reports.OutgoingJobReport
@@ -46,7 +46,7 @@ class Sending:
         """The behavior of the orchestrator that takes it."""
         return f"{build_ensemble_path(self.job.deployment_id)}/report"
 
-    def receiver(self) -> Peer:
+    def prepare_receiver(self) -> Peer:
         """Return the orchestrator; raise Unreachable if this site has forgotten it."""
         peer = Peer.objects.filter(did=self.job.site).first()
         if peer is None:
@@ -56,52 +56,54 @@ class Sending:
         grant_ensemble_access(self.job.site, self.job.deployment_id)
         return peer
 
-    def ended(self, end: PeerResponse | Refusal) -> bool:
+    def record_outcome(self, end: PeerResponse | Refusal) -> bool:
         """Store how the sending ended; return whether the orchestrator has answered and still wants the job."""
         if isinstance(end, Refusal):
             reports.record_report_undelivered(self.job, end.detail, timezone.now())
             return False
         try:
-            answer = parse_site_response(Wanted, end.payload)
+            response = parse_site_response(Wanted, end.payload)
         except Refusal:
-            answer = Wanted(wanted=True)  # the orchestrator is there, and has not said otherwise
-        reports.record_report_acknowledged(self.report, answer, self.at, timezone.now())
-        return answer.wanted
+            response = Wanted(wanted=True)  # the orchestrator is there, and has not said otherwise
+        reports.record_report_acknowledged(self.report, response, self.at, timezone.now())
+        return response.wanted
 
 
-def _due(deployment_id: str) -> Sending | None:
+def _find_due_report(deployment_id: str) -> OutgoingReport | None:
     report = reports.find_due_job_report(deployment_id, timezone.now())
-    return None if report is None else Sending(report, timezone.now())
+    return None if report is None else OutgoingReport(report, timezone.now())
 
 
-def report_send(deployment_id: str) -> bool:
+def send_job_report(deployment_id: str) -> bool:
     """Send the report on a job if one is due; return whether it has arrived and the job is still wanted."""
-    if (sending := _due(deployment_id)) is None:
+    if (outgoing := _find_due_report(deployment_id)) is None:
         return False
     try:
-        to, report = build_peer_destination(sending.receiver()), sending.report
+        to, report = build_peer_destination(outgoing.prepare_receiver()), outgoing.report
         # A report that only renews the lease is no part of the deployment's trace.
         renewal = report.digest == report.job.digest
         with bind_log_ids(deployment=deployment_id) if renewal else trace_deployment("report", deployment_id):
-            answer = invoke_peer(
-                to, sending.behavior, report.state.wire(), timeout_s=NUMBERS.part_ask_timeout_s, rounds=1
+            response = invoke_peer(
+                to, outgoing.behavior, report.state.wire(), timeout_s=NUMBERS.part_ask_timeout_s, rounds=1
             )
     except Refusal as refusal:
-        return sending.ended(refusal)
-    return sending.ended(answer)
+        return outgoing.record_outcome(refusal)
+    return outgoing.record_outcome(response)
 
 
-def reports_send(deployment_ids: Iterable[str], *, timeout_s: float) -> None:
+def send_job_reports(deployment_ids: Iterable[str], *, timeout_s: float) -> None:
     """Send the due reports on these jobs at once, and wait for `timeout_s` at most."""
     # The messages expire as late as those of a task, or they would fail where clocks differ by a few seconds.
     ahead_ns = int(max(0.0, NUMBERS.part_ask_timeout_s - timeout_s) * NS)
-    asked: dict[PeerRequest, Sending] = {}
-    for sending in filter(None, map(_due, deployment_ids)):
+    by_request: dict[PeerRequest, OutgoingReport] = {}
+    for outgoing in filter(None, map(_find_due_report, deployment_ids)):
         try:
-            asked[
-                PeerRequest(sending.receiver(), sending.behavior, sending.report.state.wire(), ahead_ns)
-            ] = sending
+            by_request[
+                PeerRequest(
+                    outgoing.prepare_receiver(), outgoing.behavior, outgoing.report.state.wire(), ahead_ns
+                )
+            ] = outgoing
         except Refusal as refusal:
-            sending.ended(refusal)
-    for one, end in ask_many(list(asked), timeout_s=timeout_s):
-        asked[one].ended(end)
+            outgoing.record_outcome(refusal)
+    for request, outcome in ask_many(list(by_request), timeout_s=timeout_s):
+        by_request[request].record_outcome(outcome)

@@ -37,14 +37,14 @@ from node.peers.services.sending import PeerRequest, ask_many
 from node.selectors import local_node
 from node.wake import NETWORK_QUEUE, enqueue_now
 from node.workers.stopping import raise_if_stopping
-from workers.remote.logs import comes as log_comes
-from workers.runtime.alone import alone
-from workers.storage.files.results import part_of, results_of
+from workers.remote.logs import is_log_pending
+from workers.runtime.task_locks import run_exclusively
+from workers.storage.files.results import find_results_archive, stream_result_path
 from workers.storage.site import attempts
-from workers.storage.site.access import call, demand_mark
-from workers.streams.log.storage import OVER, RESULTS, attempt_folder
-from workers.streams.node import ask_node, on_other_node, read_stream
-from workers.streams.questions import Results, ResultsVersion
+from workers.storage.site.access import require_storage_marker, run_storage_operations
+from workers.streams.log.storage import RESULTS, RESULTS_OVER_MARKER, get_attempt_folder
+from workers.streams.node import is_sibling_node, read_node_stream, request_from_node
+from workers.streams.stream_requests import Results, ResultsVersion
 
 logger = logging.getLogger(__name__)
 TEXTS_MAX = DUE_MAX = 1_000
@@ -52,7 +52,7 @@ FETCH_STORED = "workers.tasks.storage.fetch_results"
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class ArchiveInfo:
     """A source has an archive of some size, nothing (without a `version`), or nothing yet (`awaited`)."""
 
     version: str = ""
@@ -62,20 +62,20 @@ class Found:
     awaited: bool = False
 
 
-class Source(Protocol):
+class RemoteResultsSource(Protocol):
     """Another place with the results of an allocation. A call raises Refusal if it does not answer."""
 
-    def find(self) -> Found:
+    def fetch_info(self) -> ArchiveInfo:
         """Say what there is."""
 
-    def read(self, found: Found, offset: int) -> Iterator[bytes]:
+    def read(self, info: ArchiveInfo, offset: int) -> Iterator[bytes]:
         """Yield the archive from `offset` on."""
 
-    def note(self, found: Found) -> None:
+    def record_on_timeline(self, info: ArchiveInfo) -> None:
         """Make sure that the timeline says what there is."""
 
 
-class OfSite:
+class SiteResultsSource:
     """Asks the site that ran the allocation, with several messages at a time."""
 
     def __init__(self, allocation: Allocation, site: str) -> None:
@@ -83,78 +83,78 @@ class OfSite:
         self._allocation = allocation
         self._peer = Peer.objects.filter(did=site).first()
         self._behavior = build_allocation_path(allocation.deployment_id, "results")
-        self._asked = build_instance_reference(allocation, part or Part(epoch=0, whole=True)).wire()
+        self._base_request = build_instance_reference(allocation, part or Part(epoch=0, whole=True)).wire()
 
-    def find(self) -> Found:
+    def fetch_info(self) -> ArchiveInfo:
         """Ask what there is."""
         try:
-            answer = next(self._asks([(0, 0)]))
+            response = next(self._request_ranges([(0, 0)]))
         except Refusal as refusal:
             if refusal.code != "not_found" or self._peer is None:
                 raise
-            return Found(left_out=("the site that ran it no longer has its results",))
-        return Found(
-            str(answer.get("Version") or ""),
-            int(answer.get("Bytes") or 0),
-            tuple(str(text)[:PATH_MAX] for text in answer.get("Places") or ())[:TEXTS_MAX],
-            tuple(str(text)[:PATH_MAX] for text in answer.get("LeftOut") or ())[:TEXTS_MAX],
-            answer.get("Awaited") is True,
+            return ArchiveInfo(left_out=("the site that ran it no longer has its results",))
+        return ArchiveInfo(
+            str(response.get("Version") or ""),
+            int(response.get("Bytes") or 0),
+            tuple(str(text)[:PATH_MAX] for text in response.get("Places") or ())[:TEXTS_MAX],
+            tuple(str(text)[:PATH_MAX] for text in response.get("LeftOut") or ())[:TEXTS_MAX],
+            response.get("Awaited") is True,
         )
 
-    def read(self, found: Found, offset: int) -> Iterator[bytes]:
+    def read(self, info: ArchiveInfo, offset: int) -> Iterator[bytes]:
         """Yield the parts in their order."""
-        while offset < found.size:
-            ends = min(found.size, offset + NUMBERS.files_asks_at_once * BUNDLE_CHUNK_BYTES)
-            wanted = [
+        while offset < info.size:
+            ends = min(info.size, offset + NUMBERS.files_asks_at_once * BUNDLE_CHUNK_BYTES)
+            ranges = [
                 (at, min(BUNDLE_CHUNK_BYTES, ends - at)) for at in range(offset, ends, BUNDLE_CHUNK_BYTES)
             ]
-            for (_, size), answer in zip(wanted, self._asks(wanted), strict=True):
-                data = base64.b64decode(str(answer.get("Data") or ""))
-                if answer.get("Version") != found.version or len(data) != size:
+            for (_, size), response in zip(ranges, self._request_ranges(ranges), strict=True):
+                data = base64.b64decode(str(response.get("Data") or ""))
+                if response.get("Version") != info.version or len(data) != size:
                     raise Refusal("results_changed", "the results changed on their way", status=409)
                 yield data
             offset = ends
 
-    def note(self, found: Found) -> None:
+    def record_on_timeline(self, info: ArchiveInfo) -> None:
         """Write what the other site has said on this site's timeline."""
-        record_results(
-            self._allocation, AttemptResults(found.size, found.places, found.left_out, sifted=True)
-        )
+        record_results(self._allocation, AttemptResults(info.size, info.places, info.left_out, sifted=True))
 
-    def _asks(self, wanted: list[tuple[int, int]]) -> Iterator[dict[str, Any]]:
+    def _request_ranges(self, ranges: list[tuple[int, int]]) -> Iterator[dict[str, Any]]:
         if self._peer is None:
             raise Refusal("not_found", "its site is no longer known", status=404)
-        asks = [
-            PeerRequest(self._peer, self._behavior, {**self._asked, "Offset": offset, "Bytes": size})
-            for offset, size in wanted
+        requests = [
+            PeerRequest(self._peer, self._behavior, {**self._base_request, "Offset": offset, "Bytes": size})
+            for offset, size in ranges
         ]
-        answers = dict(ask_many(asks, timeout_s=NUMBERS.files_answer_s))
-        for ask in asks:
-            answer = answers[ask]
-            if isinstance(answer, Refusal):
-                raise answer
-            yield answer.payload if isinstance(answer.payload, dict) else {}
+        responses = dict(ask_many(requests, timeout_s=NUMBERS.files_answer_s))
+        for request in requests:
+            response = responses[request]
+            if isinstance(response, Refusal):
+                raise response
+            yield response.payload if isinstance(response.payload, dict) else {}
 
 
-class OfNode:
+class NodeResultsSource:
     """Asks another node of the site."""
 
     def __init__(self, allocation: Allocation) -> None:
         self._allocation = allocation
 
-    def find(self) -> Found:
+    def fetch_info(self) -> ArchiveInfo:
         """Ask what there is."""
-        return Found(*json.loads(ask_node(self._allocation.node, ResultsVersion(self._allocation.pk))))
+        return ArchiveInfo(
+            *json.loads(request_from_node(self._allocation.node, ResultsVersion(self._allocation.pk)))
+        )
 
-    def read(self, found: Found, offset: int) -> Iterator[bytes]:
+    def read(self, info: ArchiveInfo, offset: int) -> Iterator[bytes]:
         """Yield the bytes as they come."""
-        return read_stream(self._allocation.node, Results(self._allocation.pk, offset))
+        return read_node_stream(self._allocation.node, Results(self._allocation.pk, offset))
 
-    def note(self, found: Found) -> None:
+    def record_on_timeline(self, info: ArchiveInfo) -> None:
         """Say what did not come; the other node has written the rest to the same timeline."""
-        if found.left_out:
+        if info.left_out:
             before = load_recorded_results(self._allocation)
-            record_results(self._allocation, replace(before, left_out=before.left_out + found.left_out))
+            record_results(self._allocation, replace(before, left_out=before.left_out + info.left_out))
 
 
 class AllocationResults:
@@ -162,107 +162,111 @@ class AllocationResults:
 
     def path(self, allocation: Allocation) -> Path | None:
         """Return the archive if it is on this node."""
-        return results_of(allocation)
+        return find_results_archive(allocation)
 
     def part(self, path: Path, place: str) -> Iterator[bytes]:
         """Yield an archive with one file or folder of the archive, called by its last name."""
-        return part_of(path, place)
+        return stream_result_path(path, place)
 
     def awaited(self, allocation: Allocation) -> bool:
         """Say whether the results are still on their way to this node. Large ones in the storage begin theirs."""
         if (
-            row := attempts.results_lacking(allocation)
+            row := attempts.find_unfetched_results(allocation)
         ) and row.size_bytes > NUMBERS.storage_inline_max_bytes:
-            call(row.storage, [demand_mark])  # nobody shall wait for a storage that is away
+            run_storage_operations(
+                row.storage, [require_storage_marker]
+            )  # nobody shall wait for a storage that is away
             enqueue_now(FETCH_STORED, allocation.pk, queue=NETWORK_QUEUE)
             return True
-        return comes(allocation, timezone.now())
+        return has_pending_results(allocation, timezone.now())
 
 
-def comes(allocation: Allocation, now: datetime) -> bool:
+def has_pending_results(allocation: Allocation, now: datetime) -> bool:
     """Say whether the results of an allocation on another node or site are still on their way."""
     if (
         not allocation.parsed_spec.results
         or not allocation.attempt
         or allocation.status not in states.ALLOCATION_TERMINAL
-        or not (on_other_node(allocation.node) or load_allocation_site(allocation))
+        or not (is_sibling_node(allocation.node) or load_allocation_site(allocation))
         or (allocation.end_reported_at or allocation.ended_at or now)
         < now - timedelta(seconds=NUMBERS.results_late_s)
     ):
         return False
-    folder = attempt_folder(allocation, allocation.attempt)
-    here = (folder / RESULTS).exists() or (folder / OVER).exists()
-    return not (here or allocation.attempt in attempts.stored(allocation, RESULTS))
+    folder = get_attempt_folder(allocation, allocation.attempt)
+    is_local = (folder / RESULTS).exists() or (folder / RESULTS_OVER_MARKER).exists()
+    return not (is_local or allocation.attempt in attempts.load_stored_attempts(allocation, RESULTS))
 
 
-def awaited(allocation: Allocation) -> bool:
+def has_pending_output(allocation: Allocation) -> bool:
     """Say whether the log or the results of an ended allocation are still on their way."""
     now = timezone.now()
-    return log_comes(allocation, now) or comes(allocation, now)
+    return is_log_pending(allocation, now) or has_pending_results(allocation, now)
 
 
-@alone
+@run_exclusively
 def fetch_if_due(allocation_id: str) -> None:
     """Bring the results of an ended allocation here, unless they are here or there are none. The sweep repeats this."""
     row = Allocation.objects.select_related("node__identity", "deployment").filter(pk=allocation_id).first()
-    if row is None or not comes(row, timezone.now()):
+    if row is None or not has_pending_results(row, timezone.now()):
         return
     site = load_allocation_site(row)
     try:
         require_free_disk()
-        _fetch(row, OfSite(row, site) if site else OfNode(row))
-    except (Refusal, OSError, ValueError, TypeError) as fault:  # the last two for a senseless answer
-        logger.info("the results of %s: %s", row.pk, fault)
+        _fetch(row, SiteResultsSource(row, site) if site else NodeResultsSource(row))
+    except (Refusal, OSError, ValueError, TypeError) as error:  # the last two for a senseless answer
+        logger.info("the results of %s: %s", row.pk, error)
 
 
-def _fetch(allocation: Allocation, source: Source) -> None:
+def _fetch(allocation: Allocation, source: RemoteResultsSource) -> None:
     """Copy the archive, if the source has it by now.
 
     The archive gets its name last. Readers stop waiting then, and they need the paths from the timeline.
     """
-    found = source.find()
-    if found.awaited:
+    info = source.fetch_info()
+    if info.awaited:
         return
-    folder = attempt_folder(allocation, allocation.attempt)
+    folder = get_attempt_folder(allocation, allocation.attempt)
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    if not found.version:
-        _give_up(folder, source, found)
+    if not info.version:
+        _give_up(folder, source, info)
         return
-    if found.size > NUMBERS.results_max_bytes + BUNDLE_CHUNK_BYTES:
-        message = f"they have {format_byte_size(found.size)}, and this site takes {format_byte_size(NUMBERS.results_max_bytes)}"
-        _give_up(folder, source, found, message, *map(describe_retained_path, filter(None, found.places)))
+    if info.size > NUMBERS.results_max_bytes + BUNDLE_CHUNK_BYTES:
+        message = f"they have {format_byte_size(info.size)}, and this site takes {format_byte_size(NUMBERS.results_max_bytes)}"
+        _give_up(folder, source, info, message, *map(describe_retained_path, filter(None, info.places)))
         return
-    part = folder / f".results-{int(found.version)}"
+    part = folder / f".results-{int(info.version)}"
     with part.open("ab") as file:
-        for data in source.read(found, file.tell()):
+        for data in source.read(info, file.tell()):
             require_free_disk()
             file.write(data)
         size = file.tell()
-    if size != found.size:
+    if size != info.size:
         part.unlink()
-        raise Refusal("results_changed", f"{size} of {found.size} bytes came", status=409)
+        raise Refusal("results_changed", f"{size} of {info.size} bytes came", status=409)
     try:
-        _sift(part)
-    except InvalidArchiveError as fault:
+        _sanitize_archive(part)
+    except InvalidArchiveError as error:
         part.unlink()
-        _give_up(folder, source, found, f"they came damaged: {fault}")
+        _give_up(folder, source, info, f"they came damaged: {error}")
         return
-    source.note(found)
+    source.record_on_timeline(info)
     part.replace(folder / RESULTS)
 
 
-def _give_up(folder: Path, source: Source, found: Found, *why: str) -> None:
-    source.note(replace(found, size=0, places=(), left_out=found.left_out + why) if why else found)
-    (folder / OVER).touch()
+def _give_up(folder: Path, source: RemoteResultsSource, info: ArchiveInfo, *reasons: str) -> None:
+    source.record_on_timeline(
+        replace(info, size=0, places=(), left_out=info.left_out + reasons) if reasons else info
+    )
+    (folder / RESULTS_OVER_MARKER).touch()
 
 
-def _sift(path: Path) -> None:
+def _sanitize_archive(path: Path) -> None:
     """Take everything harmful out of an archive, and put it on the disk for good. Raise InvalidArchiveError.
 
     Only an archive that has something harmful needs room for a second copy.
     """
 
-    def harmless() -> Iterator[bytes]:
+    def stream_safe_entries() -> Iterator[bytes]:
         count = itertools.count(1)
 
         def fits(size: int) -> bool:
@@ -278,14 +282,14 @@ def _sift(path: Path) -> None:
         yield END
 
     with path.open("r+b") as file:
-        if all(file.read(len(data)) == data for data in harmless()):
+        if all(file.read(len(data)) == data for data in stream_safe_entries()):
             file.truncate(file.tell())
             os.fsync(file.fileno())
             return
     new = path.with_name(".results-sifted")
     try:
         with new.open("wb") as sifted:
-            sifted.writelines(harmless())
+            sifted.writelines(stream_safe_entries())
             sifted.flush()
             os.fsync(sifted.fileno())
         new.replace(path)
@@ -293,7 +297,7 @@ def _sift(path: Path) -> None:
         new.unlink(missing_ok=True)
 
 
-def due(now: datetime) -> list[str]:
+def list_pending_remote_results(now: datetime) -> list[str]:
     """Return the allocations on other nodes and sites whose results are not here yet."""
     rows = (
         Allocation.objects.alias(end_known_at=END_KNOWN_AT)
@@ -310,4 +314,6 @@ def due(now: datetime) -> list[str]:
         .defer(*prefix_related_fields("deployment", RELATED_DEFERRED_FIELDS))
         .order_by("ended_at")
     )
-    return list(itertools.islice((row.pk for row in rows.iterator() if comes(row, now)), DUE_MAX))
+    return list(
+        itertools.islice((row.pk for row in rows.iterator() if has_pending_results(row, now)), DUE_MAX)
+    )

@@ -22,14 +22,14 @@ from node.volume.services import delete_volume_row
 PARTS_MAX: Final = 40
 
 
-def deleted_there(peer: Peer, volume: Volume) -> None:
+def delete_remote_volume(peer: Peer, volume: Volume) -> None:
     """Have a site delete a volume, and then delete its row. Raise Refusal if the site has not done it."""
-    asked = messages.StoredName(peer=volume.node.peer_id, name=volume.stored_as)
+    request = messages.StoredName(peer=volume.node.peer_id, name=volume.stored_as)
     try:
         invoke_peer(
             build_peer_destination(peer),
             messages.DELETE,
-            asked.wire(),
+            request.wire(),
             timeout_s=NUMBERS.part_ask_timeout_s,
             rounds=1,
         )
@@ -39,17 +39,17 @@ def deleted_there(peer: Peer, volume: Volume) -> None:
     delete_volume_row(volume)
 
 
-def to_delete(peer: Peer) -> list[Volume]:
+def list_remote_volumes_to_delete(peer: Peer) -> list[Volume]:
     """Return the deleted volumes that a site still has."""
     return list(Volume.objects.filter(node__site=peer.did, delete_wanted=True).select_related("node"))
 
 
-def compare_with(peer: Peer) -> None:
+def sync_remote_volume_list(peer: Peer) -> None:
     """Ask a site for its list of this site's volumes, and store what it says. Raise Refusal if it does not answer."""
-    asked_at, after = timezone.now(), 0
-    listed: list[messages.StoredVolume] = []
+    requested_at, after = timezone.now(), 0
+    volumes: list[messages.StoredVolume] = []
     for _ in range(PARTS_MAX):
-        answer = invoke_peer(
+        response = invoke_peer(
             build_peer_destination(peer),
             messages.LIST,
             {"After": after},
@@ -57,21 +57,21 @@ def compare_with(peer: Peer) -> None:
             rounds=1,
         )
         try:
-            part = messages.StoredList.model_validate(answer.payload)
-        except ValidationError as fault:
-            raise Refusal("bad_answer", f"its list of volumes cannot be used: {fault}"[:500]) from None
-        listed += part.volumes
+            part = messages.StoredList.model_validate(response.payload)
+        except ValidationError as error:
+            raise Refusal("bad_answer", f"its list of volumes cannot be used: {error}"[:500]) from None
+        volumes += part.volumes
         if not (after := part.next):
             break
-    sync_remote_volumes(peer.did, listed, asked_at, whole=not after)
+    sync_remote_volumes(peer.did, volumes, requested_at, whole=not after)
 
 
-def opened_there(transfer: Transfer, asked: messages.ReceiveRequest) -> bool:
+def open_remote_volume_copy(transfer: Transfer, request: messages.ReceiveRequest) -> bool:
     """Have another site take the copy of a transfer. Return whether it has already become a volume there."""
-    answer = route_to_site(transfer.target.site, messages.RECEIVE, asked.wire())
-    return transfer.state == TransferState.FINISHING and answer.payload.get("Whole") is True
+    response = route_to_site(transfer.target.site, messages.RECEIVE, request.wire())
+    return transfer.state == TransferState.FINISHING and response.payload.get("Whole") is True
 
 
-def kept_there(transfer: Transfer, asked: messages.ReceiveRequest) -> None:
+def commit_remote_volume_copy(transfer: Transfer, request: messages.ReceiveRequest) -> None:
     """Have another site make a whole copy a volume."""
-    route_to_site(transfer.target.site, messages.KEEP, asked.wire())
+    route_to_site(transfer.target.site, messages.KEEP, request.wire())

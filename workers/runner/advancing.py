@@ -26,14 +26,14 @@ PAUSE_FACTOR: Final = 3
 PAUSE_MAX_S: Final = 1.0
 
 
-class Advancer:
+class DeploymentAdvancer:
     """Advances deployments in one thread at a time. What comes meanwhile is the next batch.
 
-    `not_yet` returns the deployments that have to wait. Whoever holds one back advances it afterwards.
+    `list_blocked` returns the deployments that have to wait. Whoever holds one back advances it afterwards.
     """
 
-    def __init__(self, spawn: Spawn, not_yet: Callable[[], Set[str]]) -> None:
-        self._spawn, self._not_yet = spawn, not_yet
+    def __init__(self, spawn: Spawn, list_blocked: Callable[[], Set[str]]) -> None:
+        self._spawn, self._list_blocked = spawn, list_blocked
         self._lock = threading.Lock()
         self._due: dict[str, Context] = {}  # each with the ids of the request for which it works
         self._busy = False
@@ -52,24 +52,26 @@ class Advancer:
             if self._busy or not self._due:
                 return
             self._busy = True
-        self._turn(after_s=0.0)
+        self._run_round(after_s=0.0)
 
-    def _turn(self, after_s: float) -> None:
-        begun, due = time.monotonic() + after_s, {}
+    def _run_round(self, after_s: float) -> None:
+        started_at, due = time.monotonic() + after_s, {}
         try:
             sleep_unless_stopping(after_s)
             with self._lock:
                 due, self._due = self._due, {}
-            self._work_off(due)
+            self._advance_in_batches(due)
         finally:
             with self._lock:
                 self._busy = more = bool(due and self._due)
                 may_grow = len(due.keys() | self._due.keys()) > 1 and len(self._due) < NUMBERS.steps_at_once
             if more:
-                after_s = min(PAUSE_MAX_S, PAUSE_FACTOR * (time.monotonic() - begun)) if may_grow else 0.0
-                self._spawn(partial(self._turn, after_s))
+                after_s = (
+                    min(PAUSE_MAX_S, PAUSE_FACTOR * (time.monotonic() - started_at)) if may_grow else 0.0
+                )
+                self._spawn(partial(self._run_round, after_s))
 
-    def _work_off(self, due: dict[str, Context]) -> None:
+    def _advance_in_batches(self, due: dict[str, Context]) -> None:
         def work(batch: Sequence[str]) -> None:
             if len(batch) == 1:
                 due[batch[0]].copy().run(deployment_advance, batch[0])
@@ -80,8 +82,8 @@ class Advancer:
         size, left = 1 if TRACES.is_enabled else NUMBERS.steps_at_once, list(due)
         while left:
             raise_if_stopping()
-            held = self._not_yet()
-            batch, left = [key for key in left[:size] if key not in held], left[size:]
+            blocked = self._list_blocked()
+            batch, left = [key for key in left[:size] if key not in blocked], left[size:]
             if batch and is_on_worker_node():  # only the host node has the key for bids and tokens
                 enqueue_now(ADVANCE_TASK, *batch, queue="orchestrator")
             elif batch:

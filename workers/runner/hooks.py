@@ -11,10 +11,10 @@ from deployments.spec.ensemble.workload.hooks import PRE_STOP_MIN_S
 from deployments.storage.secret.services import load_secret_masks
 from node.allowance.services import load_allowance_names
 from workers.executors.base import Runtime
-from workers.runner.job import Job
+from workers.runner.job import InstanceWork
 
 
-def before_stop(job: Job, executor: Runtime, grace_s: float) -> None:
+def run_pre_stop_hooks(job: InstanceWork, executor: Runtime, grace_s: float) -> None:
     """Run the hooks of an instance that runs, and put a failure on the timeline.
 
     Together they get its grace period, but at least `PRE_STOP_MIN_S`. The end of its lease cuts them short.
@@ -30,8 +30,8 @@ def before_stop(job: Job, executor: Runtime, grace_s: float) -> None:
     ):
         failure = "its pre_stop hooks did not run, because the allowance privileged is withdrawn"
     else:
-        job.say("runs its pre_stop hooks")
-        failure = executor.before_stop(
+        job.report_progress("runs its pre_stop hooks")
+        failure = executor.run_pre_stop_hooks(
             allocation.execution_id,
             hooks,
             within_s=within_s,

@@ -13,11 +13,11 @@ from deployments.models import Allocation
 from node.workers.stopping import raise_if_stopping
 
 # An action is a generator. It yields a report, and goes on with the receipt when the site has stored it.
-Steps = Generator[InstanceReport, ReportReceipt, None]
+ActionSteps = Generator[InstanceReport, ReportReceipt, None]
 PROGRESS_EVERY_S: Final = 0.5
 
 
-class Attempt(TypedDict):
+class AttemptFields(TypedDict):
     """The members that every report has."""
 
     key: str
@@ -25,13 +25,15 @@ class Attempt(TypedDict):
     attempt: int
 
 
-def attempt_of(allocation: Allocation) -> Attempt:
+def build_attempt_fields(allocation: Allocation) -> AttemptFields:
     """Return the members of a report about the present attempt of an instance."""
-    return Attempt(key=allocation.pk, deployment_id=allocation.deployment_id, attempt=allocation.attempt)
+    return AttemptFields(
+        key=allocation.pk, deployment_id=allocation.deployment_id, attempt=allocation.attempt
+    )
 
 
 @dataclass(eq=False)
-class Job:
+class InstanceWork:
     """The work on one instance, whose row was read when it began. `ring` asks the runner for a pass."""
 
     allocation: Allocation
@@ -45,7 +47,7 @@ class Job:
     has_news: bool = False  # for the engine
     _rung_at: float = 0.0
 
-    def say(self, text: str = "") -> None:
+    def report_progress(self, text: str = "") -> None:
         """Show people what the action does. Raise Interrupted if the worker is stopping."""
         raise_if_stopping()
         self.progress = text or self.progress
@@ -53,7 +55,7 @@ class Job:
             self._rung_at = time.monotonic()
             self.ring()
 
-    def cancelled(self) -> bool:
+    def is_cancelled(self) -> bool:
         """Say whether a start is to be given up. Raise Interrupted if the worker is stopping."""
         raise_if_stopping()
         return self.unwanted

@@ -11,48 +11,62 @@ from deployments.models import Allocation
 from deployments.rules.versions import ONE_WRITER
 from deployments.spec.ensemble.model import START_FIRST, UpdateSpec
 from workers.executors.order import ExecutionRequest
-from workers.images.cleaning import with_room
-from workers.runner.job import Job, attempt_of
-from workers.runner.request import executor_of, request_of
-from workers.storage.files.fetching import with_files
-from workers.storage.secret.fetching import with_secrets
-from workers.streams.log.source import Attempt, keep_logs
+from workers.images.maintenance import run_reclaiming_disk
+from workers.runner.job import InstanceWork, build_attempt_fields
+from workers.runner.request import build_execution_request, get_allocation_executor
+from workers.storage.files.inputs import attach_input_files
+from workers.storage.secret.delivery import attach_secrets
+from workers.streams.log.source import AttemptLog, store_attempt_log
 
 
-def prepare(job: Job) -> PreparedReport:
+def prepare_attempt(job: InstanceWork) -> PreparedReport:
     """Bring the files, the secrets and the image of an upcoming attempt to this node, and check what its start needs.
 
     Volumes and ports stay untouched, and a repetition is harmless. Raise ExecutorError with a named cause, and Awaited
     if its secrets cannot be had now.
     """
     attempt = job.allocation
-    request = with_secrets(with_files(request_of(job, make_folders=False), attempt), attempt)
-    with_room(attempt.node, partial(executor_of(attempt).prepare, request))
-    if request.workload.build and Attempt(attempt, attempt.attempt).wrote():
-        keep_logs(attempt)  # it may never start
+    request = attach_secrets(
+        attach_input_files(build_execution_request(job, make_folders=False), attempt), attempt
+    )
+    run_reclaiming_disk(attempt.node, partial(get_allocation_executor(attempt).prepare, request))
+    if request.workload.build and AttemptLog(attempt, attempt.attempt).has_output():
+        store_attempt_log(attempt)  # it may never start
     if attempt.deployment.running_at is None:
-        return PreparedReport(**attempt_of(attempt))
+        return PreparedReport(**build_attempt_fields(attempt))
     running = attempt.deployment.allocations.filter(node=attempt.node_id, status=Allocation.Status.RUNNING)
-    before = running.filter(name=attempt.name).first()
+    predecessor = running.filter(name=attempt.name).first()
     # A further copy opens the ports of the others. The members of a group have different tasks.
-    like = before or (
+    sibling = predecessor or (
         None if attempt.parsed_spec.group else running.filter(build_replicas_filter(attempt)).first()
     )
-    gap = _gap(attempt, before, request) if before and attempt.name not in attempt.in_way else ""
-    return PreparedReport(**attempt_of(attempt), open_before=_ports_expected(attempt, like), gap=gap)
+    gap = (
+        _describe_overlap_obstacle(attempt, predecessor, request)
+        if predecessor and attempt.name not in attempt.in_way
+        else ""
+    )
+    return PreparedReport(
+        **build_attempt_fields(attempt), open_before=_list_expected_ports(attempt, sibling), gap=gap
+    )
 
 
-def _ports_expected(attempt: Allocation, like: Allocation | None) -> tuple[str, ...]:
-    """Return the ports that an instance of an update has to open, because one `like` it has them open."""
-    if like is None:
+def _list_expected_ports(attempt: Allocation, sibling: Allocation | None) -> tuple[str, ...]:
+    """Return the ports that an instance of an update has to open, because one `sibling` it has them open."""
+    if sibling is None:
         return (UNKNOWN,) if attempt.parsed_spec.copy_of and not attempt.parsed_spec.group else ()
-    ports = executor_of(attempt).listening(like.execution_id) if like.executor == attempt.executor else None
+    ports = (
+        get_allocation_executor(attempt).find_listening_ports(sibling.execution_id)
+        if sibling.executor == attempt.executor
+        else None
+    )
     return tuple(sorted(ports or ()))
 
 
-def _gap(attempt: Allocation, before: Allocation, request: ExecutionRequest) -> str:
+def _describe_overlap_obstacle(
+    attempt: Allocation, predecessor: Allocation, request: ExecutionRequest
+) -> str:
     """Return why the instance before has to end first, as far as only this node knows it."""
     order = (attempt.parsed_spec.update or UpdateSpec()).order
-    if order != START_FIRST and any(volume.unnamed for volume in before.parsed_spec.volumes):
+    if order != START_FIRST and any(volume.unnamed for volume in predecessor.parsed_spec.volumes):
         return ONE_WRITER
-    return executor_of(attempt).gap(request)
+    return get_allocation_executor(attempt).describe_overlap_obstacle(request)

@@ -15,22 +15,22 @@ from deployments.lifecycle.allocation.services.uptime import (
 )
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from workers.executors.base import ExecutorError, Networking, State
-from workers.executors.registry import executors
-from workers.runner.job import Job
-from workers.runner.names import arrange
+from workers.executors.base import ExecutionState, ExecutorError, Networking
+from workers.executors.registry import get_executors
+from workers.runner.job import InstanceWork
+from workers.runner.names import sync_names
 
 
-def settle(job: Job) -> None:
+def record_ready_instances(job: InstanceWork) -> None:
     """Note which instances of the job's deployment are up on this node. It writes their rows, and has no report."""
     deployment, node, now = job.allocation.deployment, job.allocation.node, timezone.now()
     ready, opening, stuck = [], False, False
     for row in list_up_candidates(node.pk, now).filter(deployment=deployment).defer("spec"):
         try:
-            executor = executors(node.identity.did).get(row.executor)
-            if executor is None or executor.inspect(row.execution_id).state is not State.RUNNING:
+            executor = get_executors(node.identity.did).get(row.executor)
+            if executor is None or executor.inspect(row.execution_id).state is not ExecutionState.RUNNING:
                 job.ended.append(row.execution_id)
-            elif port := _awaited(row, executor, now):
+            elif port := _find_awaited_port(row, executor, now):
                 record_not_up_reason(row, f"waits until it opens {port}")
                 opening = True
             else:
@@ -40,7 +40,7 @@ def settle(job: Job) -> None:
     # A container is without a network for a moment when it gets its names. Nobody sends it requests before it is up.
     try:
         if ready:
-            arrange(deployment.pk, ready=[row.pk for row in ready])
+            sync_names(deployment.pk, ready=[row.pk for row in ready])
     except ExecutorError as error:
         for row in (row for row in ready if not row.current):
             record_not_up_reason(row, f"waits for its names: {error.detail}")
@@ -52,9 +52,13 @@ def settle(job: Job) -> None:
     job.pause_s = NUMBERS.sweep_idle_s if stuck and not opening else NUMBERS.allocation_port_look_s
 
 
-def _awaited(row: Allocation, executor: Networking, now: datetime) -> str:
+def _find_awaited_port(row: Allocation, executor: Networking, now: datetime) -> str:
     """Return the port that an instance of an update has yet to open, or "". A health check says more than ports."""
-    if row.open_before is None or row.health or (now_open := executor.listening(row.execution_id)) is None:
+    if (
+        row.open_before is None
+        or row.health
+        or (now_open := executor.find_listening_ports(row.execution_id)) is None
+    ):
         return ""
     before = Allocation.objects.filter(pk=row.replaces_id or "").exclude(up_at=None).only("ports").first()
     port = readiness.describe_awaited_port(

@@ -24,25 +24,25 @@ from node.firewall.decline_reasons import WITH_NETWORK
 from node.firewall.rules.egress import Egress, Reach
 from workers.executors.base import Cause, Executor, ExecutorError
 from workers.executors.order import ExecutionRequest, WorkOrder
-from workers.executors.registry import executors
-from workers.images.cleaning import full_for
-from workers.network.firewall.watch import demand_proof
-from workers.runner.job import Job
+from workers.executors.registry import get_executors
+from workers.images.maintenance import describe_image_space_problem
+from workers.network.firewall.watch import require_verified_firewall
+from workers.runner.job import InstanceWork
 from workers.runner.proxies import get_proxy_grant
-from workers.storage.volume.folders import mounts, owner_folder
-from workers.storage.volume.limits import most_of
-from workers.storage.volume.people import as_person
+from workers.storage.volume.folders import get_owner_folder, prepare_volume_mounts
+from workers.storage.volume.limits import compute_allocation_limits
+from workers.storage.volume.machine_user import apply_machine_user
 
 
-def work_dir(allocation: Allocation) -> Path:
+def get_attempt_work_dir(allocation: Allocation) -> Path:
     """Return the folder for files of the current attempt. An executor that uses it makes and removes it."""
     path: Path = settings.DMS_HOME.path("work", "allocations", allocation.execution_id)
     return path
 
 
-def executor_of(allocation: Allocation) -> Executor:
+def get_allocation_executor(allocation: Allocation) -> Executor:
     """Return the executor that runs the allocation. ExecutorError when this node has no executor of that name."""
-    executor = executors(allocation.node.identity.did).get(allocation.executor)
+    executor = get_executors(allocation.node.identity.did).get(allocation.executor)
     if executor is None:
         raise ExecutorError(
             Cause.START_FAILED, f"executor {allocation.executor} is not available on this node"
@@ -50,42 +50,44 @@ def executor_of(allocation: Allocation) -> Executor:
     return executor
 
 
-def request_of(job: Job, *, make_folders: bool = True) -> ExecutionRequest:
+def build_execution_request(job: InstanceWork, *, make_folders: bool = True) -> ExecutionRequest:
     """Return the work order of a job's instance, with the calls by which its start asks and reports."""
     allocation = job.allocation
-    order = order_for(allocation, make_folders=make_folders)
+    order = build_work_order(allocation, make_folders=make_folders)
     return replace(
-        ExecutionRequest.of(order),
-        demand_proof=partial(demand_proof, allocation.node),
+        ExecutionRequest.from_order(order),
+        demand_proof=partial(require_verified_firewall, allocation.node),
         get_proxy_grant=partial(get_proxy_grant, allocation, order.network_of),
         ran=partial(record_instance_image, allocation, order.image),
-        too_large=partial(full_for, allocation.node, allocation.owner_id),
-        progress=job.say,
-        cancelled=job.cancelled,
+        too_large=partial(describe_image_space_problem, allocation.node, allocation.owner_id),
+        progress=job.report_progress,
+        cancelled=job.is_cancelled,
     )
 
 
-def order_for(allocation: Allocation, *, make_folders: bool = True) -> WorkOrder:
+def build_work_order(allocation: Allocation, *, make_folders: bool = True) -> WorkOrder:
     """Return the work order for the present attempt of an instance, and make the folders of its volumes."""
     spec = allocation.parsed_spec
     granted = allocation.resources
-    most = most_of(allocation)
+    limits = compute_allocation_limits(allocation)
     scripts = load_version_ensemble(allocation.version_id).scripts if spec.provision else {}
     allowances = load_allowance_names(allocation.node, allocation.owner)
-    _refuse_forbidden(allocation, spec, allowances)
-    joined = _joined(allocation, spec)
-    mounted = mounts(
-        [item.document() for item in spec.volumes if not item.unnamed],
+    _require_allowances(allocation, spec, allowances)
+    joined = _find_joined_deployment(allocation, spec)
+    mounted = prepare_volume_mounts(
+        [volume.document() for volume in spec.volumes if not volume.unnamed],
         home=settings.DMS_HOME.root,
         owner_did=allocation.owner.did,
         allowances=allowances,
         make=make_folders,
     )
-    egress, home = _egress(allocation, joined), settings.DMS_HOME.root
+    egress, home = _resolve_egress(allocation, joined), settings.DMS_HOME.root
     workload = replace(
-        as_person(spec.workload, allocation, mounted, home),
+        apply_machine_user(spec.workload, allocation, mounted, home),
         # Their containers have the same folders.
-        pre_start=tuple(as_person(hook, allocation, mounted, home) for hook in spec.workload.pre_start),
+        pre_start=tuple(
+            apply_machine_user(hook, allocation, mounted, home) for hook in spec.workload.pre_start
+        ),
     )
     if workload.environment:
         workload = replace(
@@ -105,9 +107,9 @@ def order_for(allocation: Allocation, *, make_folders: bool = True) -> WorkOrder
         cpu_centicores=granted.cpu_centicores,
         ram_bytes=granted.ram_bytes,
         disk_bytes=granted.disk_bytes,
-        cpu_limit_centicores=most.cpu_centicores,
-        ram_limit_bytes=most.ram_bytes,
-        disk_limit_bytes=most.disk_bytes,
+        cpu_limit_centicores=limits.cpu_centicores,
+        ram_limit_bytes=limits.ram_bytes,
+        disk_limit_bytes=limits.disk_bytes,
         gpus=tuple(gpu.document() for gpu in granted.gpus),
         ports=allocation.bindings,
         mounts=mounted,
@@ -116,15 +118,15 @@ def order_for(allocation: Allocation, *, make_folders: bool = True) -> WorkOrder
         naming=build_instance_names(spec, allocation.dns_name),
         chosen=list_subnet_attachments(load_version_ensemble(allocation.version_id), allocation.name),
         scripts=tuple((name, scripts[name]) for name in spec.provision),
-        work_dir=work_dir(allocation),
+        work_dir=get_attempt_work_dir(allocation),
         allowances=allowances,
-        default_rights=_rights_at_start(allocation).are_default,
+        default_rights=_resolve_start_rights(allocation).are_default,
         of_other_site=bool(allocation.deployment.site),
         for_other_site=bool(allocation.deployment.site) and not settings.REGISTRY_LOGIN_FOR_PEERS,
     )
 
 
-def _rights_at_start(instance: Allocation) -> ContainerRights:
+def _resolve_start_rights(instance: Allocation) -> ContainerRights:
     """Return the set for the next attempt of an instance, and record it if the allowance has been withdrawn."""
     rights = ContainerRights(instance.rights)
     if (
@@ -139,36 +141,38 @@ def _rights_at_start(instance: Allocation) -> ContainerRights:
     return rights
 
 
-def _joined(allocation: Allocation, spec: AllocationSpec) -> Deployment | None:
+def _find_joined_deployment(allocation: Allocation, spec: AllocationSpec) -> Deployment | None:
     """Return the deployment whose network the allocation joins. It must be one of the same person."""
     other = spec.workload.deployment_network
     if not other:
         return None
     own = Deployment.objects.filter(owner=allocation.owner_id, person=allocation.deployment.person)
-    if (named := own.filter(pk=other).first()) is None:
+    if (deployment := own.filter(pk=other).first()) is None:
         raise ExecutorError(
             Cause.CONFINEMENT, f"its owner has no deployment {other[:8]} here, whose network it joins"
         )
-    return named
+    return deployment
 
 
-def _egress(allocation: Allocation, joined: Deployment | None) -> Egress:
+def _resolve_egress(allocation: Allocation, joined: Deployment | None) -> Egress:
     """Return the firewall of the network in which the allocation runs."""
     if allocation.executor not in WITH_NETWORK:
         return Egress()
     egress = compute_deployment_egress(joined or allocation.deployment, allocation.node)
-    asked = load_version_ensemble(allocation.version_id).egress
-    if asked and (not egress.guarded or (asked == NO_EGRESS and egress.reach is not Reach.NOTHING)):
-        why = "the network that it joins has a way out" if settings.FIREWALL else "the firewall is off here"
-        raise ExecutorError(Cause.CONFINEMENT, f"its ensemble has `egress: {asked}`, but {why}")
+    requested = load_version_ensemble(allocation.version_id).egress
+    if requested and (not egress.guarded or (requested == NO_EGRESS and egress.reach is not Reach.NOTHING)):
+        reason = (
+            "the network that it joins has a way out" if settings.FIREWALL else "the firewall is off here"
+        )
+        raise ExecutorError(Cause.CONFINEMENT, f"its ensemble has `egress: {requested}`, but {reason}")
     return egress
 
 
-def _refuse_forbidden(allocation: Allocation, spec: AllocationSpec, allowances: frozenset[str]) -> None:
+def _require_allowances(allocation: Allocation, spec: AllocationSpec, allowances: frozenset[str]) -> None:
     """Check the allowances again at each start: one may have been withdrawn since the placement."""
-    workload, volumes = spec.workload.document(), [item.document() for item in spec.volumes]
-    own = str(owner_folder(settings.DMS_HOME.root, allocation.owner.did))
-    asked = partial(
+    workload, volumes = spec.workload.document(), [volume.document() for volume in spec.volumes]
+    own = str(get_owner_folder(settings.DMS_HOME.root, allocation.owner.did))
+    list_violations = partial(
         list_execution_violations,
         workload,
         volumes,
@@ -176,7 +180,7 @@ def _refuse_forbidden(allocation: Allocation, spec: AllocationSpec, allowances: 
         path=f"allocations.{allocation.name}",
         owner_folder=own,
     )
-    if asked():
-        reasons = asked(way=build_allowance_hint(allocation.node, allocation.owner))
+    if list_violations():
+        reasons = list_violations(way=build_allowance_hint(allocation.node, allocation.owner))
         detail = "; ".join(f"{reason.path}: {reason.message}" for reason in reasons)
         raise ExecutorError(Cause.CONFINEMENT, f"{detail}. {reasons[0].hint}")

@@ -24,9 +24,9 @@ from node.machine.services.ledger import record_excess_memory
 from node.models import Node
 from node.selectors import find_onboarded_resources
 from node.volume.services import sum_charges_by_allocation
-from workers.executors.base import Cause, Executor, ExecutorError, Stats
-from workers.executors.registry import executors
-from workers.probes.gpu_use import GpuLook, look
+from workers.executors.base import Cause, ExecutionStats, Executor, ExecutorError
+from workers.executors.registry import get_executors
+from workers.probes.gpu_use import GpuSnapshot, take_gpu_snapshot
 from workers.runner.owner_watch import OwnerWatch
 
 logger = logging.getLogger(__name__)
@@ -34,7 +34,7 @@ OVER_STEP_BYTES = 16 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Running:
+class RunningAllocation:
     """The facts about a running allocation that the sampler needs."""
 
     allocation_id: str
@@ -48,36 +48,38 @@ class Running:
 class Sampler:
     """Samples the allocations of one node, and remembers the last reading of each execution."""
 
-    def __init__(self, node: Node, having: Mapping[str, Executor] | None = None) -> None:
+    def __init__(self, node: Node, node_executors: Mapping[str, Executor] | None = None) -> None:
         self._node = node
-        self._executors = executors(node.identity.did) if having is None else having
-        self._before: dict[str, tuple[Stats, datetime]] = {}
+        self._executors = get_executors(node.identity.did) if node_executors is None else node_executors
+        self._previous_readings: dict[str, tuple[ExecutionStats, datetime]] = {}
         self._over_bytes: int | None = None
         self._owner_watch = OwnerWatch(node)
 
-    def turn(self) -> int:
+    def sample_allocations(self) -> int:
         """Sample every running allocation once, and return how many samples were stored."""
-        running = self._running()
-        self._before = {
-            allocation.execution_id: self._before[allocation.execution_id]
+        running = self._list_running()
+        self._previous_readings = {
+            allocation.execution_id: self._previous_readings[allocation.execution_id]
             for allocation in running
-            if allocation.execution_id in self._before
+            if allocation.execution_id in self._previous_readings
         }
         interruptible = Node.objects.filter(
             pk=self._node.pk, **{f"preferences__{INTERRUPTIBLE}": True}
         ).exists()
-        gpus = look() if interruptible or any(allocation.gpus for allocation in running) else None
+        gpus = (
+            take_gpu_snapshot() if interruptible or any(allocation.gpus for allocation in running) else None
+        )
         kept = 0
         pids: dict[str, tuple[int, ...]] = {}
         used: dict[str, int] = {}
         for name, executor in self._executors.items():
-            mine = {
+            by_execution = {
                 allocation.execution_id: allocation for allocation in running if allocation.executor == name
             }
-            if not mine:
+            if not by_execution:
                 continue
             try:
-                readings = executor.stats(mine)
+                readings = executor.read_stats(by_execution)
             except ExecutorError as error:
                 logger.warning("measuring the executions of %s: %s", name, error.detail)
                 continue
@@ -85,17 +87,19 @@ class Sampler:
                 key: max(0, stats.ram_used_bytes - stats.ram_cache_bytes) for key, stats in readings.items()
             }
             pids |= {key: stats.processes for key, stats in readings.items()}
-            kept += store_allocation_samples(self._samples(mine, readings, gpus))
-        self._relieve({allocation.execution_id: allocation for allocation in running}, used)
+            kept += store_allocation_samples(self._build_samples(by_execution, readings, gpus))
+        self._evict_for_memory_pressure({allocation.execution_id: allocation for allocation in running}, used)
         used_by_owner = _find_cards_used_by_owner(gpus, running, pids) if gpus and interruptible else []
         self._owner_watch.review(used_by_owner, timezone.now())
         return kept
 
-    def _relieve(self, running: Mapping[str, Running], used: Mapping[str, int]) -> None:
+    def _evict_for_memory_pressure(
+        self, running: Mapping[str, RunningAllocation], used: Mapping[str, int]
+    ) -> None:
         """End workloads if all together use more memory than the node offers, those furthest over first."""
         reserved = {key: running[key].reserved_ram_bytes for key in used}
         beyond = compute_overuse(used, reserved)
-        self._note_over(sum(beyond.values()))
+        self._record_memory_excess(sum(beyond.values()))
         if not beyond:
             return  # what is reserved always fits, so this needs no look at the offer
         offered = find_onboarded_resources(self._node)
@@ -109,14 +113,14 @@ class Sampler:
             except ExecutorError as error:
                 logger.warning("ending %s: %s", key, error.detail)
 
-    def _note_over(self, over_bytes: int) -> None:
+    def _record_memory_excess(self, over_bytes: int) -> None:
         """Tell the ledger how much memory is used beyond reservations. Small changes do not matter to it."""
         before = self._over_bytes
         if before is None or abs(over_bytes - before) >= OVER_STEP_BYTES or (before and not over_bytes):
             record_excess_memory(self._node, over_bytes)
             self._over_bytes = over_bytes
 
-    def _running(self) -> list[Running]:
+    def _list_running(self) -> list[RunningAllocation]:
         rows = Allocation.objects.filter(node=self._node, status=Allocation.Status.RUNNING)
         rows = rows.exclude(execution_id="").order_by("pk")
         names = (
@@ -128,7 +132,7 @@ class Sampler:
             "granted__ram__size",
         )
         return [
-            Running(
+            RunningAllocation(
                 pk,
                 execution_id,
                 executor,
@@ -139,18 +143,21 @@ class Sampler:
             for pk, execution_id, executor, attempt, gpus, ram in rows.values_list(*names)
         ]
 
-    def _samples(
-        self, mine: Mapping[str, Running], readings: Mapping[str, Stats], gpus: GpuLook | None
+    def _build_samples(
+        self,
+        by_execution: Mapping[str, RunningAllocation],
+        readings: Mapping[str, ExecutionStats],
+        gpus: GpuSnapshot | None,
     ) -> Iterable[AllocationSample]:
         now, in_volumes = timezone.now(), sum_charges_by_allocation(self._node)
         for execution_id, measured in readings.items():
-            allocation, told = mine[execution_id], measured
+            allocation, stats = by_execution[execution_id], measured
             if (grown := in_volumes.get(allocation.allocation_id)) is not None:
-                told = replace(told, disk_used_bytes=(told.disk_used_bytes or 0) + grown)
-            before, at = self._before.get(execution_id, (None, None))
-            self._before[execution_id] = told, now
+                stats = replace(stats, disk_used_bytes=(stats.disk_used_bytes or 0) + grown)
+            before, at = self._previous_readings.get(execution_id, (None, None))
+            self._previous_readings[execution_id] = stats, now
             percent = (
-                compute_cpu_percent(told.cpu_ns, before.cpu_ns, told.read_ns - before.read_ns)
+                compute_cpu_percent(stats.cpu_ns, before.cpu_ns, stats.read_ns - before.read_ns)
                 if before
                 else None
             )
@@ -160,8 +167,8 @@ class Sampler:
                 attempt=allocation.attempt,
                 kept=is_first_in_step(now, at),
                 cpu_percent=percent,
-                gpus=_gpus(allocation, told, gpus),
-                **{name: getattr(told, name) for name in COPIED},
+                gpus=_compute_gpu_portions(allocation, stats, gpus),
+                **{name: getattr(stats, name) for name in COPIED},
             )
 
 
@@ -179,13 +186,15 @@ COPIED = (
 
 
 def _find_cards_used_by_owner(
-    gpus: GpuLook, running: Iterable[Running], pids: Mapping[str, Iterable[int]]
+    gpus: GpuSnapshot, running: Iterable[RunningAllocation], pids: Mapping[str, Iterable[int]]
 ) -> list[Gpu]:
     # A workload whose processes are unknown would pass for the owner, and evict itself.
     unknown = {gpu.identity for work in running if not pids.get(work.execution_id) for gpu in work.gpus}
-    used = gpus.find_cards_used_by_others({pid for listed in pids.values() for pid in listed})
+    used = gpus.find_cards_used_by_others({pid for execution_pids in pids.values() for pid in execution_pids})
     return [gpu for gpu in used if gpu.identity not in unknown]
 
 
-def _gpus(allocation: Running, told: Stats, gpus: GpuLook | None) -> list[GpuPortion]:
-    return gpus.portions(allocation.gpus, told.processes) if gpus and allocation.gpus else []
+def _compute_gpu_portions(
+    allocation: RunningAllocation, stats: ExecutionStats, gpus: GpuSnapshot | None
+) -> list[GpuPortion]:
+    return gpus.compute_portions(allocation.gpus, stats.processes) if gpus and allocation.gpus else []

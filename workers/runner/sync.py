@@ -34,17 +34,17 @@ from node.logger.rules.context import get_request_id
 from node.selectors import get_local_node_ids
 from node.wake import enqueue_now, format_node_queue
 from node.workers.stopping import STOPPING
-from workers.runner.advancing import Advancer
-from workers.runner.job import Job, attempt_of
-from workers.runner.reconcile import Action, NodeState, Verb, reconcile_node
-from workers.runner.task import Task
-from workers.runtime.threads import Spawn, in_pool
+from workers.runner.advancing import DeploymentAdvancer
+from workers.runner.job import InstanceWork, build_attempt_fields
+from workers.runner.reconcile import ActionKind, NodeAction, NodeState, reconcile_node
+from workers.runner.task import RunningAction
+from workers.runtime.threads import Spawn, run_in_runner_pool
 
 LIMITS: Final = {
-    Verb.START: NUMBERS.starts_at_once,
-    Verb.SETTLE: NUMBERS.steps_at_once,
-    Verb.STOP: NUMBERS.ends_at_once,
-    Verb.DRAIN: NUMBERS.ends_at_once,
+    ActionKind.START: NUMBERS.starts_at_once,
+    ActionKind.SETTLE: NUMBERS.steps_at_once,
+    ActionKind.STOP: NUMBERS.ends_at_once,
+    ActionKind.DRAIN: NUMBERS.ends_at_once,
 }
 # With more than a few actions under way, a pass waits a moment for the news of half of them: one for all costs less.
 FEW: Final = 6
@@ -53,21 +53,21 @@ GATHER_S: Final = 1.0
 LATE_S: Final = 0.02
 
 
-class Runner:
+class NodeRunner:
     """Makes a node do what its site wants. `spawn` does a piece of work in another thread."""
 
-    def __init__(self, node_id: UUID, spawn: Spawn = in_pool) -> None:
+    def __init__(self, node_id: UUID, spawn: Spawn = run_in_runner_pool) -> None:
         self.node_id, self._spawn = node_id, spawn
-        self.advance = Advancer(spawn, self._being_removed).advance
+        self.advance = DeploymentAdvancer(spawn, self._list_blocked_deployments).advance
         # All threads use these, under the lock of the bell.
-        self._bell = threading.Condition()
-        self._news = 0
+        self._condition = threading.Condition()
+        self._pending_events = 0
         self._syncing = False
         self._ended: set[str] = set()
-        self._paused: list[tuple[Action, datetime]] = []
+        self._paused: list[tuple[NodeAction, datetime]] = []
         self._requests: dict[str, str] = {}  # by deployment, for the log lines of its actions
         # Only the thread that makes passes changes these.
-        self._tasks: tuple[Task, ...] = ()
+        self._tasks: tuple[RunningAction, ...] = ()
         self._next_at: datetime | None = None
         self._alarm_at: datetime | None = None
 
@@ -76,7 +76,7 @@ class Runner:
         """Whether no action is under way."""
         return not self._tasks
 
-    def assignments(self, ended: Collection[str], now: datetime) -> list[Assignment]:
+    def load_assignments(self, ended: Collection[str], now: datetime) -> list[Assignment]:
         """Return what the site wants of the node."""
         return list_node_assignments(self.node_id, ended, now)
 
@@ -84,16 +84,16 @@ class Runner:
         """Say whether a pass may have something to do."""
         if self._tasks or self._ended:
             return True
-        return any(assignment.due_at for assignment in self.assignments((), timezone.now()))
+        return any(assignment.due_at for assignment in self.load_assignments((), timezone.now()))
 
-    def note_ends(self, execution_ids: Iterable[str]) -> None:
+    def record_exits(self, execution_ids: Iterable[str]) -> None:
         """Note that executions have ended, or are gone."""
-        with self._bell:
+        with self._condition:
             self._ended.update(execution_ids)
 
     def retry(self, deployment_ids: Collection[str] | None = None) -> None:
         """End the pauses of the actions for these deployments, or of all."""
-        with self._bell:
+        with self._condition:
             self._requests |= dict.fromkeys(deployment_ids or (), get_request_id())
             self._paused = [
                 (action, until)
@@ -103,7 +103,7 @@ class Runner:
 
     def wake(self) -> None:
         """Ask for a pass. That costs no message while a task makes passes."""
-        if not self._ring():
+        if not self._notify():
             enqueue_now(SYNC_TASK, queue=format_node_queue(self.node_id))
 
     def wake_without_broker(self) -> None:
@@ -112,50 +112,50 @@ class Runner:
 
     def sync(self) -> None:
         """Make passes until no action is under way. If another thread does that already, it gets the news."""
-        with self._bell:
-            if self._ring():
+        with self._condition:
+            if self._notify():
                 return
             self._syncing = True
         try:
-            while self._await_news():
-                self.make_pass()
+            while self._wait_for_events():
+                self.run_pass()
         except BaseException:
             self._syncing = False  # the sweep begins again
             raise
-        self._set_alarm()
+        self._schedule_wakeup()
 
-    def make_pass(self) -> None:
+    def run_pass(self) -> None:
         """Store the new reports, close the actions that are done, and begin those that are due."""
         done = [task for task in self._tasks if task.done]
-        news = [task for task in self._tasks if task.report or task.job.progress != task.stored_progress]
-        for task in run_batch_isolating_failures(self._store, news) if news else ():
-            task.give_up_report()
-        self._close(done)
+        changed = [task for task in self._tasks if task.report or task.job.progress != task.stored_progress]
+        for task in run_batch_isolating_failures(self._store_reports, changed) if changed else ():
+            task.discard_report()
+        self._close_finished(done)
         self._next_at = None
         if not STOPPING.is_set():
-            self._begin_due()
+            self._start_due_actions()
 
-    def _ring(self) -> bool:
+    def _notify(self) -> bool:
         """Tell the thread that makes passes of news. Return False if there is none."""
-        with self._bell:
-            self._news += 1
-            self._bell.notify()
+        with self._condition:
+            self._pending_events += 1
+            self._condition.notify()
             return self._syncing
 
-    def _await_news(self) -> bool:
+    def _wait_for_events(self) -> bool:
         """Wait until the next pass is worth it. Return False if nothing is left to wait for."""
-        with self._bell:
-            self._syncing = bool(self._news or self._tasks)
+        with self._condition:
+            self._syncing = bool(self._pending_events or self._tasks)
             if self._syncing:
-                self._bell.wait_for(lambda: self._news, self._seconds_to_next())
-                self._bell.wait_for(lambda: 2 * self._news >= len(self._tasks) - FEW, GATHER_S)
-            self._news = 0
+                self._condition.wait_for(lambda: self._pending_events, self._seconds_to_next())
+                self._condition.wait_for(lambda: 2 * self._pending_events >= len(self._tasks) - FEW, GATHER_S)
+            self._pending_events = 0
             return self._syncing
 
     def _seconds_to_next(self) -> float | None:
         return max(0.0, (self._next_at - timezone.now()).total_seconds()) + LATE_S if self._next_at else None
 
-    def _set_alarm(self) -> None:
+    def _schedule_wakeup(self) -> None:
         """Send a message for the time at which the next action is due, unless the sweep or another one comes first."""
         after_s, next_at = self._seconds_to_next(), self._next_at
         if next_at is None or after_s is None or after_s > NUMBERS.sweep_pending_s + LATE_S:
@@ -164,82 +164,91 @@ class Runner:
             self._alarm_at = next_at
             enqueue_now(SYNC_TASK, queue=format_node_queue(self.node_id), after_s=after_s)
 
-    def _store(self, tasks: Sequence[Task]) -> None:
+    def _store_reports(self, tasks: Sequence[RunningAction]) -> None:
         """Store what these actions say, and let those go on that wait for it."""
         waiting = {task: task.report for task in tasks if task.report}
-        saying = {task: task.job.progress for task in tasks if task not in waiting}
+        progress_texts = {task: task.job.progress for task in tasks if task not in waiting}
         for task, report in waiting.items():
             task.removing = isinstance(report, EndedReport)
         progress = [
-            ProgressReport(**attempt_of(task.job.allocation), text=text) for task, text in saying.items()
+            ProgressReport(**build_attempt_fields(task.job.allocation), text=text)
+            for task, text in progress_texts.items()
         ]
         receipts = store_instance_reports([*waiting.values(), *progress])
-        for task, text in saying.items():
+        for task, text in progress_texts.items():
             task.stored_progress = text
         for task, receipt in zip(waiting, receipts, strict=False):
             task.report, task.stored_progress, task.job.progress = None, "", ""
             task.job.has_news |= receipt.stored
-            self._spawn(partial(task.context.run, self._go_on, task, receipt))
+            self._spawn(partial(task.context.run, self._resume_task, task, receipt))
 
-    def _close(self, done: Sequence[Task]) -> None:
+    def _close_finished(self, done: Sequence[RunningAction]) -> None:
         """Forget actions that are done, and wake the engine for their deployments."""
-        with self._bell:
+        with self._condition:
             self._tasks = tuple(task for task in self._tasks if task not in done)
             for task in done:
                 self._ended.update(task.job.ended)
                 if task.job.pause_s:
                     self._paused.append((task.action, timezone.now() + timedelta(seconds=task.job.pause_s)))
-                if task.job.pause_s and task.action.verb is Verb.COLLECT:
+                if task.job.pause_s and task.action.verb is ActionKind.COLLECT:
                     self._ended.add(task.action.assignment.execution_id)
         if removed := {task.job.allocation.deployment_id for task in done if task.removing}:
             # Another process may have ended one, and its clean-up has then found the execution in its network.
-            over = Deployment.objects.filter(pk__in=removed, status__in=states.TERMINAL).order_by()
-            wake_nodes(((self.node_id, key) for key in over.values_list("pk", flat=True)), CLEAN_UP_TASK)
-        if news := [task.job.allocation.deployment_id for task in done if task.job.has_news or task.removing]:
+            ended_deployments = Deployment.objects.filter(
+                pk__in=removed, status__in=states.TERMINAL
+            ).order_by()
+            wake_nodes(
+                ((self.node_id, key) for key in ended_deployments.values_list("pk", flat=True)), CLEAN_UP_TASK
+            )
+        if changed := [
+            task.job.allocation.deployment_id for task in done if task.job.has_news or task.removing
+        ]:
             self._spawn(
                 partial(
-                    self.advance, news, {task.job.allocation.deployment_id: task.request for task in done}
+                    self.advance, changed, {task.job.allocation.deployment_id: task.request for task in done}
                 )
             )
 
-    def _being_removed(self) -> set[str]:
+    def _list_blocked_deployments(self) -> set[str]:
         """Return the deployments that must not end yet: one that has ended leaves nothing on the machine."""
         return {task.job.allocation.deployment_id for task in self._tasks if task.removing}
 
-    def _begin_due(self) -> None:
+    def _start_due_actions(self) -> None:
         now = timezone.now()
-        with self._bell:
+        with self._condition:
             self._paused = [(action, until) for action, until in self._paused if until > now]
             paused = {(action.verb, action.subject): until for action, until in self._paused}
             ended, requests = frozenset(self._ended), dict(self._requests)
-        assignments = self.assignments(ended, now)
+        assignments = self.load_assignments(ended, now)
         under_way = {task.action: task for task in self._tasks}
         node = NodeState(limits=LIMITS, ended=ended, under_way=under_way, paused=paused)
         step = reconcile_node(assignments, node, now)
         for action in step.cancel:
             under_way[action].job.unwanted = True
-        tasks = _tasks_for(step.begin, self._ring, requests)
-        collected = {action.assignment.execution_id for action in step.begin if action.verb is Verb.COLLECT}
-        with self._bell:
+        tasks = _build_tasks(step.begin, self._notify, requests)
+        collected = {
+            action.assignment.execution_id for action in step.begin if action.verb is ActionKind.COLLECT
+        }
+        with self._condition:
             self._ended -= collected | ended.difference(assignment.execution_id for assignment in assignments)
             self._tasks, self._next_at = (*self._tasks, *tasks), step.next_at
             # A request counts until its deployment is at rest, so also for the actions that follow a start.
-            busy = {one.deployment_id for one in assignments if one.due_at}
+            busy = {assignment.deployment_id for assignment in assignments if assignment.due_at}
             busy |= {task.job.allocation.deployment_id for task in self._tasks}
             for key in requests.keys() - busy:
                 if self._requests.get(key) == requests[key]:
                     del self._requests[key]
         for task in tasks:
-            self._spawn(partial(task.context.run, self._go_on, task, None))
+            self._spawn(partial(task.context.run, self._resume_task, task, None))
 
-    def _go_on(self, task: Task, receipt: ReportReceipt | None) -> None:
-        task.go_on(receipt)
-        self._ring()
+    def _resume_task(self, task: RunningAction, receipt: ReportReceipt | None) -> None:
+        task.resume(receipt)
+        self._notify()
 
 
-def _tasks_for(
-    actions: Sequence[Action], ring: Callable[[], object], requests: Mapping[str, str]
-) -> list[Task]:
+def _build_tasks(
+    actions: Sequence[NodeAction], notify: Callable[[], object], requests: Mapping[str, str]
+) -> list[RunningAction]:
     """Return a task for each action whose instance is still in the same attempt."""
     unended = Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL).order_by()
     rows = (
@@ -248,18 +257,20 @@ def _tasks_for(
         else {}
     )
     return [
-        Task(action, Job(row, ring, progress=row.progress), requests.get(row.deployment_id, ""))
+        RunningAction(
+            action, InstanceWork(row, notify, progress=row.progress), requests.get(row.deployment_id, "")
+        )
         for action in actions
         if (row := rows.get(action.assignment.key)) and row.execution_id == action.assignment.execution_id
     ]
 
 
 @cache
-def runner_of(node_id: UUID) -> Runner:
+def get_node_runner(node_id: UUID) -> NodeRunner:
     """Return the runner of a node in this process."""
-    return Runner(node_id)
+    return NodeRunner(node_id)
 
 
-def local_runner() -> Runner:
+def get_local_runner() -> NodeRunner:
     """Return the runner of the node for which this process acts."""
-    return runner_of(get_local_node_ids()[0])
+    return get_node_runner(get_local_node_ids()[0])

@@ -11,37 +11,37 @@ from deployments.lifecycle.allocation.rules.assignments import InstanceReport, R
 from deployments.monitoring.tracing import trace_deployment
 from node.logger.rules.context import bind_log_ids
 from node.workers.stopping import Interrupted, raise_if_stopping
-from workers.runner import ending, readiness, starting
-from workers.runner.job import Job, Steps
-from workers.runner.reconcile import Action, Verb
+from workers.runner import readiness, start_actions, stop_actions
+from workers.runner.job import ActionSteps, InstanceWork
+from workers.runner.reconcile import ActionKind, NodeAction
 
 logger = logging.getLogger(__name__)
-ACTIONS: Final[Mapping[Verb, Callable[[Job], Steps | None]]] = {
-    Verb.PREPARE: starting.prepare,
-    Verb.START: starting.start,
-    Verb.SETTLE: readiness.settle,
-    Verb.STOP: ending.stop,
-    Verb.DRAIN: ending.stop,
-    Verb.COLLECT: ending.collect,
+ACTIONS: Final[Mapping[ActionKind, Callable[[InstanceWork], ActionSteps | None]]] = {
+    ActionKind.PREPARE: start_actions.prepare_instance,
+    ActionKind.START: start_actions.start_instance,
+    ActionKind.SETTLE: readiness.record_ready_instances,
+    ActionKind.STOP: stop_actions.stop_instance,
+    ActionKind.DRAIN: stop_actions.stop_instance,
+    ActionKind.COLLECT: stop_actions.collect_exited_instance,
 }
 
 
-class Task:
+class RunningAction:
     """Either a thread works on it, or its `report` waits for a pass, or it is `done`."""
 
-    def __init__(self, action: Action, job: Job, request: str) -> None:
+    def __init__(self, action: NodeAction, job: InstanceWork, request: str) -> None:
         self.action, self.job, self.request = action, job, request
         self.context = Context()  # its log ids and its span outlast the change of threads
         self.report: InstanceReport | None = None
         self.done = False
         self.stored_progress = job.progress
         self.removing = False  # its end is stored, and its execution is still there
-        self._steps = self._traced()
+        self._steps = self._run_traced()
 
     def __str__(self) -> str:
         return f"{self.action.verb} of {self.action.subject}"
 
-    def go_on(self, receipt: ReportReceipt | None) -> None:
+    def resume(self, receipt: ReportReceipt | None) -> None:
         """Work until the next report, or to the end. After a fault, the sweep has the action repeated."""
         try:
             self.report = next(self._steps) if receipt is None else self._steps.send(receipt)
@@ -55,7 +55,7 @@ class Task:
             self.job.wait(self.job.progress)
         self.done = True
 
-    def give_up_report(self) -> None:
+    def discard_report(self) -> None:
         """Drop what the site cannot store. The action is repeated if it has waited for that."""
         self.stored_progress = self.job.progress
         if self.report is not None:
@@ -64,7 +64,7 @@ class Task:
             self.report, self.removing, self.done = None, False, True
             self.job.ring()
 
-    def _traced(self) -> Steps:
+    def _run_traced(self) -> ActionSteps:
         allocation = self.job.allocation
         with (
             bind_log_ids(

@@ -29,12 +29,12 @@ from node.models import Node
 from node.periodic.lease import BeatLease
 from workers.runtime.periodic import (
     SENT_HEADER,
-    apart_s,
-    entries_for,
-    interval_of,
-    last_runs,
-    queue_of,
-    rows_keep,
+    build_schedule_entries,
+    compute_stagger_s,
+    get_entry_interval,
+    get_entry_queue,
+    load_last_runs,
+    sync_periodic_rows,
 )
 
 logger = logging.getLogger(__name__)
@@ -64,10 +64,10 @@ class Scheduler(beat.Scheduler):
         self._lease = BeatLease(self._broker)
         self._in_queue = self._broker.register_script(IN_QUEUE)
         self._state = ""
-        self._look_at = self._leased_until = 0.0
+        self._refresh_at = self._leased_until = 0.0
         self._due: dict[str, float] = {}
         self._nodes: list[UUID] | None = None
-        self._shown = False
+        self._rows_synced = False
         super().__init__(*args, **options)
 
     def setup_schedule(self) -> None:
@@ -78,13 +78,13 @@ class Scheduler(beat.Scheduler):
         if self.worker not in (0, os.getppid()):
             raise SystemExit  # the worker was killed
         now = time.monotonic()
-        if now >= self._look_at:
-            self._look_at = now + NUMBERS.beat_look_s
-            self._leased_until = now + NUMBERS.beat_lease_s if self._look(now) else 0.0
-        next_at = self._look_at
+        if now >= self._refresh_at:
+            self._refresh_at = now + NUMBERS.beat_look_s
+            self._leased_until = now + NUMBERS.beat_lease_s if self._refresh_lease_and_nodes(now) else 0.0
+        next_at = self._refresh_at
         for name, due in self._due.items():
             if due <= now and time.monotonic() < self._leased_until and self._send(self.schedule[name]):
-                due = self._due[name] = now + _pause_s(self.schedule[name])
+                due = self._due[name] = now + _compute_delay_s(self.schedule[name])
             if due > now:
                 next_at = min(next_at, due)
         return min(self.max_interval or math.inf, max(0.0, next_at - time.monotonic()))
@@ -96,55 +96,56 @@ class Scheduler(beat.Scheduler):
             self._lease.release()
         super().close()
 
-    def _look(self, now: float) -> bool:
+    def _refresh_lease_and_nodes(self, now: float) -> bool:
         """Return whether this beat may send."""
         try:
             if not self._lease.acquire():
                 self._nodes, self._due = None, {}
-                self._say("stands by: another one has the lease")
+                self._log_state("stands by: another one has the lease")
                 return False
             close_old_connections()
-            self._follow_nodes(now)
-        except RedisError as fault:
+            self._sync_node_entries(now)
+        except RedisError as error:
             # Wake-ups are being lost, so every sweep is due when the broker is back.
-            self._due |= {name: now for name in self._due if interval_of(self.schedule[name])}
-            self._say("waits for the broker", fault)
+            self._due |= {name: now for name in self._due if get_entry_interval(self.schedule[name])}
+            self._log_state("waits for the broker", error)
             return False
-        except DatabaseFault as fault:
-            self._say("waits for the database", fault)
+        except DatabaseFault as error:
+            self._log_state("waits for the database", error)
             return False
-        self._say("sends the periodic tasks")
+        self._log_state("sends the periodic tasks")
         return True
 
-    def _say(self, state: str, fault: Exception | None = None) -> None:
-        if state != self._state and fault:
-            logger.warning("beat %s: %s", state, fault)
+    def _log_state(self, state: str, error: Exception | None = None) -> None:
+        if state != self._state and error:
+            logger.warning("beat %s: %s", state, error)
         elif state != self._state:
             logger.info("beat %s", state)
         self._state = state
 
-    def _follow_nodes(self, now: float) -> None:
+    def _sync_node_entries(self, now: float) -> None:
         """Give each living node its entries, and take those of the others away."""
-        nodes = _living()
+        nodes = _list_live_nodes()
         if nodes != self._nodes:
-            entries = entries_for(self.app, nodes)
-            for name, at in last_runs(entries).items():
+            entries = build_schedule_entries(self.app, nodes)
+            for name, at in load_last_runs(entries).items():
                 entries[name].last_run_at = min(at, timezone.now())
             # A task without a last run waits for its interval: the worker that starts has sent it.
             self._due = {
-                name: self._due.get(name) or now + apart_s(place) + (0 if one.is_due()[0] else _pause_s(one))
-                for place, (name, one) in enumerate(entries.items())
+                name: self._due.get(name)
+                or now + compute_stagger_s(position) + (0 if entry.is_due()[0] else _compute_delay_s(entry))
+                for position, (name, entry) in enumerate(entries.items())
             }
-            self.schedule, self._nodes, self._shown = entries, nodes, False
-        if not self._shown:
+            self.schedule, self._nodes, self._rows_synced = entries, nodes, False
+        if not self._rows_synced:
             with suppress(DatabaseFault):  # a full disk must not stop the sweeps
-                rows_keep(self.schedule.values())
-                self._shown = True
+                sync_periodic_rows(self.schedule.values())
+                self._rows_synced = True
 
     def _send(self, entry: beat.ScheduleEntry) -> bool:
         """Send an entry unless its last message still waits. Return False if the broker is away."""
         try:
-            if not self._waits(entry):
+            if not self._is_queued(entry):
                 entry.options = {
                     **(entry.options or {}),
                     "headers": {ENTRY_HEADER: entry.name, SENT_HEADER: timezone.now().timestamp()},
@@ -152,24 +153,24 @@ class Scheduler(beat.Scheduler):
                 # Celery's own line, which only `--loglevel` shows.
                 self.logger.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)
                 self.apply_async(entry, advance=False)
-        except (RedisError, beat.SchedulingError) as fault:
+        except (RedisError, beat.SchedulingError) as error:
             self._leased_until = 0.0
-            self._say("waits for the broker", fault)
+            self._log_state("waits for the broker", error)
             return False
         entry.last_run_at = timezone.now()
         return True
 
-    def _waits(self, entry: beat.ScheduleEntry) -> bool:
+    def _is_queued(self, entry: beat.ScheduleEntry) -> bool:
         """Say whether a message of the entry is still in its queue. The queue tells, so a lost one blocks nothing."""
-        return bool(self._in_queue(keys=[queue_of(entry)], args=[json.dumps(entry.name)]))
+        return bool(self._in_queue(keys=[get_entry_queue(entry)], args=[json.dumps(entry.name)]))
 
 
-def _pause_s(entry: beat.ScheduleEntry) -> float:
+def _compute_delay_s(entry: beat.ScheduleEntry) -> float:
     """Return the time until the entry is due, rounded up: a calendar's entry must not be sent too early."""
     return math.ceil(float(entry.is_due()[1]) * 10) / 10
 
 
-def _living() -> list[UUID]:
+def _list_live_nodes() -> list[UUID]:
     """Return the nodes whose worker runs."""
     rows = Node.objects.filter(last_seen_at__isnull=False, left_at=None, lost_at=None)
     return list(rows.order_by("created_at", "pk").values_list("pk", flat=True))

@@ -25,10 +25,10 @@ from node.workers.delay import NODE_LOCK
 from node.workers.locks import lock_file_until_exit
 from node.workers.stopping import STOPPING
 from workers.runtime import lifecycle
-from workers.runtime.periodic import sweeps_send
-from workers.runtime.queues import consumed
-from workers.runtime.shutdown import stop_soon
-from workers.runtime.threads import in_thread
+from workers.runtime.periodic import send_periodic_tasks
+from workers.runtime.queues import list_consumed_queues
+from workers.runtime.shutdown import start_graceful_shutdown
+from workers.runtime.threads import run_in_thread
 
 logger = logging.getLogger(__name__)
 
@@ -46,49 +46,49 @@ class NodeWorker(bootsteps.StartStopStep):
     def __init__(self, worker: Any, **options: Any) -> None:
         super().__init__(worker, **options)
         self._queue = worker.app.amqp.queues[EXECUTOR]
-        self.enabled = self._queue.name in consumed(worker.app)
+        self.enabled = self._queue.name in list_consumed_queues(worker.app)
         # A stop waits for a take-over that has begun, so that the node's last word is the goodbye.
         self._changing = threading.Lock()
         self._held: Node | None = None
 
     def start(self, worker: Any) -> None:
-        node, lock = lifecycle.own_node(), settings.DMS_HOME.path("run", NODE_LOCK)
+        node, lock = lifecycle.load_own_node(), settings.DMS_HOME.path("run", NODE_LOCK)
         if not lock_file_until_exit(lock):
             logger.info("another worker holds the node %s; this one takes over when that one ends", node.name)
             worker.app.amqp.queues.deselect(self._queue.name)
-            in_thread("standby", partial(self._follow, worker, node, lock))
-        elif not self._hold(node):
+            run_in_thread("standby", partial(self._take_over_when_free, worker, node, lock))
+        elif not self._start_node_work(node):
             raise SystemExit(1)
 
     def close(self, worker: Any) -> None:
         """Leave the node. The lock stays until the process ends, because its tasks may still run."""
-        stop_soon()
+        start_graceful_shutdown()
         with self._changing:
             node, self._held = self._held, None
         if node is not None:
-            lifecycle.end(node)
+            lifecycle.shut_down_node(node)
 
-    def _hold(self, node: Node) -> bool:
+    def _start_node_work(self, node: Node) -> bool:
         """Begin the node's work. Return False if this worker stops, or must stop."""
         with self._changing:
-            if STOPPING.is_set() or not lifecycle.forget_claims(node):
+            if STOPPING.is_set() or not lifecycle.prepare_node_takeover(node):
                 return False
             self._held = node
-            lifecycle.begin(node)
+            lifecycle.start_node_threads(node)
         return True
 
-    def _follow(self, worker: Any, node: Node, lock: Path) -> None:
+    def _take_over_when_free(self, worker: Any, node: Node, lock: Path) -> None:
         lock_file_until_exit(lock, wait=True)
         try:
             while not STOPPING.is_set():
                 try:
-                    if not self._hold(node):
+                    if not self._start_node_work(node):
                         break
                     self._consume(worker)
                     logger.info("this worker has taken over the node %s", node.name)
                     return
-                except DatabaseFault as fault:
-                    logger.warning("taking over the node failed, trying again: %s", fault)
+                except DatabaseFault as error:
+                    logger.warning("taking over the node failed, trying again: %s", error)
                     close_old_connections()
                     STOPPING.wait(1.0)
         except Exception:
@@ -101,7 +101,7 @@ class NodeWorker(bootsteps.StartStopStep):
         # The first is for the next connection to the broker, the second for the present one.
         worker.app.amqp.queues.select_add(self._queue)
         worker.consumer.call_soon(worker.consumer.add_task_queue, self._queue.name)
-        sweeps_send([self._queue.name])
+        send_periodic_tasks([self._queue.name])
 
 
 class BeatWatch(bootsteps.StartStopStep):
@@ -114,7 +114,7 @@ class BeatWatch(bootsteps.StartStopStep):
 
     def start(self, consumer: Any) -> None:
         self._timer = consumer.timer.call_repeatedly(
-            NUMBERS.beat_look_s, self._look, (consumer.controller.beat,)
+            NUMBERS.beat_look_s, self._check_beat, (consumer.controller.beat,)
         )
 
     def stop(self, consumer: Any) -> None:
@@ -122,14 +122,14 @@ class BeatWatch(bootsteps.StartStopStep):
         if self._timer is not None:
             self._timer.cancel()
 
-    def _look(self, beat: BaseProcess) -> None:
+    def _check_beat(self, beat: BaseProcess) -> None:
         if not beat.is_alive() and not STOPPING.is_set():
             logger.error("beat has ended with exit code %s: stopping, to be started again", beat.exitcode)
             os.kill(os.getpid(), signal.SIGTERM)
 
 
 @worker_ready.connect
-def consuming(**_: Any) -> None:
+def on_worker_ready(**_: Any) -> None:
     """Follow the node's logging settings. Under a supervisor, write the pid to the file in which it expects it."""
     logger_settings.start_settings_watch()
     if file := os.environ.get("DMS_ALIVE_FILE"):

@@ -16,18 +16,18 @@ def main() -> int:
     from django.conf import settings
 
     from workers.executors.base import ExecutorError
-    from workers.executors.registry import executors
+    from workers.executors.registry import get_executors
 
     did = json.loads(settings.DMS_HOME.path("run", "last.json").read_text())["did"]
     failed = 0
-    for name, executor in executors(did).items():
+    for name, executor in get_executors(did).items():
         try:
-            if executor.availability().available:
-                for found in executor.executions(did):
-                    executor.remove(found.execution_id)
-                for deployment in executor.deployments(did):
+            if executor.check_availability().available:
+                for execution in executor.list_executions(did):
+                    executor.remove(execution.execution_id)
+                for deployment in executor.list_deployments(did):
                     executor.remove_deployment(deployment)
-                executor.stand_by(wanted=False)
+                executor.keep_spare_network(wanted=False)
         except ExecutorError as error:
             failed = 1
             print(f"{name}: {error.detail}", file=sys.stderr)  # noqa: T201 - the answer to the process that asked

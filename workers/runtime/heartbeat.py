@@ -39,62 +39,62 @@ COMPARE = "workers.tasks.execute.compare"
 RELEASE_VARIABLE, REFUSED_VARIABLE = "DMS_RELEASE", "DMS_REFUSED_FILE"
 
 
-def other_release(node: Node) -> str:
+def describe_release_mismatch(node: Node) -> str:
     """Return the reason to stop when the site runs another release than this machine, else an empty text."""
     own = os.environ.get(RELEASE_VARIABLE, "")
-    theirs = host_node().release if is_on_worker_node() else own
-    if is_same_version(own, theirs):
+    site_release = host_node().release if is_on_worker_node() else own
+    if is_same_version(own, site_release):
         return ""
-    return f"the site runs release {theirs or 'unknown'}, this machine has {own or 'unknown'}"
+    return f"the site runs release {site_release or 'unknown'}, this machine has {own or 'unknown'}"
 
 
-def beat_once(node: Node, *, starting: bool = False) -> bool:
+def send_heartbeat(node: Node, *, starting: bool = False) -> bool:
     """Send one heartbeat. Return False when this worker must stop, and write the reason for its supervisor."""
     try:
-        if why := other_release(node):
-            logger.error("%s: stopping", why)
+        if reason := describe_release_mismatch(node):
+            logger.error("%s: stopping", reason)
             if not starting:
                 # Do this first, because the supervisor ends this process as soon as it reads the reason.
                 _leave(node)
             if file := os.environ.get(REFUSED_VARIABLE):
-                Path(file).write_text(why)
+                Path(file).write_text(reason)
             return False
-        _alive(node, starting=starting)
+        _record_alive(node, starting=starting)
         record_worker_pulse(settings.DMS_HOME.path("run"))
         if is_on_worker_node():
             OUTSIDE.leader_follow()
-    except (DatabaseFault, Refusal) as fault:
-        logger.warning("the heartbeat failed: %s", fault)
+    except (DatabaseFault, Refusal) as error:
+        logger.warning("the heartbeat failed: %s", error)
     return True
 
 
-def _alive(node: Node, *, starting: bool) -> None:
+def _record_alive(node: Node, *, starting: bool) -> None:
     if not is_fenced():
         handle_node_heartbeat(node, timezone.now(), starting=starting)
         return
     if starting or Node.objects.filter(pk=node.pk).exclude(lost_at=None).exists():
-        reconciliation.unwanted_remove(node)
+        reconciliation.remove_orphaned_executions(node)
     staying = loss.list_unfenced_instances(node)
     at = read_boot_clock_s()
-    back = handle_node_heartbeat(node, timezone.now(), starting=starting)
-    fencing.FENCE.heard(node.identity.did, at, staying)
-    if back:
-        reconciliation.unwanted_remove(node)
+    was_lost = handle_node_heartbeat(node, timezone.now(), starting=starting)
+    fencing.FENCE.record_heartbeat(node.identity.did, at, staying)
+    if was_lost:
+        reconciliation.remove_orphaned_executions(node)
         # Another thread notes which executions have ended meanwhile, so that the next heartbeat does not wait.
         enqueue_on_commit(COMPARE, queue=format_node_queue(node.pk))
 
 
-def beat(node: Node, stop: threading.Event) -> None:
+def run_heartbeat_loop(node: Node, stop: threading.Event) -> None:
     """Send heartbeats until the worker stops."""
     while not stop.wait(NUMBERS.node_beat_s):
-        goes_on = beat_once(node)
+        keep_running = send_heartbeat(node)
         close_old_connections()
-        if not goes_on:
+        if not keep_running:
             os.kill(os.getpid(), signal.SIGTERM)
             return
 
 
-def say_goodbye(node: Node) -> None:
+def record_clean_shutdown(node: Node) -> None:
     """Store that this worker stops on request, so that the node does not count as lost."""
     _leave(node)
     close_old_connections()
@@ -104,8 +104,8 @@ def _leave(node: Node) -> None:
     try:
         mark_node_offline(node, timezone.now())
         # The work of a node that stops on request is not redeployed, so its executions may continue without limit.
-        fencing.FENCE.forget()
+        fencing.FENCE.clear_lease()
         if is_on_worker_node():
             loss.wake_deployments_on_node(node)
-    except DatabaseFault as fault:
-        logger.warning("the stop of this worker could not be stored: %s", fault)
+    except DatabaseFault as error:
+        logger.warning("the stop of this worker could not be stored: %s", error)

@@ -32,7 +32,7 @@ class KeyHolder:
     def __init__(self, own: dict[bytes, PrivateKey]) -> None:
         self._own = own
         self._lent: dict[bytes, PrivateKey] = {}
-        self._asking = 0
+        self._open_connections = 0
 
     def start(self, path: Path) -> None:
         """Listen at `path`, and answer requests in a thread until the process ends. Raises OSError."""
@@ -45,25 +45,25 @@ class KeyHolder:
             target=lambda: asyncio.run(self._serve(listener)), name="keyholder", daemon=True
         ).start()
 
-    def answer(self, question: bytes) -> bytes:
+    def handle_request(self, request: bytes) -> bytes:
         """Return the answer to a complete request, or an empty one when it is refused."""
         start = 1 + agent.NAME_BYTES
-        asked, name, matter = question[:1], question[1:start], question[start:]
+        command, name, payload = request[:1], request[1:start], request[start:]
         if len(name) != agent.NAME_BYTES:
             return b""
-        if asked == agent.LOCK:
+        if command == agent.LOCK:
             self._lent.clear()
             return agent.DONE
-        if asked == agent.LEND:
-            return self._take(name, matter)
+        if command == agent.LEND:
+            return self._store_lent_key(name, payload)
         key = self._own.get(name) or self._lent.get(name)
         if key is None:
             return b""
-        if asked == agent.PUBLIC:
+        if command == agent.PUBLIC:
             return key.public.marshal()
-        return key.sign(matter) if asked == agent.SIGN else b""
+        return key.sign(payload) if command == agent.SIGN else b""
 
-    def _take(self, name: bytes, marshalled: bytes) -> bytes:
+    def _store_lent_key(self, name: bytes, marshalled: bytes) -> bytes:
         try:
             self._lent[name] = PrivateKey.unmarshal(marshalled)
         except InvalidKeyError:
@@ -73,20 +73,20 @@ class KeyHolder:
         return agent.DONE
 
     async def _serve(self, listener: socket.socket) -> None:
-        async with await asyncio.start_unix_server(self._speak, sock=listener) as server:
+        async with await asyncio.start_unix_server(self._handle_connection, sock=listener) as server:
             await server.serve_forever()
 
-    async def _speak(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._asking += 1
+    async def _handle_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._open_connections += 1
         try:
-            if self._asking <= NUMBERS.held_key_askers_max and _is_owner(writer):
+            if self._open_connections <= NUMBERS.held_key_askers_max and _is_owner(writer):
                 async with asyncio.timeout(NUMBERS.held_key_timeout_s):
-                    writer.write(self.answer(await _question(reader)))
+                    writer.write(self.handle_request(await _read_request(reader)))
                     await writer.drain()
-        except (OSError, TimeoutError) as fault:
-            logger.debug("a command closed its connection: %r", fault)
+        except (OSError, TimeoutError) as error:
+            logger.debug("a command closed its connection: %r", error)
         finally:
-            self._asking -= 1
+            self._open_connections -= 1
             writer.close()
             with suppress(OSError):
                 await writer.wait_closed()
@@ -98,11 +98,11 @@ def _is_owner(writer: asyncio.StreamWriter) -> bool:
     return uid in (0, os.getuid())
 
 
-async def _question(reader: asyncio.StreamReader) -> bytes:
+async def _read_request(reader: asyncio.StreamReader) -> bytes:
     """Return the complete request, or nothing when it is too long."""
-    said = bytearray()
+    received = bytearray()
     while part := await reader.read(65_536):
-        said += part
-        if len(said) > 1 + agent.NAME_BYTES + NUMBERS.envelope_max_bytes:
+        received += part
+        if len(received) > 1 + agent.NAME_BYTES + NUMBERS.envelope_max_bytes:
             return b""
-    return bytes(said)
+    return bytes(received)

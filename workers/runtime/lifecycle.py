@@ -21,15 +21,15 @@ from node.wake import enqueue_now, format_node_queue
 from node.workers.rules import is_fenced
 from node.workers.stopping import STOPPING
 from workers.executors.base import Runtime
-from workers.executors.registry import executors
+from workers.executors.registry import get_executors
 from workers.runner import reconciliation
-from workers.runner.health.runner import ALARM, Runner
-from workers.runner.sync import runner_of
+from workers.runner.health.runner import HEALTH_WAKEUP, HealthCheckRunner
+from workers.runner.sync import get_node_runner
 from workers.runtime import heartbeat
 from workers.runtime.fencing import FENCE
 from workers.runtime.key_agent import KeyHolder
-from workers.runtime.leases import Leases
-from workers.runtime.threads import in_thread
+from workers.runtime.leases import JobLeaseKeeper
+from workers.runtime.threads import run_in_thread
 from workers.tasks.execute import take_over
 
 logger = logging.getLogger(__name__)
@@ -37,8 +37,8 @@ logger = logging.getLogger(__name__)
 
 def _watch(executor: Runtime, node: Node) -> None:
     def ended(execution_id: str) -> None:
-        runner_of(node.pk).note_ends([execution_id])
-        runner_of(node.pk).wake()
+        get_node_runner(node.pk).record_exits([execution_id])
+        get_node_runner(node.pk).wake()
 
     while not STOPPING.is_set():
         try:
@@ -54,13 +54,13 @@ def _check_health(node: Node) -> None:
 
     The executors take a moment to load, and the worker serves its queues meanwhile.
     """
-    having = executors(node.identity.did)
-    for executor in having.values():
-        in_thread(f"watch-{executor.name}", partial(_watch, executor, node))
-    Runner(node.pk, having).run(STOPPING)
+    node_executors = get_executors(node.identity.did)
+    for executor in node_executors.values():
+        run_in_thread(f"watch-{executor.name}", partial(_watch, executor, node))
+    HealthCheckRunner(node.pk, node_executors).run(STOPPING)
 
 
-def _node_of_key() -> Node:
+def _load_node_by_key() -> Node:
     did = encode_did_key(custody.load_own_key().public)
     node = Node.objects.select_related("identity").filter(identity__did=did).first()
     if node is None:
@@ -72,28 +72,28 @@ def _node_of_key() -> Node:
     return node
 
 
-def own_node() -> Node:
+def load_own_node() -> Node:
     """Return the node whose key is in this home.
 
     A fenced node that cannot reach its site waits for it, and meanwhile applies the lease of the previous process.
     """
     try:
-        return _node_of_key()
+        return _load_node_by_key()
     except DatabaseFault:
         if not is_fenced():
             raise
-    FENCE.remember()
+    FENCE.restore_lease()
     while True:
         close_old_connections()
-        FENCE.turn(read_boot_clock_s())
+        FENCE.kill_expired(read_boot_clock_s())
         try:
-            return _node_of_key()
-        except DatabaseFault as fault:
-            logger.warning("the site cannot be reached: %s", fault)
+            return _load_node_by_key()
+        except DatabaseFault as error:
+            logger.warning("the site cannot be reached: %s", error)
         STOPPING.wait(1.0)
 
 
-def _hold_keys() -> None:
+def _start_key_agent() -> None:
     """Start the key agent, which signs for the commands of this site's user.
 
     If it does not start, the commands unlock the keystore themselves.
@@ -103,43 +103,43 @@ def _hold_keys() -> None:
             keystore.read_keystore(custody.get_keystore_path()), custody.read_keystore_passphrase()
         )
         KeyHolder({name: custody.node_key()}).start(settings.DMS_HOME.socket(agent.SOCKET))
-    except (OSError, Refusal) as fault:
-        logger.warning("the key agent did not start: %s", fault)
+    except (OSError, Refusal) as error:
+        logger.warning("the key agent did not start: %s", error)
 
 
-def forget_claims(node: Node) -> bool:
+def prepare_node_takeover(node: Node) -> bool:
     """Drop the claims of the node's previous worker, while no new ones can exist, and send the first heartbeat.
 
     Return False if this worker must stop.
     """
     release_abandoned_part_claims()
-    _hold_keys()
+    _start_key_agent()
     if is_fenced():
-        FENCE.remember()  # the first heartbeat may fail
-    goes_on = heartbeat.beat_once(node, starting=True)
+        FENCE.restore_lease()  # the first heartbeat may fail
+    keep_running = heartbeat.send_heartbeat(node, starting=True)
     close_old_connections()
-    return goes_on
+    return keep_running
 
 
-def begin(node: Node) -> None:
+def start_node_threads(node: Node) -> None:
     """Start the node's threads, and send the task that adopts the executions."""
-    in_thread("heartbeat", partial(heartbeat.beat, node, STOPPING))
-    in_thread("leases", partial(Leases(node, runner_of(node.pk)).run, STOPPING))
+    run_in_thread("heartbeat", partial(heartbeat.run_heartbeat_loop, node, STOPPING))
+    run_in_thread("leases", partial(JobLeaseKeeper(node, get_node_runner(node.pk)).run, STOPPING))
     if connection.vendor == "postgresql" or is_fenced():
-        in_thread("fence", partial(FENCE.run, STOPPING))
-    in_thread("health", partial(_check_health, node))
-    with reconciliation.guarded("noting the start of", node.name):
+        run_in_thread("fence", partial(FENCE.run, STOPPING))
+    run_in_thread("health", partial(_check_health, node))
+    with reconciliation.log_and_suppress("noting the start of", node.name):
         record_node_event(node, WORKER_STARTED, "worker started")
     close_old_connections()
     enqueue_now(take_over.name, queue=format_node_queue(node.pk))
 
 
-def end(node: Node) -> None:
+def shut_down_node(node: Node) -> None:
     """Leave the node after STOPPING was set. The executions continue, and the next worker adopts them.
 
     What is ready for the next deployment goes: a site that never starts again leaves nothing unused on its engine.
     """
-    ALARM.event.set()
-    heartbeat.say_goodbye(node)
-    with reconciliation.guarded("leaving", node.name):
-        reconciliation.stand_by(node, wanted=False)
+    HEALTH_WAKEUP.event.set()
+    heartbeat.record_clean_shutdown(node)
+    with reconciliation.log_and_suppress("leaving", node.name):
+        reconciliation.keep_spare_networks(node, wanted=False)

@@ -27,55 +27,57 @@ from capabilities.config.numbers import NUMBERS
 from node.models import PeriodicTask
 from node.wake import enqueue_now, format_node_queue, parse_queue_node_id
 from node.workers.delay import record_next_due
-from workers.runtime.queues import consumed
+from workers.runtime.queues import list_consumed_queues
 from workers.runtime.schedule import EACH_NODE
 
 KEY: Final = ("name", "queue")
 # The header of a periodic message that says when beat has sent it.
 SENT_HEADER: Final = "dms_sent"
 # When this process last noted a run of a task, and with which error.
-_noted: Final[dict[tuple[str, str], tuple[float, str]]] = {}
+_last_recorded: Final[dict[tuple[str, str], tuple[float, str]]] = {}
 _unwritten: Final[dict[tuple[str, str], PeriodicTask]] = {}
 _writing: Final = threading.Lock()
 
 
-def entries_for(app: Celery, nodes: Collection[UUID]) -> dict[str, ScheduleEntry]:
+def build_schedule_entries(app: Celery, nodes: Collection[UUID]) -> dict[str, ScheduleEntry]:
     """Return the entries of `beat_schedule`; one that is for each node is there once for each of `nodes`."""
-    found = {}
+    entries = {}
     for name, fields in app.conf.beat_schedule.items():
         options = {"queue": app.conf.task_default_queue} | fields.get("options", {})
         for queue in map(format_node_queue, nodes) if options["queue"] == EACH_NODE else [options["queue"]]:
             key = f"{name}@{queue}"
-            found[key] = ScheduleEntry(**fields | {"options": options | {"queue": queue}}, name=key, app=app)
-    return found
+            entries[key] = ScheduleEntry(
+                **fields | {"options": options | {"queue": queue}}, name=key, app=app
+            )
+    return entries
 
 
-def queue_of(entry: ScheduleEntry) -> str:
-    """Return the queue of an entry from `entries_for`."""
+def get_entry_queue(entry: ScheduleEntry) -> str:
+    """Return the queue of an entry from `build_schedule_entries`."""
     return str((entry.options or {})["queue"])
 
 
-def interval_of(entry: ScheduleEntry) -> float | None:
+def get_entry_interval(entry: ScheduleEntry) -> float | None:
     """Return the seconds between two runs; None for an entry of a calendar."""
     return getattr(entry.schedule, "seconds", None)
 
 
-def apart_s(place: int) -> float:
+def compute_stagger_s(position: int) -> float:
     """Return the delay of the task at this place in a list, which is less than a second.
 
     Tasks that all begin at once would each get a thread, with a connection to the database.
     """
-    return place % 30 * 0.03
+    return position % 30 * 0.03
 
 
-def _row(entry: ScheduleEntry, **run: object) -> PeriodicTask:
-    queue = queue_of(entry)
+def _build_row(entry: ScheduleEntry, **run: object) -> PeriodicTask:
+    queue = get_entry_queue(entry)
     return PeriodicTask(
         name=str(entry.name).removesuffix(f"@{queue}"),
         task=str(entry.task),
         queue=queue,
         node_id=parse_queue_node_id(queue),
-        interval_s=interval_of(entry),
+        interval_s=get_entry_interval(entry),
         **run,
     )
 
@@ -85,15 +87,15 @@ def _write(rows: Iterable[PeriodicTask], *fields: str) -> None:
     PeriodicTask.objects.bulk_create(rows, update_conflicts=True, unique_fields=KEY, update_fields=fields)
 
 
-def last_runs(entries: Mapping[str, ScheduleEntry]) -> dict[str, datetime]:
+def load_last_runs(entries: Mapping[str, ScheduleEntry]) -> dict[str, datetime]:
     """Return when each of these entries last ran, if it has."""
     rows = PeriodicTask.objects.values_list(*KEY, "last_run_at")
     return {key: at for name, queue, at in rows if at and (key := f"{name}@{queue}") in entries}
 
 
-def rows_keep(entries: Iterable[ScheduleEntry]) -> None:
+def sync_periodic_rows(entries: Iterable[ScheduleEntry]) -> None:
     """Make the rows show these entries and no others."""
-    rows = {(row.name, row.queue): row for row in map(_row, entries)}
+    rows = {(row.name, row.queue): row for row in map(_build_row, entries)}
     with transaction.atomic():
         stored = PeriodicTask.objects.values_list("pk", *KEY)
         PeriodicTask.objects.filter(pk__in=[pk for pk, *key in stored if tuple(key) not in rows]).delete()
@@ -101,18 +103,25 @@ def rows_keep(entries: Iterable[ScheduleEntry]) -> None:
 
 
 @functools.cache
-def _on(queue: str) -> Mapping[str, ScheduleEntry]:
+def _get_queue_entries(queue: str) -> Mapping[str, ScheduleEntry]:
     """Return the entries of a queue by their task."""
     node = parse_queue_node_id(queue)
-    entries = entries_for(current_app, [node] if node else []).values()
-    return {str(entry.task): entry for entry in entries if queue_of(entry) == queue}
+    entries = build_schedule_entries(current_app, [node] if node else []).values()
+    return {str(entry.task): entry for entry in entries if get_entry_queue(entry) == queue}
 
 
-def sweeps_send(queues: Iterable[str]) -> None:
+def send_periodic_tasks(queues: Iterable[str]) -> None:
     """Send each periodic task of these queues once, except those of a calendar."""
-    entries = [entry for queue in queues for entry in _on(queue).values() if interval_of(entry)]
-    for place, entry in enumerate(entries):
-        enqueue_now(str(entry.task), *entry.args or (), queue=queue_of(entry), after_s=apart_s(place))
+    entries = [
+        entry for queue in queues for entry in _get_queue_entries(queue).values() if get_entry_interval(entry)
+    ]
+    for position, entry in enumerate(entries):
+        enqueue_now(
+            str(entry.task),
+            *entry.args or (),
+            queue=get_entry_queue(entry),
+            after_s=compute_stagger_s(position),
+        )
 
 
 class Sweeps(bootsteps.StartStopStep):
@@ -124,35 +133,35 @@ class Sweeps(bootsteps.StartStopStep):
     requires = ("celery.worker.consumer.tasks:Tasks",)
 
     def start(self, consumer: Any) -> None:
-        sweeps_send(consumed(consumer.app))
+        send_periodic_tasks(list_consumed_queues(consumer.app))
 
 
 @task_prerun.connect
-def note_delay(task: Any, **_: Any) -> None:
+def record_queue_deadline(task: Any, **_: Any) -> None:
     """Note until when the queue of a periodic task is in time: its most frequent task is sent again by then."""
     queue = (task.request.delivery_info or {}).get("routing_key") or ""
-    if task.name in (entries := _on(queue)):
+    if task.name in (entries := _get_queue_entries(queue)):
         sent_at = (task.request.headers or {}).get(SENT_HEADER) or time.time()
-        if pause_s := min(filter(None, map(interval_of, entries.values())), default=0):
+        if pause_s := min(filter(None, map(get_entry_interval, entries.values())), default=0):
             record_next_due(settings.DMS_HOME.path("run"), queue.partition(".")[0], sent_at + pause_s)
 
 
 @task_postrun.connect
-def note_run(task: Any, retval: object = None, **_: Any) -> None:
+def record_periodic_run(task: Any, retval: object = None, **_: Any) -> None:
     """Write the run of a periodic task into its row: at most every `periodic_noted_s`, unless its outcome changes."""
     queue = (task.request.delivery_info or {}).get("routing_key") or ""
-    entry = _on(queue).get(task.name)
+    entry = _get_queue_entries(queue).get(task.name)
     if entry is None:
         return
     error = f"{type(retval).__name__}: {retval}"[:500] if isinstance(retval, BaseException) else ""
-    before = _noted.get((task.name, queue))
+    before = _last_recorded.get((task.name, queue))
     if before is None or before[1] != error or time.monotonic() - before[0] >= NUMBERS.periodic_noted_s:
-        _noted[task.name, queue] = time.monotonic(), error
-        _unwritten[task.name, queue] = _row(entry, last_run_at=timezone.now(), error=error)
-    _runs_write()
+        _last_recorded[task.name, queue] = time.monotonic(), error
+        _unwritten[task.name, queue] = _build_row(entry, last_run_at=timezone.now(), error=error)
+    _flush_runs()
 
 
-def _runs_write() -> None:
+def _flush_runs() -> None:
     """Write all noted runs at once. While another thread does that, leave them to the end of the next periodic task.
 
     On a busy site, a writer for each task would fill the queue for SQLite's lock, and all real work would wait there.

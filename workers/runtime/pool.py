@@ -21,7 +21,7 @@ from django.db.models import Model, QuerySet
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.supplies import Holder, Holdings, compute_holder_limit
 from node.wake import enqueue_now
-from workers.runtime.alone import sent_by_beat
+from workers.runtime.task_locks import is_sent_by_beat
 
 P = ParamSpec("P")
 SPARE_THREADS: Final = 2
@@ -53,8 +53,8 @@ class Lane:
                     return work(*args, **kwargs)
                 queue = (current_task.request.delivery_info or {}).get("routing_key") or ""
                 with LOOKUPS:
-                    call = Call(current_task.name, args, queue, self, holder(*args))
-                if POOL.enter(call):
+                    call = TaskCall(current_task.name, args, queue, self, holder(*args))
+                if POOL.try_enter(call):
                     try:
                         work(*args, **kwargs)
                     finally:
@@ -68,7 +68,7 @@ class Lane:
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class TaskCall:
     """A task with its arguments. `context` has the ids of the request for which it works."""
 
     task: str
@@ -92,38 +92,38 @@ def _key(task: str, args: tuple[object, ...]) -> tuple[str, str]:
     return task, repr(args)
 
 
-class Pool:
+class LanePool:
     """Counts the calls that run in a pool of `size` threads, and remembers those that it has turned away."""
 
     def __init__(self, size: int) -> None:
         self.size = size
         self._lock = threading.Lock()
         self._running: set[tuple[str, str]] = set()
-        self._waiting: dict[tuple[str, str], Call] = {}
+        self._waiting: dict[tuple[str, str], TaskCall] = {}
         self._held: defaultdict[Lane, Holdings] = defaultdict(Holdings)
 
-    def enter(self, call: Call) -> bool:
+    def try_enter(self, call: TaskCall) -> bool:
         """Return whether the call may run now. One that already runs is repeated afterwards, once."""
         with self._lock:
-            if not self._fits(call):
+            if not self._has_capacity(call):
                 self._waiting.setdefault(call.key, call)
                 return False
             self._waiting.pop(call.key, None)
             self._add(call)
             return True
 
-    def leave(self, call: Call) -> list[Call]:
+    def leave(self, call: TaskCall) -> list[TaskCall]:
         """Free the thread of a call, and return the waiting calls that now fit."""
         with self._lock:
             self._remove(call)
-        return self.due()
+        return self.pop_runnable()
 
-    def due(self) -> list[Call]:
+    def pop_runnable(self) -> list[TaskCall]:
         """Return the waiting calls that fit, oldest first. They wait no longer."""
         with self._lock:
             fitting = []
             for waiting in self._waiting.values():
-                if self._fits(waiting):
+                if self._has_capacity(waiting):
                     self._add(waiting)
                     fitting.append(waiting)
             # No room is kept for them, because the broker may lose them or give them to another worker.
@@ -132,45 +132,45 @@ class Pool:
                 del self._waiting[waiting.key]
             return fitting
 
-    def has(self, task: str, *args: object) -> bool:
+    def has_call(self, task: str, *args: object) -> bool:
         """Return whether this call runs or waits here."""
         return (key := _key(task, args)) in self._running or key in self._waiting
 
-    def used(self, kind: Lane) -> int:
+    def count_running(self, kind: Lane) -> int:
         """Return how many calls of a kind run."""
         with self._lock:
             return self._held[kind].count_held(())
 
-    def _fits(self, call: Call) -> bool:
+    def _has_capacity(self, call: TaskCall) -> bool:
         held = self._held[call.lane]
         others = len(self._running) - held.count_held(())
         size = self.size if call.lane.urgent else self.size - SPARE_THREADS
-        room = compute_holder_limit(size, others)
+        capacity = compute_holder_limit(size, others)
         if call.holder and not call.lane.urgent:
             # Two holders cannot share one thread: the hanging pull of one would stop the starts of all.
-            room = max(room, min(2, size - others))
-        limit = min(call.lane.limit, room)
+            capacity = max(capacity, min(2, size - others))
+        limit = min(call.lane.limit, capacity)
         # Even the smallest pool runs one call at a time.
         return not self._running or (call.key not in self._running and held.has_capacity(call.holder, limit))
 
-    def _add(self, call: Call) -> None:
+    def _add(self, call: TaskCall) -> None:
         self._running.add(call.key)
         self._held[call.lane].add(call.holder)
 
-    def _remove(self, call: Call) -> None:
+    def _remove(self, call: TaskCall) -> None:
         self._running.remove(call.key)
         self._held[call.lane].add(call.holder, -1)
 
 
-POOL: Final = Pool(NUMBERS.worker_threads)
+POOL: Final = LanePool(NUMBERS.worker_threads)
 # Steps of deployments wait only for the database, so more at once would not be faster.
 STEPS: Final = Lane("steps", NUMBERS.steps_at_once, urgent=True)
 # For short messages to other sites, each of which may be silent.
-ASKS: Final = Lane("asks", NUMBERS.peer_hellos_at_once)
+PEER_REQUESTS: Final = Lane("asks", NUMBERS.peer_hellos_at_once)
 
 
 @celeryd_after_setup.connect
-def measure(instance: Any, **_: object) -> None:
+def record_pool_size(instance: Any, **_: object) -> None:
     """Note the size of the pool, which `--concurrency` may have changed."""
     POOL.size = instance.concurrency
 
@@ -181,12 +181,14 @@ def send_waiting(**_: object) -> None:
 
     The calls before them may have gone to another worker or been lost. Then none ends here, and no sweep sends them.
     """
-    if sent_by_beat():
-        for waiting in POOL.due():
+    if is_sent_by_beat():
+        for waiting in POOL.pop_runnable():
             waiting.send()
 
 
-def holder_in(model: type[Model], column: str = "owner_id", key: str = "pk") -> Callable[[object], Holder]:
+def build_holder_lookup(
+    model: type[Model], column: str = "owner_id", key: str = "pk"
+) -> Callable[[object], Holder]:
     """Return the `holder` for tasks whose argument is the `key` of a row: it is the value of that row's `column`."""
     rows: QuerySet[Model] = QuerySet(model)
     return lambda value: rows.filter(**{key: value}).values_list(column).first() or ()
@@ -194,5 +196,5 @@ def holder_in(model: type[Model], column: str = "owner_id", key: str = "pk") -> 
 
 def send_once(task: str, *args: object, queue: str) -> None:
     """Send a task that a sweep has found due, unless this worker has it: a thousand waiting rows cost no messages."""
-    if not POOL.has(task, *args):
+    if not POOL.has_call(task, *args):
         enqueue_now(task, *args, queue=queue)

@@ -10,7 +10,7 @@ from capabilities.config.numbers import NUMBERS
 EACH_NODE: Final = "executor.*"
 
 
-class Entry(TypedDict):
+class BeatEntry(TypedDict):
     """An entry of Celery's `beat_schedule`."""
 
     task: str
@@ -18,13 +18,13 @@ class Entry(TypedDict):
     options: dict[str, str]
 
 
-def every(task: str, seconds: float, queue: str) -> Entry:
+def every(task: str, seconds: float, queue: str) -> BeatEntry:
     """Return an entry that sends `task` to `queue` every `seconds`."""
     return {"task": task, "schedule": seconds, "options": {"queue": queue}}
 
 
 # These need the host node's key, or must run only once for all nodes.
-OF_THE_SITE: dict[str, Entry] = {
+SITE_SCHEDULE: dict[str, BeatEntry] = {
     "nodes": every("workers.tasks.monitor.nodes", NUMBERS.node_look_s, "monitor"),
     "expire-commitments": every(
         "workers.tasks.monitor.expire_commitments", NUMBERS.commit_sweep_s, "monitor"
@@ -58,7 +58,7 @@ OF_THE_SITE: dict[str, Entry] = {
     "costs": every("workers.tasks.costs.look", NUMBERS.costs_look_s, "network"),
     "outgoing": every("workers.tasks.peers.deliver", NUMBERS.outgoing_look_s, "network"),
 }
-OF_THE_NODE: dict[str, Entry] = {
+NODE_SCHEDULE: dict[str, BeatEntry] = {
     "sample": every("workers.tasks.monitor.sample", NUMBERS.usage_sample_s, EACH_NODE),
     "sweep": every("workers.tasks.execute.sweep", NUMBERS.sweep_pending_s, EACH_NODE),
     "compare": every("workers.tasks.execute.compare", NUMBERS.sweep_idle_s, EACH_NODE),
@@ -74,4 +74,4 @@ OF_THE_NODE: dict[str, Entry] = {
     "firewall": every("workers.tasks.firewall.look", NUMBERS.firewall_look_s, EACH_NODE),
     "executors": every("workers.tasks.execute.look", NUMBERS.executors_check_s, EACH_NODE),
 }
-BEAT_SCHEDULE: Final = OF_THE_SITE | OF_THE_NODE
+BEAT_SCHEDULE: Final = SITE_SCHEDULE | NODE_SCHEDULE

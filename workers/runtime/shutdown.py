@@ -40,12 +40,12 @@ class Task(celery.Task):  # type: ignore[type-arg]
 
 
 @worker_shutting_down.connect
-def stop_soon(**_: Any) -> None:
+def start_graceful_shutdown(**_: Any) -> None:
     """Tell the tasks to leave, and limit the time that they have for it."""
     if STOPPING.is_set():
         return
     signal_worker_stop()
-    backstop = threading.Timer(NUMBERS.worker_stop_s, _end_now)
+    backstop = threading.Timer(NUMBERS.worker_stop_s, _force_exit)
     backstop.name, backstop.daemon = "backstop", True
     backstop.start()
     # The database may hang, too. This needs neither a lock nor the interpreter, and writes where each thread waits.
@@ -57,16 +57,16 @@ class Leaving(bootsteps.StartStopStep):
 
     def close(self, worker: Any) -> None:
         """Celery closes every step before it waits for the pool."""
-        stop_soon()
+        start_graceful_shutdown()
 
 
 @worker_ready.connect
-def quit_gently(**_: Any) -> None:
+def treat_sigquit_as_sigterm(**_: Any) -> None:
     """Stop at SIGQUIT as at SIGTERM. Celery would try to kill the running tasks, which its pool of threads cannot."""
     signal.signal(signal.SIGQUIT, signal.getsignal(signal.SIGTERM))
 
 
-def _end_now() -> None:
+def _force_exit() -> None:
     """End the process and its beat. The claims are freed first, so that the next worker need not look for them."""
     # Imported here, because Celery loads the class of its tasks before Django has its models.
     from deployments.remote.services.part_responses import release_abandoned_part_claims

@@ -25,7 +25,7 @@ _POOL = ThreadPoolExecutor(
 )
 
 
-def in_thread(name: str, work: Work) -> None:
+def run_in_thread(name: str, work: Work) -> None:
     """Do `work` in a new thread, which has the caller's ids in its log lines and does not delay the process's end."""
 
     def run() -> None:
@@ -39,7 +39,7 @@ def in_thread(name: str, work: Work) -> None:
     threading.Thread(target=contextvars.copy_context().run, args=(run,), name=name, daemon=True).start()
 
 
-def in_pool(work: Work) -> None:
+def run_in_runner_pool(work: Work) -> None:
     """Do a piece of the runner's work in one of its threads, which treat their connections as those of Celery do."""
 
     def run() -> None:

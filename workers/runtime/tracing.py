@@ -20,7 +20,7 @@ from node.logger.rules.traceparent import TRACE_HEADER
 from node.status.counters import TASK_SECONDS, TASKS
 from node.wake import REQUEST_HEADER
 
-_begun: Final[dict[int, tuple[float, AbstractContextManager[None] | None]]] = {}
+_running_tasks: Final[dict[int, tuple[float, AbstractContextManager[None] | None]]] = {}
 
 
 @setup_logging.connect
@@ -40,33 +40,37 @@ def keep_logging(loglevel: int, logfile: str | None, **_: Any) -> None:
 
 
 @task_prerun.connect
-def task_connects(**_: Any) -> None:
+def refresh_task_connection(**_: Any) -> None:
     """Close the thread's connection to the database if it has failed. The task then opens another."""
     close_old_connections()
 
 
 @task_prerun.connect
-def task_begins(task: Any = None, **_: Any) -> None:
+def start_task_trace(task: Any = None, **_: Any) -> None:
     """Set the id of the request that woke the worker, and continue its trace."""
     headers = (getattr(task.request, "headers", None) or {}) if task is not None else {}
-    given, trace = headers.get(REQUEST_HEADER), headers.get(TRACE_HEADER)
-    set_log_ids(request=given if isinstance(given, str) and REQUEST_ID.fullmatch(given) else "")
+    request_header, trace = headers.get(REQUEST_HEADER), headers.get(TRACE_HEADER)
+    set_log_ids(
+        request=request_header
+        if isinstance(request_header, str) and REQUEST_ID.fullmatch(request_header)
+        else ""
+    )
     if task is not None:
         span = TRACES.span(task.name, within=trace, kind="CONSUMER") if isinstance(trace, str) else None
         if span is not None:
             span.__enter__()
-        _begun[threading.get_ident()] = (time.perf_counter(), span)
+        _running_tasks[threading.get_ident()] = (time.perf_counter(), span)
 
 
 @task_postrun.connect
-def task_ends(task: Any = None, state: str = "", retval: Any = None, **_: Any) -> None:
+def finish_task_trace(task: Any = None, state: str = "", retval: Any = None, **_: Any) -> None:
     """Count the task and clear its request id, because the thread's next task may belong to another request."""
-    begun = _begun.pop(threading.get_ident(), None)
-    if task is not None and begun is not None:
+    started = _running_tasks.pop(threading.get_ident(), None)
+    if task is not None and started is not None:
         TASKS.labels(task.name, (state or "unknown").lower()).inc()
-        at, span = begun
+        at, span = started
         TASK_SECONDS.labels(task.name).observe(time.perf_counter() - at)
         if span is not None:
-            fault = retval if isinstance(retval, BaseException) else None
-            span.__exit__(type(fault) if fault else None, fault, None)
+            error = retval if isinstance(retval, BaseException) else None
+            span.__exit__(type(error) if error else None, error, None)
     set_log_ids()

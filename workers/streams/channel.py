@@ -25,7 +25,7 @@ from node.broker import create_redis_client
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 
 PREFIX: Final = "dms-channel"
-LAPSE_S: Final = 15
+EXPIRY_S: Final = 15
 RENEW_S: Final = 3.0
 WAIT_S: Final = 1.0
 PAUSE_S: Final = 0.02
@@ -34,16 +34,16 @@ WAITING_MAX: Final = 32
 BYTES, TEXT, END = b"b", b"t", b"e"
 
 
-class Closed(ConnectionResetError):
+class ChannelClosedError(ConnectionResetError):
     """One side has closed the channel."""
 
 
-class Broken(Closed):
+class ChannelBrokenError(ChannelClosedError):
     """The other side has gone without a word, or Redis has."""
 
 
 @cache
-def client() -> Redis:
+def get_channel_redis() -> Redis:
     """Return the Redis client of this process."""
     # A blocking read lasts WAIT_S. Redis is gone when it has not answered long after that.
     return create_redis_client(WAIT_S + 5.0)
@@ -58,70 +58,70 @@ class Channel:
         self.inbox, self.outbox = f"{self.presence}:inbox", f"{self.other}:inbox"
         # The side that serves needs some time to appear.
         self.due_at = 0.0 if serves else time.monotonic() + NUMBERS.elsewhere_answer_s
-        self._closed, self._looked_at, self._abandoned = False, 0.0, False
-        with _redis_faults():
+        self._closed, self._checked_at, self._abandoned = False, 0.0, False
+        with _translate_redis_errors():
             try:
-                client().set(self.presence, b"1", ex=LAPSE_S)
+                get_channel_redis().set(self.presence, b"1", ex=EXPIRY_S)
             except redis.ConnectionError:
                 # A cut has ended the idle connections. Only this command is safe to repeat, so all of them go now.
-                client().connection_pool.disconnect(inuse_connections=False)
-                client().set(self.presence, b"1", ex=LAPSE_S)
+                get_channel_redis().connection_pool.disconnect(inuse_connections=False)
+                get_channel_redis().set(self.presence, b"1", ex=EXPIRY_S)
         _RENEWAL.add(self)
 
     def send(self, message: bytes | str) -> None:
         """Send a message; bytes as soon as there is room for them."""
-        with _redis_faults():
-            while isinstance(message, bytes) and client().llen(self.outbox) >= WAITING_MAX:
-                if self.abandoned():
-                    raise Broken("nobody reads it any more")
+        with _translate_redis_errors():
+            while isinstance(message, bytes) and get_channel_redis().llen(self.outbox) >= WAITING_MAX:
+                if self.is_abandoned():
+                    raise ChannelBrokenError("nobody reads it any more")
                 sleep_unless_stopping(PAUSE_S)
-            self._push(_encoded(message))
+            self._push(_encode_message(message))
 
     def _push(self, entry: bytes) -> None:
-        together = client().pipeline(transaction=False)
-        together.rpush(self.outbox, entry)
-        together.expire(self.outbox, LAPSE_S)
-        together.execute()
+        pipeline = get_channel_redis().pipeline(transaction=False)
+        pipeline.rpush(self.outbox, entry)
+        pipeline.expire(self.outbox, EXPIRY_S)
+        pipeline.execute()
 
-    def say(self, **members: object) -> None:
+    def send_json(self, **fields: object) -> None:
         """Send a JSON object."""
-        self.send(json.dumps(members))
+        self.send(json.dumps(fields))
 
     def recv(self, timeout: float | None = None) -> bytes | str:
-        """Return the next message. Raise Closed after the last one, and TimeoutError if none comes in time."""
-        until = time.monotonic() + (math.inf if timeout is None else timeout)
+        """Return the next message. Raise ChannelClosedError after the last one, and TimeoutError if none comes in time."""
+        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
         while not self._closed:
             raise_if_stopping()
-            with _redis_faults():
-                if popped := client().blpop([self.inbox], timeout=WAIT_S):
-                    return self.decoded(popped[1])
-                self.demand_other(client().exists(self.other, self.inbox))
-            if time.monotonic() >= until:
+            with _translate_redis_errors():
+                if popped := get_channel_redis().blpop([self.inbox], timeout=WAIT_S):
+                    return self.decode_entry(popped[1])
+                self.require_other_side(get_channel_redis().exists(self.other, self.inbox))
+            if time.monotonic() >= deadline:
                 raise TimeoutError
-        raise Closed("it was closed")
+        raise ChannelClosedError("it was closed")
 
-    def decoded(self, entry: bytes | str) -> bytes | str:
+    def decode_entry(self, entry: bytes | str) -> bytes | str:
         """Return the message in an entry of the inbox; Closed for the last one."""
         assert isinstance(entry, bytes)
         self.due_at = 0.0
         kind, data = entry[:1], entry[1:]
         if kind == END:
             self._abandoned = True
-            raise Closed("the other side has closed it")
+            raise ChannelClosedError("the other side has closed it")
         return data.decode() if kind == TEXT else data
 
-    def demand_other(self, signs: int) -> None:
-        """Raise Broken if there are no signs of the other side, although it should be there by now."""
+    def require_other_side(self, signs: int) -> None:
+        """Raise ChannelBrokenError if there are no signs of the other side, although it should be there by now."""
         if not signs and time.monotonic() >= self.due_at:
             silent = f"it has not answered within {NUMBERS.elsewhere_answer_s:g} s"
-            raise Broken(silent if self.due_at else "the other side is gone")
+            raise ChannelBrokenError(silent if self.due_at else "the other side is gone")
 
-    def abandoned(self) -> bool:
+    def is_abandoned(self) -> bool:
         """Say whether nobody waits for further messages. Redis is asked about once a second."""
-        if not self._abandoned and time.monotonic() - self._looked_at >= WAIT_S:
-            self._looked_at = time.monotonic()
-            with _redis_faults():
-                self._abandoned = not client().exists(self.other)
+        if not self._abandoned and time.monotonic() - self._checked_at >= WAIT_S:
+            self._checked_at = time.monotonic()
+            with _translate_redis_errors():
+                self._abandoned = not get_channel_redis().exists(self.other)
         return self._abandoned or self._closed
 
     def close(self) -> None:
@@ -130,7 +130,7 @@ class Channel:
             self._closed = True
             with suppress(RedisError):  # the keys expire
                 self._push(END)
-                client().delete(self.presence, self.inbox)
+                get_channel_redis().delete(self.presence, self.inbox)
 
 
 class AsyncChannel:
@@ -139,48 +139,48 @@ class AsyncChannel:
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._redis = redis.asyncio.Redis.from_url(
-            settings.REDIS_URL, socket_timeout=LAPSE_S, socket_connect_timeout=2.0
+            settings.REDIS_URL, socket_timeout=EXPIRY_S, socket_connect_timeout=2.0
         )
 
     async def receive(self) -> bytes | str | None:
         """Return the next message; None when the other side has closed the channel."""
         channel = self._channel
-        with _redis_faults():
+        with _translate_redis_errors():
             while not (popped := await self._redis.blpop([channel.inbox], timeout=WAIT_S)):
-                channel.demand_other(await self._redis.exists(channel.other, channel.inbox))
-        with suppress(Closed):
-            return channel.decoded(popped[1])
+                channel.require_other_side(await self._redis.exists(channel.other, channel.inbox))
+        with suppress(ChannelClosedError):
+            return channel.decode_entry(popped[1])
         return None
 
     async def send(self, message: bytes | str) -> None:
         """Send a message."""
-        await self._push(_encoded(message))
+        await self._push(_encode_message(message))
 
     async def close(self) -> None:
         """End the channel."""
-        with suppress(Broken), _redis_faults():
+        with suppress(ChannelBrokenError), _translate_redis_errors():
             await self._push(END)
             await self._redis.delete(self._channel.presence, self._channel.inbox)
             await self._redis.aclose()
 
     async def _push(self, entry: bytes) -> None:
-        together = self._redis.pipeline(transaction=False)
-        together.rpush(self._channel.outbox, entry)
-        together.expire(self._channel.outbox, LAPSE_S)
-        with _redis_faults():
-            await together.execute()
+        pipeline = self._redis.pipeline(transaction=False)
+        pipeline.rpush(self._channel.outbox, entry)
+        pipeline.expire(self._channel.outbox, EXPIRY_S)
+        with _translate_redis_errors():
+            await pipeline.execute()
 
 
-def _encoded(message: bytes | str) -> bytes:
+def _encode_message(message: bytes | str) -> bytes:
     return BYTES + message if isinstance(message, bytes) else TEXT + message.encode()
 
 
 @contextmanager
-def _redis_faults() -> Iterator[None]:
+def _translate_redis_errors() -> Iterator[None]:
     try:
         yield
-    except RedisError as fault:
-        raise Broken(f"the site's Redis: {fault}") from None
+    except RedisError as error:
+        raise ChannelBrokenError(f"the site's Redis: {error}") from None
 
 
 class _Renewal:
@@ -203,11 +203,11 @@ class _Renewal:
             time.sleep(RENEW_S)
             with self._lock:
                 keys = [key for channel in self._channels for key in (channel.presence, channel.inbox)]
-            together = client().pipeline(transaction=False)
+            pipeline = get_channel_redis().pipeline(transaction=False)
             for key in keys:
-                together.expire(key, LAPSE_S)
+                pipeline.expire(key, EXPIRY_S)
             with suppress(RedisError):  # Redis may be away for a moment
-                together.execute()
+                pipeline.execute()
 
 
 _RENEWAL: Final = _Renewal()

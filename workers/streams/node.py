@@ -1,4 +1,4 @@
-"""Opens streams to other nodes of the site. `workers.streams.serving` is the other side.
+"""Opens streams to other nodes of the site. `workers.streams.server` is the other side.
 
 The first message of a stream is `{"opened": ...}` or `{"error": problem}`. A stream that only answers goes on with
 bytes and `{"notice": text}`, and ends with `{"done": true}` or an error.
@@ -24,77 +24,77 @@ from node.models import Node
 from node.wake import format_node_queue
 from node.workers.rules import is_local_node
 from node.workers.selectors import list_absence_reasons
-from workers.streams.channel import WAIT_S, Channel, Closed
-from workers.streams.questions import OneWay, Question
+from workers.streams.channel import WAIT_S, Channel, ChannelClosedError
+from workers.streams.stream_requests import OneWayRequest, StreamRequest
 
 SERVE: Final = "workers.tasks.node_streams.serve"
 
 
-class NodeAway(Refusal):
+class NodeAwayError(Refusal):
     """A node of the site does not answer."""
 
-    def __init__(self, node: Node, why: str) -> None:
+    def __init__(self, node: Node, reason: str) -> None:
         hint = f"{DMS} machines shows its state; {DMS} worker on that machine starts it"
-        super().__init__("node_away", f"the node {node.name} {why}", status=503, hint=hint)
+        super().__init__("node_away", f"the node {node.name} {reason}", status=503, hint=hint)
 
 
-def on_other_node(node: Node) -> bool:
+def is_sibling_node(node: Node) -> bool:
     """Say whether the node belongs to this site and runs on another machine."""
     return not node.site and not is_local_node(node.pk)
 
 
-def elsewhere(node: Node) -> bool:
+def is_node_elsewhere(node: Node) -> bool:
     """Say whether the node is another one than this, of this site or of another."""
     return bool(node.site) or not is_local_node(node.pk)
 
 
-def open_stream(node: Node, question: Question) -> Channel:
-    """Ask a node of the site for a stream, and return its channel; NodeAway if the node cannot be asked."""
+def open_node_stream(node: Node, request: StreamRequest) -> Channel:
+    """Ask a node of the site for a stream, and return its channel; NodeAwayError if the node cannot be asked."""
     for reason in list_absence_reasons(node.pk, timezone.now()):
-        raise NodeAway(node, f"is away: {reason.message}")
+        raise NodeAwayError(node, f"is away: {reason.message}")
     name = secrets.token_hex(16)
     try:
         channel = Channel(name, serves=False)
         current_app.send_task(
             SERVE,
-            args=[name, type(question).__name__, asdict(question)],
+            args=[name, type(request).__name__, asdict(request)],
             queue=format_node_queue(node.pk),
             ignore_result=True,
             retry=False,
             expires=NUMBERS.elsewhere_answer_s,
         )
-    except (OSError, OperationalError) as fault:
-        raise NodeAway(node, f"cannot be asked: {fault}") from fault
+    except (OSError, OperationalError) as error:
+        raise NodeAwayError(node, f"cannot be asked: {error}") from error
     return channel
 
 
-def never() -> bool:
+def never_stop() -> bool:
     """Return False, for readers that nobody stops."""
     return False
 
 
-def read_stream(
+def read_node_stream(
     node: Node,
-    question: OneWay,
-    stopped: Callable[[], bool] = never,
-    tell: Callable[[bytes], None] | None = None,
+    request: OneWayRequest,
+    stopped: Callable[[], bool] = never_stop,
+    notify: Callable[[bytes], None] | None = None,
 ) -> Generator[bytes]:
-    """Return the bytes of a node's answer as they come. Its notices go to `tell`.
+    """Return the bytes of a node's answer as they come. Its notices go to `notify`.
 
     A refusal of the question is raised at once, and a later one by the iterator.
     """
-    answer = _answer(node, open_stream(node, question), stopped, tell)
-    next(answer, None)
-    return answer
+    response = _read_response(node, open_node_stream(node, request), stopped, notify)
+    next(response, None)
+    return response
 
 
-def ask_node(node: Node, question: OneWay) -> bytes:
+def request_from_node(node: Node, request: OneWayRequest) -> bytes:
     """Return the whole answer of a node."""
-    return b"".join(read_stream(node, question))
+    return b"".join(read_node_stream(node, request))
 
 
-def _answer(
-    node: Node, channel: Channel, stopped: Callable[[], bool], tell: Callable[[bytes], None] | None
+def _read_response(
+    node: Node, channel: Channel, stopped: Callable[[], bool], notify: Callable[[bytes], None] | None
 ) -> Generator[bytes]:
     """Yield the bytes, and empty ones when the stream has opened and after each notice."""
     with closing(channel):
@@ -103,8 +103,8 @@ def _answer(
                 message = channel.recv(WAIT_S)
             except TimeoutError:
                 continue
-            except Closed as fault:
-                raise NodeAway(node, f"does not answer: {fault}") from None
+            except ChannelClosedError as error:
+                raise NodeAwayError(node, f"does not answer: {error}") from None
             if isinstance(message, bytes):
                 yield message
                 continue
@@ -113,6 +113,6 @@ def _answer(
                     raise Refusal.from_problem(problem)
                 case {"done": True}:
                     return
-                case {"notice": text} if tell:
-                    tell(text.encode())
+                case {"notice": text} if notify:
+                    notify(text.encode())
             yield b""

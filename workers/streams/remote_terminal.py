@@ -26,22 +26,22 @@ from deployments.storage.volume.remote.messages import FILES
 from deployments.storage.volume.remote.selectors import explain_legacy_volume_site
 from node.models import Peer, Volume
 from node.workers.stopping import shut_down_socket_on_stop
-from workers.streams.channel import Broken, Closed
-from workers.streams.node import open_stream
-from workers.streams.questions import Exec, VolumeFiles
+from workers.streams.channel import ChannelBrokenError, ChannelClosedError
+from workers.streams.node import open_node_stream
+from workers.streams.stream_requests import Exec, VolumeFiles
 from workers.transport.sockets import SiteSocket
 
 ALIVE_S = 10.0
 # So many pieces of output may come while input is being sent.
 EARLY_MAX = 16
-ENDED = (ConnectionClosed, Closed)
+CLOSED_ERRORS = (ConnectionClosed, ChannelClosedError)
 
 
-class ConnectionLost(RuntimeError):
+class ConnectionLostError(RuntimeError):
     """The connection was lost before the command ended."""
 
 
-class Link(Protocol):
+class MessageLink(Protocol):
     """A WebSocket or a channel."""
 
     def recv(self, timeout: float | None = None) -> bytes | str: ...
@@ -51,38 +51,40 @@ class Link(Protocol):
     def close(self) -> None: ...
 
 
-def open_remote(target: Allocation | Volume, command: ExecCommand) -> RemoteTerminal:
+def open_remote_terminal(target: Allocation | Volume, command: ExecCommand) -> RemoteTerminal:
     """Run `command` on the node or site of an allocation or a volume; Unopened says why that is not possible."""
-    kind = TurnTerminal if command.files in COPYING else RemoteTerminal
+    kind = HalfDuplexTerminal if command.files in COPYING else RemoteTerminal
     if command.ssh:
         kind = SshTerminal
     try:
         if target.node.site:
-            terminal = kind(_socket_to(target, command), "the site that runs it")
+            terminal = kind(_open_site_socket(target, command), "the site that runs it")
         else:
-            question = (
+            request = (
                 Exec(target.pk, command)
                 if isinstance(target, Allocation)
                 else VolumeFiles(target.pk, command)
             )
-            terminal = kind(open_stream(target.node, question), f"the node {target.node.name}")
+            terminal = kind(open_node_stream(target.node, request), f"the node {target.node.name}")
     except Refusal as refusal:
         raise OpenFailedError.from_refusal(refusal) from refusal
-    terminal.begin()
+    terminal.wait_until_started()
     return terminal
 
 
-def _socket_to(target: Allocation | Volume, command: ExecCommand) -> ClientConnection:
+def _open_site_socket(target: Allocation | Volume, command: ExecCommand) -> ClientConnection:
     """Ask a site for a ticket, and open its WebSocket."""
-    answer = (
-        _ask_allocation(target, command) if isinstance(target, Allocation) else _ask_volume(target, command)
+    response = (
+        _request_allocation_ticket(target, command)
+        if isinstance(target, Allocation)
+        else _request_volume_ticket(target, command)
     )
-    path = str(answer.payload.get("Path", ""))
+    path = str(response.payload.get("Path", ""))
     if not path.startswith("/ws/site/exec/"):
         raise OpenFailedError("exec_failed", "the answer of the other site has no path to a terminal")
-    most = 4 * NUMBERS.exec_window_bytes
+    max_bytes = 4 * NUMBERS.exec_window_bytes
     socket = SiteSocket(
-        answer.places, path, timeout_s=NUMBERS.stream_open_timeout_s, alive_s=ALIVE_S, max_size=most
+        response.places, path, timeout_s=NUMBERS.stream_open_timeout_s, alive_s=ALIVE_S, max_size=max_bytes
     ).open()
     if command.files in COPYING:
         shut_down_socket_on_stop(socket.socket)
@@ -91,8 +93,8 @@ def _socket_to(target: Allocation | Volume, command: ExecCommand) -> ClientConne
     return socket
 
 
-def _ask_allocation(allocation: Allocation, command: ExecCommand) -> RoutedResponse:
-    asked = {
+def _request_allocation_ticket(allocation: Allocation, command: ExecCommand) -> RoutedResponse:
+    request = {
         "Command": list(command.argv),
         "TTY": command.tty,
         "Rows": command.rows,
@@ -101,58 +103,58 @@ def _ask_allocation(allocation: Allocation, command: ExecCommand) -> RoutedRespo
         "User": command.user,
     } | ({"Attach": True} if command.attach else {})
     if command.files:
-        asked["Files"] = command.files
-        demand_release(
+        request["Files"] = command.files
+        require_site_release(
             allocation.node.site, SSH_SINCE if command.files in FOR_SSH else BROWSE_SINCE, "work on files"
         )
-    return route_to_allocation(allocation, "exec", asked)
+    return route_to_allocation(allocation, "exec", request)
 
 
-def demand_release(site: str, since: str, what: str) -> None:
+def require_site_release(site: str, since: str, feature: str) -> None:
     """Raise OpenFailedError if a site runs a release before `since`."""
     peer = Peer.objects.filter(did=site).first()
     if peer is not None and not peer.has_min_release(since):
-        text = f"{peer} runs release {peer.version or 'unknown'}, and this {what} needs {since}"
+        text = f"{peer} runs release {peer.version or 'unknown'}, and this {feature} needs {since}"
         raise OpenFailedError("older_release", text)
 
 
-def _ask_volume(volume: Volume, command: ExecCommand) -> RoutedResponse:
-    if why := explain_legacy_volume_site(volume.node):
-        raise OpenFailedError("older_release", why)
+def _request_volume_ticket(volume: Volume, command: ExecCommand) -> RoutedResponse:
+    if reason := explain_legacy_volume_site(volume.node):
+        raise OpenFailedError("older_release", reason)
     if command.files in SYNCING:
-        demand_release(volume.node.site, SYNC_SINCE, "work on files")
-    asked = {
+        require_site_release(volume.node.site, SYNC_SINCE, "work on files")
+    request = {
         "Peer": volume.node.peer_id,
         "Name": volume.stored_as,
         "Files": command.files,
         "Command": list(command.argv),
     }
-    return route_to_site(volume.node.site, FILES, asked)
+    return route_to_site(volume.node.site, FILES, request)
 
 
 class RemoteTerminal:
     """The `Terminal` of a command elsewhere. It sends input only as fast as the other side, `where`, accepts it."""
 
-    def __init__(self, socket: Link, where: str) -> None:
+    def __init__(self, socket: MessageLink, where: str) -> None:
         self.handle = ""
         self._socket, self._where = socket, where
         self._stream = "stdout"
         self._window = NUMBERS.exec_window_bytes
-        self._on_the_way = 0
-        self._taken = threading.Condition()
-        self._over = self._silent = False
+        self._in_flight_bytes = 0
+        self._condition = threading.Condition()
+        self._ended = self._output_ended = False
         self._code: int | None = None
         self._problem = ""
 
-    def begin(self) -> None:
+    def wait_until_started(self) -> None:
         """Wait until the command runs; Unopened says why it does not."""
         unopened = f"{self._where} did not open the terminal"
         try:
             document = json.loads(self._socket.recv(NUMBERS.stream_open_timeout_s))
-        except (*ENDED, TimeoutError, ValueError) as fault:
+        except (*CLOSED_ERRORS, TimeoutError, ValueError) as error:
             self.close()
-            code = "node_away" if isinstance(fault, Broken) else "exec_failed"
-            raise OpenFailedError(code, f"{unopened}: {str(fault) or 'no answer'}") from None
+            code = "node_away" if isinstance(error, ChannelBrokenError) else "exec_failed"
+            raise OpenFailedError(code, f"{unopened}: {str(error) or 'no answer'}") from None
         if "started" not in document:
             self.close()
             raise OpenFailedError.from_refusal(
@@ -164,18 +166,18 @@ class RemoteTerminal:
 
     def read(self) -> tuple[str, bytes] | None:
         """Return the next bytes of the output; None at its end."""
-        while not self._silent:
-            if piece := self._next():
+        while not self._output_ended:
+            if piece := self._receive_message():
                 return piece
         return None
 
-    def _next(self, timeout_s: float | None = None) -> tuple[str, bytes] | None:
+    def _receive_message(self, timeout_s: float | None = None) -> tuple[str, bytes] | None:
         """Take one message, and return it if it is output."""
         try:
             message = self._socket.recv(timeout_s)
-        except ENDED as fault:
-            self._silent = True
-            self._end(f"the connection to {self._where} was lost: {fault}")
+        except CLOSED_ERRORS as error:
+            self._output_ended = True
+            self._end(f"the connection to {self._where} was lost: {error}")
             return None
         if isinstance(message, bytes):
             return self._stream, message
@@ -183,63 +185,63 @@ class RemoteTerminal:
         if "stream" in document:
             self._stream = "stderr" if document["stream"] == "stderr" else "stdout"
         elif "taken" in document:
-            with self._taken:
-                self._on_the_way -= int(document["taken"])
-                self._taken.notify_all()
+            with self._condition:
+                self._in_flight_bytes -= int(document["taken"])
+                self._condition.notify_all()
         elif "exit" in document:
-            self._code, self._silent = int(document["exit"]), True
+            self._code, self._output_ended = int(document["exit"]), True
             self._end("")
         elif "error" in document:
-            self._silent = True
+            self._output_ended = True
             self._end(Refusal.from_problem(document["error"], detail=f"{self._where} ended it").detail)
         return None
 
-    def _await_room(self) -> None:
-        self._taken.wait()
+    def _wait_for_window(self) -> None:
+        self._condition.wait()
 
     def _end(self, problem: str) -> None:
-        with self._taken:
+        with self._condition:
             self._problem = self._problem or problem
-            self._over = True
-            self._taken.notify_all()
+            self._ended = True
+            self._condition.notify_all()
 
     def write(self, data: bytes) -> None:
         """Send input, no faster than the other side accepts it. An empty one says that the session is in use."""
         for start in range(0, len(data) or 1, self._window):
             part = data[start : start + self._window]
-            with self._taken:
-                while not self._over and self._on_the_way + len(part) > self._window:
-                    self._await_room()
-                if self._over:
+            with self._condition:
+                while not self._ended and self._in_flight_bytes + len(part) > self._window:
+                    self._wait_for_window()
+                if self._ended:
                     return
-                self._on_the_way += len(part)
+                self._in_flight_bytes += len(part)
             self._send(part)
 
     def close_input(self) -> None:
         """Signal the end of the input."""
-        self._say(eof=True)
+        self._send_json(eof=True)
 
     def resize(self, rows: int, columns: int) -> None:
         """Tell the command the size of its window."""
-        self._say(resize=[rows, columns])
+        self._send_json(resize=[rows, columns])
 
     def signal(self, name: str) -> None:
         """Send a signal; the other side refuses names that it does not know."""
-        self._say(signal=name)
+        self._send_json(signal=name)
 
-    def _say(self, **message: object) -> None:
+    def _send_json(self, **message: object) -> None:
         self._send(json.dumps(message))
 
     def _send(self, message: str | bytes) -> None:
         try:
             self._socket.send(message)
-        except ENDED:
+        except CLOSED_ERRORS:
             self._end(f"the connection to {self._where} was lost")
 
     def wait(self) -> int:
-        """Return the exit code; ConnectionLost when there is none."""
+        """Return the exit code; ConnectionLostError when there is none."""
         if self._code is None:
-            raise ConnectionLost(self._problem or "it was closed")
+            raise ConnectionLostError(self._problem or "it was closed")
         return self._code
 
     def close(self) -> None:
@@ -255,22 +257,22 @@ class SshTerminal(RemoteTerminal):
         """Return the exit code; Refusal when there is none."""
         try:
             return super().wait()
-        except ConnectionLost as error:
+        except ConnectionLostError as error:
             raise Refusal("connection_lost", str(error), status=409) from None
 
 
-class TurnTerminal(RemoteTerminal):
+class HalfDuplexTerminal(RemoteTerminal):
     """For one thread that writes and reads in turn. It gives up when the other side keeps it waiting."""
 
-    def __init__(self, socket: Link, where: str) -> None:
+    def __init__(self, socket: MessageLink, where: str) -> None:
         super().__init__(socket, where)
         self._early: list[tuple[str, bytes]] = []
 
     def read(self) -> tuple[str, bytes] | None:
         """Return the next bytes of the output; None at its end."""
         self._until = time.monotonic() + NUMBERS.transfer_silent_s
-        while not self._early and not self._silent:
-            self._await_room()
+        while not self._early and not self._output_ended:
+            self._wait_for_window()
         return self._early.pop(0) if self._early else None
 
     def write(self, data: bytes) -> None:
@@ -278,12 +280,12 @@ class TurnTerminal(RemoteTerminal):
         self._until = time.monotonic() + NUMBERS.transfer_silent_s
         super().write(data)
 
-    def _await_room(self) -> None:
+    def _wait_for_window(self) -> None:
         left_s = self._until - time.monotonic()
         # Anything else from the other side ends the work, as silence does.
         with suppress(TimeoutError, ValueError, TypeError, AttributeError):
             if left_s > 0 and len(self._early) < EARLY_MAX:
-                self._early += filter(None, [self._next(left_s)])
+                self._early += filter(None, [self._receive_message(left_s)])
                 return
-        self._silent = True
+        self._output_ended = True
         self._end(f"{self._where} does not answer")

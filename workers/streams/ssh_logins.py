@@ -16,9 +16,9 @@ from deployments.models import SshLogin
 from deployments.rules.events import EventKind
 from deployments.services.timeline import broadcast_deployment_change, record_timeline_event
 from workers.executors.base import ExecutorError
-from workers.executors.commands import TookTooLong, finish
+from workers.executors.commands import CommandTimeoutError, wait_for_command
 from workers.executors.ssh_scripts import build_kill_argv
-from workers.streams.remote_terminal import ConnectionLost
+from workers.streams.remote_terminal import ConnectionLostError
 
 logger = logging.getLogger(__name__)
 OUTPUT_MAX_BYTES: Final = 300
@@ -49,7 +49,9 @@ def _kill_processes(terminals: TerminalSource, login: SshLogin) -> str:
     command = ExecCommand(argv=tuple(build_kill_argv(login.marker)), user=login.user)
     try:
         terminal = terminals.open(login.allocation_id, command)
-        code, output = finish(terminal, timeout_s=NUMBERS.docker_timeout_s, max_bytes=OUTPUT_MAX_BYTES)
-    except (Refusal, ExecutorError, ConnectionLost, TookTooLong) as error:
+        code, output = wait_for_command(
+            terminal, timeout_s=NUMBERS.docker_timeout_s, max_bytes=OUTPUT_MAX_BYTES
+        )
+    except (Refusal, ExecutorError, ConnectionLostError, CommandTimeoutError) as error:
         return str(error)
     return f"exit code {code}, {output!r}" if code else ""

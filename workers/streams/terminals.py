@@ -18,20 +18,25 @@ from deployments.storage.files.services import load_recorded_results
 from node.models import Volume
 from node.selectors import local_node
 from node.volume.services import rename_pending_volume_folders
-from workers.executors.base import Cause, Executor, ExecutorError, State
+from workers.executors.base import Cause, ExecutionState, Executor, ExecutorError
 from workers.executors.docker.folders import ENGINE
-from workers.executors.docker.hooks.pausing import pauses_end
-from workers.executors.registry import executors
-from workers.storage.browse.packer import name_of
-from workers.storage.browse.source import in_folder, kept
-from workers.storage.files.held import Packing
-from workers.storage.files.results import results_of
+from workers.executors.docker.hooks.backup_pause import release_orphaned_pauses
+from workers.executors.registry import get_executors
+from workers.storage.browse.packer import get_archive_name
+from workers.storage.browse.source import open_folder_files, open_stored_results
+from workers.storage.files.held_executions import ExecutionPacker
+from workers.storage.files.results import find_results_archive
 from workers.storage.reservation.server import start_upload
 from workers.storage.reservation.targets import UploadTarget
-from workers.storage.transfer.here import end_in
-from workers.storage.volume.folders import folder_of, made, mark_unclaimed, set_aside
-from workers.streams.node import elsewhere
-from workers.streams.remote_terminal import open_remote
+from workers.storage.transfer.launcher import start_volume_endpoint
+from workers.storage.volume.folders import (
+    create_volume_folder,
+    get_volume_folder,
+    mark_unclaimed,
+    set_volume_folder_aside,
+)
+from workers.streams.node import is_node_elsewhere
+from workers.streams.remote_terminal import open_remote_terminal
 
 logger = logging.getLogger(__name__)
 NO_ANSWER = frozenset({Cause.GONE, Cause.ENGINE_UNREACHABLE})
@@ -43,12 +48,12 @@ class AllocationTerminals:
     def open(self, allocation_id: str, command: ExecCommand) -> Terminal:
         """Run `command` inside the allocation; see `deployments.access.worker_interfaces.TerminalSource`."""
         try:
-            allocation = allocation_row(allocation_id)
+            allocation = load_allocation_with_node(allocation_id)
             if command.files and allocation.status in states.ALLOCATION_TERMINAL:
-                return _of_ended(allocation, command)
-            if elsewhere(allocation.node):
-                return open_remote(allocation, command)
-            executor, execution_id = execution_here(allocation)
+                return _open_ended_allocation(allocation, command)
+            if is_node_elsewhere(allocation.node):
+                return open_remote_terminal(allocation, command)
+            executor, execution_id = require_local_execution(allocation)
             if command.files in ("unpack", "sftp"):
                 target = UploadTarget(allocation.node, allocation_id=allocation.pk)
                 return start_upload(target, command, partial(executor.open_terminal, execution_id))
@@ -69,19 +74,23 @@ class AllocationTerminals:
         if bool(volume.incoming_at) != (command.files == "receive"):
             state = "a copy that is not whole yet" if volume.incoming_at else "whole, and receives no copy"
             raise OpenFailedError("half_made", f"the volume {volume.name} on {volume.node.name} is {state}")
-        if elsewhere(volume.node):
-            return open_remote(volume, command)
+        if is_node_elsewhere(volume.node):
+            return open_remote_terminal(volume, command)
         if volume.copy_key or volume.renamed_from:  # its files may still be under another name
             rename_pending_volume_folders(
-                volume.node, partial(set_aside, settings.DMS_HOME.root), volume.owner
+                volume.node, partial(set_volume_folder_aside, settings.DMS_HOME.root), volume.owner
             )
-        folder = folder_of(settings.DMS_HOME.root, volume.folder, volume.name)
-        start = partial(end_in, volume) if command.files in COPYING | SYNCING else partial(in_folder, folder)
+        folder = get_volume_folder(settings.DMS_HOME.root, volume.folder, volume.name)
+        start = (
+            partial(start_volume_endpoint, volume)
+            if command.files in COPYING | SYNCING
+            else partial(open_folder_files, folder)
+        )
         try:
             if not _adds_files(command):
                 return start(command)
             if command.files != "unpack":
-                made(folder)
+                create_volume_folder(folder)
             # A copy keeps its owners, and so does a restored file, whose ids follow its path.
             if command.files != "receive" and not command.argv[1:] and not volume.charges:
                 mark_unclaimed(folder)
@@ -91,23 +100,23 @@ class AllocationTerminals:
 
     def runs(self, allocation_id: str) -> bool:
         """Say whether the allocation's execution runs, as its executor sees it."""
-        allocation = allocation_row(allocation_id)
-        if elsewhere(allocation.node):
+        allocation = load_allocation_with_node(allocation_id)
+        if is_node_elsewhere(allocation.node):
             return allocation.status == Allocation.Status.RUNNING  # as its node or site reported last
         try:
-            executor, execution_id = execution_here(allocation)
-            return executor.inspect(execution_id).state is State.RUNNING
+            executor, execution_id = require_local_execution(allocation)
+            return executor.inspect(execution_id).state is ExecutionState.RUNNING
         except ExecutorError:
             return False
 
     def end(self, allocation_id: str, handle: str) -> None:
         """End the processes that a terminal left behind. Another site does so itself when the socket closes."""
-        allocation = allocation_row(allocation_id)
+        allocation = load_allocation_with_node(allocation_id)
         if load_allocation_site(allocation):
             return
         try:
-            executor, execution_id = execution_here(allocation)
-            executor.end_terminal(execution_id, handle)
+            executor, execution_id = require_local_execution(allocation)
+            executor.kill_terminal(execution_id, handle)
         except ExecutorError as error:
             logger.warning("ending a terminal in %s: %s", allocation_id, error.detail)
 
@@ -116,37 +125,37 @@ def _adds_files(command: ExecCommand) -> bool:
     return command.files in ("unpack", "upload") or (command.files == "receive" and command.argv != (SEED,))
 
 
-def _of_ended(allocation: Allocation, command: ExecCommand) -> Terminal:
+def _open_ended_allocation(allocation: Allocation, command: ExecCommand) -> Terminal:
     """Read the results of an ended allocation. A copy of a path that was not stored whole comes from where it ran."""
     path = command.argv[0] if command.argv else "/"
     if command.files != "pack" or not (
-        there := load_recorded_results(allocation).resolve_retained_path(path)
+        held_path := load_recorded_results(allocation).resolve_retained_path(path)
     ):
-        return kept(allocation, command)
+        return open_stored_results(allocation, command)
     try:
-        if elsewhere(allocation.node):
-            return open_remote(allocation, command)
-        return Packing(*execution_here(allocation), there, name_of(path))
-    except (OpenFailedError, ExecutorError) as fault:
-        if results_of(allocation) is None:
+        if is_node_elsewhere(allocation.node):
+            return open_remote_terminal(allocation, command)
+        return ExecutionPacker(*require_local_execution(allocation), held_path, get_archive_name(path))
+    except (OpenFailedError, ExecutorError) as error:
+        if find_results_archive(allocation) is None:
             raise
-        return kept(allocation, command, f"only the stored part has come: {fault.detail}")
+        return open_stored_results(allocation, command, f"only the stored part has come: {error.detail}")
 
 
-def allocation_row(allocation_id: str) -> Allocation:
+def load_allocation_with_node(allocation_id: str) -> Allocation:
     """Return the allocation with its node, without its long column."""
     return Allocation.objects.select_related("node__identity").defer("spec").get(pk=allocation_id)
 
 
-def execution_here(allocation: Allocation) -> tuple[Executor, str]:
+def require_local_execution(allocation: Allocation) -> tuple[Executor, str]:
     """Return the executor of this node that runs the allocation, and its name of the current attempt."""
-    executor = executors(allocation.node.identity.did).get(allocation.executor)
+    executor = get_executors(allocation.node.identity.did).get(allocation.executor)
     if executor is None or not allocation.execution_id:
         raise ExecutorError(Cause.GONE, "the allocation does not run on this node")
     return executor, allocation.execution_id
 
 
-def clear_up() -> None:
+def clean_up_lost_sessions() -> None:
     """End the sessions and pauses whose process here has died, and delete old records. Safe to run twice."""
     now = timezone.now()
     source = AllocationTerminals()
@@ -161,4 +170,4 @@ def clear_up() -> None:
             bytes_out=session.bytes_out,
         )
     prune_exec_sessions(now)
-    pauses_end(ENGINE, settings.DMS_HOME.root)
+    release_orphaned_pauses(ENGINE, settings.DMS_HOME.root)

@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from node.capability import benchmark
 from node.selectors import local_node
-from workers.runtime.alone import alone
+from workers.runtime.task_locks import run_exclusively
 
 
 @shared_task(name=benchmark.MEASURE)
@@ -17,7 +17,7 @@ def measure(pk: int) -> None:
 
 
 @shared_task
-@alone
+@run_exclusively
 def sweep() -> None:
     """Run a benchmark whose wake-up was lost, or that is due because the hardware has changed."""
     node = local_node()

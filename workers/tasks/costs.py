@@ -18,34 +18,34 @@ from deployments.billing.cost.services.volumes import meter_volumes
 from node.models import Peer
 from node.selectors import local_node
 from node.wake import NETWORK_QUEUE
-from workers.runner.reconciliation import guarded
-from workers.runtime.alone import alone
-from workers.runtime.pool import ASKS, send_once
-from workers.tasks.peers import with_site
+from workers.runner.reconciliation import log_and_suppress
+from workers.runtime.pool import PEER_REQUESTS, send_once
+from workers.runtime.task_locks import run_exclusively
+from workers.tasks.peers import try_with_peer
 
 
 @shared_task
-@alone
+@run_exclusively
 def look() -> None:
     """Meter volumes, draw up the statements that are due, watch budgets, and send what other sites lack."""
     for step in (meter_volumes, issue_due_statements, settle_contracts, send_budget_warnings):
-        with guarded("costs:", step.__name__):
+        with log_and_suppress("costs:", step.__name__):
             step(timezone.now())
     for did in list_sites_awaiting_delivery(timezone.now()):
         send_once(DELIVER_TASK, did, queue=NETWORK_QUEUE)
 
 
 @shared_task(name=DELIVER_TASK)
-@ASKS()
-@alone
+@PEER_REQUESTS()
+@run_exclusively
 def tell(did: str) -> None:
     """Send a site the contracts and statements that have changed."""
     for peer in Peer.objects.filter(did=did):
-        with_site(peer, deliver_signed_documents)
+        try_with_peer(peer, deliver_signed_documents)
 
 
 @shared_task
-@alone
+@run_exclusively
 def meters() -> None:
     """Check the meters of what this node runs for other sites."""
     reconcile_meters(local_node(), timezone.now())

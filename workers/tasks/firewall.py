@@ -5,14 +5,14 @@ from __future__ import annotations
 from celery import shared_task
 
 from node.selectors import local_node
-from workers.network.firewall.watch import watch
-from workers.runtime.alone import alone
+from workers.network.firewall.watch import get_firewall_watch
+from workers.runtime.task_locks import run_exclusively
 
 
 @shared_task
-@alone
+@run_exclusively
 def look(node_id: str = "") -> None:
     """Apply changed rules, mend the table, and prove the firewall when that is due. The queue names the node."""
     node = local_node()
-    if found := watch(node.identity.did):
-        found.turn(node)
+    if firewall_watch := get_firewall_watch(node.identity.did):
+        firewall_watch.poll(node)

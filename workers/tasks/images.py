@@ -9,40 +9,40 @@ from node.models import Image
 from node.selectors import local_node
 from node.wake import format_node_queue
 from node.workers.rules import is_on_worker_node
-from workers.images import cleaning, named
+from workers.images import maintenance, vm_downloads
 from workers.runner import reconciliation
-from workers.runtime.alone import alone
-from workers.runtime.pool import Lane, holder_in, send_once
+from workers.runtime.pool import Lane, build_holder_lookup, send_once
+from workers.runtime.task_locks import run_exclusively
 
 PULLS = Lane("images", 4)
 
 
 @shared_task
-@alone
+@run_exclusively
 def look() -> None:
     """Record the images on the engine, get those that are asked for or missing, and delete unused ones."""
     node = local_node()
-    with reconciliation.guarded("looking at the images on", node.name):
-        cleaning.turn(node)
+    with reconciliation.log_and_suppress("looking at the images on", node.name):
+        maintenance.maintain_images(node)
         if not is_on_worker_node():
             for key in VmImage.objects.filter(state=VmImage.State.FETCHING).values_list("pk", flat=True):
                 send_once(download.name, key, queue=format_node_queue(node.pk))
-        cleaning.own_images_build(node)
+        maintenance.build_helper_images(node)
 
 
-@shared_task(name=cleaning.PULL)
-@PULLS(holder_in(Image))
+@shared_task(name=maintenance.PULL)
+@PULLS(build_holder_lookup(Image))
 def pull(image_id: int) -> None:
     """Pull a container image that somebody has asked for."""
     node = local_node()
     row = Image.objects.select_related("owner").filter(pk=image_id, state=Image.State.PULLING).first()
-    if row is not None and (stock := cleaning.stock_of(node)) is not None:
-        cleaning.pull(node, stock, row)
+    if row is not None and (stock := maintenance.find_image_inventory(node)) is not None:
+        maintenance.pull_requested_image(node, stock, row)
 
 
 @shared_task
-@PULLS(holder_in(VmImage))
+@PULLS(build_holder_lookup(VmImage))
 def download(image_id: int) -> None:
     """Download a disk image that somebody has named."""
     for row in VmImage.objects.filter(pk=image_id, state=VmImage.State.FETCHING):
-        named.fetch(local_node(), row)
+        vm_downloads.download_vm_image(local_node(), row)

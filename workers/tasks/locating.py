@@ -10,38 +10,38 @@ from node.capability.rules.location import AddressObservation, find_agreed_addre
 from node.capability.services import record_observed_location
 from node.peers.services import host
 from node.selectors import local_node
-from workers.probes.geoip import VARIABLE, database, place_of
-from workers.runtime.alone import alone
+from workers.probes.geoip import VARIABLE, find_geoip_database, geolocate_address
+from workers.runtime.task_locks import run_exclusively
 
 
 @shared_task
-@alone
+@run_exclusively
 def locate() -> None:
     """Look up where this machine is, if enough peers agree on its address, and store the result."""
-    record_observed_location(local_node(), looked_up())
+    record_observed_location(local_node(), look_up_location())
 
 
-def looked_up() -> dict[str, object]:
+def look_up_location() -> dict[str, object]:
     """Return place, coordinates, address and observers, or only `detail` with what is missing."""
-    path = database()
+    path = find_geoip_database()
     if path is None:
         return {"detail": f"{VARIABLE} names no database of addresses"}
     try:
-        seen = [AddressObservation(*one) for one in host.query_p2p_host("observed")]
-        found = find_agreed_address(seen, NUMBERS.location_observers)
-        if found is None:
+        observations = [AddressObservation(*fields) for fields in host.query_p2p_host("observed")]
+        consensus = find_agreed_address(observations, NUMBERS.location_observers)
+        if consensus is None:
             return {
                 "detail": f"fewer than {NUMBERS.location_observers} peers in different networks agree on a "
                 "public address of this site"
             }
-        place, coordinates = place_of(path, found.address)
+        place, coordinates = geolocate_address(path, consensus.address)
     except Refusal as refusal:
         return {"detail": refusal.detail}
     if not place:
-        return {"detail": f"{path.name} does not know {found.address}"}
+        return {"detail": f"{path.name} does not know {consensus.address}"}
     return {
         "place": place,
         "coordinates": coordinates,
-        "address": found.address,
-        "observers": found.observers,
+        "address": consensus.address,
+        "observers": consensus.observers,
     }

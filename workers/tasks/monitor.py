@@ -29,17 +29,17 @@ from node.machine.rules.hardware import GpuUse
 from node.machine.services import hardware, ledger
 from node.selectors import local_node
 from node.site.selectors import get_site_address
-from workers.probes.certificates import validity_at, validity_in
+from workers.probes.certificates import fetch_certificate_validity, read_certificate_validity
 from workers.runner.gpu_faults import GpuWatch
-from workers.runner.reconciliation import end_on_lost_gpus, guarded
-from workers.runtime.alone import alone
+from workers.runner.reconciliation import kill_attempts_on_lost_gpus, log_and_suppress
+from workers.runtime.task_locks import run_exclusively
 
 logger = logging.getLogger(__name__)
 GPU_WATCH = GpuWatch()
 
 
 @shared_task
-@alone
+@run_exclusively
 def sample() -> None:
     """Measure the hardware of this worker's machine and its use, and look for faulty GPUs."""
     try:
@@ -49,11 +49,11 @@ def sample() -> None:
     uses = map(GpuUse.parse, hardware.record_usage_sample(node).gpus)
     hardware.record_hardware_facts(node)
     if lost := GPU_WATCH.review(node, uses):
-        end_on_lost_gpus(node, lost)
+        kill_attempts_on_lost_gpus(node, lost)
 
 
 @shared_task
-@alone
+@run_exclusively
 def expire_commitments() -> None:
     """Release the commits that have expired."""
     gone = ledger.delete_expired_reservations(timezone.now())
@@ -62,25 +62,25 @@ def expire_commitments() -> None:
 
 
 @shared_task
-@alone
+@run_exclusively
 def nodes() -> None:
     """Find the nodes that are lost, and advance the deployments that must redeploy because of them."""
     for node in record_lost_nodes(timezone.now()):
         logger.warning("the node %s is lost", node)
     for deployment_id in list_lost_node_deployments(timezone.now()):
-        with guarded("advancing", deployment_id):
+        with log_and_suppress("advancing", deployment_id):
             deployment_advance(deployment_id)
 
 
 @shared_task
-@alone
+@run_exclusively
 def seal_audit() -> None:
     """Seal the entries that were written to the audit log since the last seal."""
     seal_pending_entries()
 
 
 @shared_task
-@alone
+@run_exclusively
 def grants() -> None:
     """Announce on the node's timeline each grant that expires soon, once, and tell the operators."""
     node = local_node()
@@ -91,32 +91,36 @@ def grants() -> None:
 
 
 @shared_task
-@alone
+@run_exclusively
 def certificates() -> None:
     """Tell the operators of a certificate of this site that ends soon."""
     now = timezone.now()
-    own = validity_in(settings.DMS_HOME.path("tls", "certificate.pem")) if settings.DMS_TLS_SELF else None
+    own = (
+        read_certificate_validity(settings.DMS_HOME.path("tls", "certificate.pem"))
+        if settings.DMS_TLS_SELF
+        else None
+    )
     if own:
         remedy = "Delete the folder tls in the site's home and restart the site. It then makes a new one."
         alarms.notify_if_certificate_expiring("this site", own, remedy, now)
     address = get_site_address()
-    if (shown := validity_at(address)) and shown != own:
+    if (shown := fetch_certificate_validity(address)) and shown != own:
         alarms.notify_if_certificate_expiring(
             address, shown, "Find out why the proxy before the site does not renew it.", now
         )
 
 
 @shared_task
-@alone
+@run_exclusively
 def news() -> None:
     """Tell owners what has happened to their deployments while they did not look."""
     for line in list_events_to_notify(timezone.now()):
-        with guarded("telling of the timeline's line", str(line)):
+        with log_and_suppress("telling of the timeline's line", str(line)):
             notify_of_timeline_event(line)
 
 
 @shared_task
-@alone
+@run_exclusively
 def troubles() -> None:
     """Tell operators of lost nodes and sites and of firewalls, and people of limits that are nearly reached."""
     now = timezone.now()
@@ -131,21 +135,21 @@ def troubles() -> None:
 
 
 @shared_task
-@alone
+@run_exclusively
 def clients() -> None:
     """Take computers out of private networks when their time or the right of their person has ended."""
     disconnect_stale_clients(timezone.now())
 
 
 @shared_task
-@alone
+@run_exclusively
 def retention() -> None:
     """Delete the expired rows of every table."""
     apply_retention_rules(timezone.now())
 
 
 @shared_task
-@alone
+@run_exclusively
 def purge_nonces() -> None:
     """Delete the nonces of expired envelopes."""
     purge_expired_nonces(time.time_ns())

@@ -7,17 +7,20 @@ from functools import cache, partial
 from celery import shared_task
 from pydantic import TypeAdapter
 
-from workers.runtime.threads import in_thread
-from workers.streams import serving
-from workers.streams.questions import KINDS, Question
+from workers.runtime.threads import run_in_thread
+from workers.streams import server
+from workers.streams.stream_requests import KINDS, StreamRequest
 
 
 @cache
-def _reader(kind: str) -> TypeAdapter[Question]:
+def _get_request_adapter(kind: str) -> TypeAdapter[StreamRequest]:
     return TypeAdapter(KINDS[kind])
 
 
 @shared_task
 def serve(channel: str, kind: str, members: object) -> None:
     """Answer a question in a thread of its own, because a stream may last for hours."""
-    in_thread("stream", partial(serving.serve, channel, _reader(kind).validate_python(members)))
+    run_in_thread(
+        "stream",
+        partial(server.serve_node_stream, channel, _get_request_adapter(kind).validate_python(members)),
+    )

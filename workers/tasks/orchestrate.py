@@ -25,12 +25,12 @@ from deployments.services.series import FEED_TASK
 from node.models import Node
 from node.selectors import host_node
 from node.wake import NETWORK_QUEUE
-from workers.remote.results import awaited
-from workers.runner.reconciliation import guarded
-from workers.runner.sync import local_runner
-from workers.runtime.alone import alone
-from workers.runtime.pool import ASKS, STEPS, Lane, holder_in, send_once
-from workers.storage.files.gathering import gather
+from workers.remote.results import has_pending_output
+from workers.runner.reconciliation import log_and_suppress
+from workers.runner.sync import get_local_runner
+from workers.runtime.pool import PEER_REQUESTS, STEPS, Lane, build_holder_lookup, send_once
+from workers.runtime.task_locks import run_exclusively
+from workers.storage.files.result_bundles import bundle_results
 
 FOLLOW = "workers.tasks.orchestrate.follow"
 CHAINS = Lane("chains", NUMBERS.transfers_at_once)
@@ -40,7 +40,7 @@ HOOKS = Lane("hooks", NUMBERS.git_fetches_at_once)
 @shared_task
 def advance(*deployment_ids: str) -> None:
     """Advance deployments as far as possible, together with others that are due."""
-    local_runner().advance(deployment_ids)
+    get_local_runner().advance(deployment_ids)
 
 
 @shared_task
@@ -55,7 +55,7 @@ def room(node_id: str) -> None:
 
 @shared_task
 @STEPS()
-@alone
+@run_exclusively
 def room_elsewhere(node_id: str) -> None:
     """Let the queue of the node use the room that its work has left on another site."""
     handle_freed_remote_capacity(UUID(node_id))
@@ -63,22 +63,22 @@ def room_elsewhere(node_id: str) -> None:
 
 @shared_task(name=FEED_TASK)
 @STEPS()
-@alone
+@run_exclusively
 def feed(array_id: str) -> None:
     """Settle the tries of an array, and submit its next tasks."""
-    advance_array(array_id, awaited, timezone.now())
+    advance_array(array_id, has_pending_output, timezone.now())
 
 
 @shared_task(name=FOLLOW)
 @CHAINS()
-@alone
+@run_exclusively
 def follow(key: str) -> None:
     """Release a deployment or an array if what it waits for has ended. Large results take a while."""
-    advance_waiting_work(key, awaited, gather)
+    advance_waiting_work(key, has_pending_output, bundle_results)
 
 
 @shared_task
-@alone
+@run_exclusively
 def arrays() -> None:
     """Feed every running array: a pause may be over, a machine lost, or a wake-up missing. Look at chains, too."""
     for key in Array.objects.filter(state=ArrayState.RUNNING).values_list("pk", flat=True):
@@ -88,15 +88,15 @@ def arrays() -> None:
 
 
 @shared_task
-@HOOKS(holder_in(Hook, "maker_id"))
-@alone
+@HOOKS(build_holder_lookup(Hook, "maker_id"))
+@run_exclusively
 def hook(hook_id: int) -> None:
     """Apply the deployment of a hook once for all calls that wait."""
     process_hook_calls(hook_id)
 
 
 @shared_task
-@alone
+@run_exclusively
 def hooks() -> None:
     """Send the hooks whose calls have waited for an update, for their next try, or for a lost message."""
     for key in list_due_hooks(timezone.now()):
@@ -104,29 +104,29 @@ def hooks() -> None:
 
 
 @shared_task
-@alone
+@run_exclusively
 def schedules() -> None:
     """Wake a worker for each schedule that is due."""
     wake_due_schedules(timezone.now())
 
 
 @shared_task
-@ASKS()
+@PEER_REQUESTS()
 def schedule_step(schedule_id: str) -> None:
     """Store and start the due runs of a schedule. The price of a run may need the bids of other sites."""
     advance_schedule(schedule_id, timezone.now())
 
 
 @shared_task
-@alone
+@run_exclusively
 def demand() -> None:
     """Let copies follow their load, and put idle deployments to sleep. Those that sleep cost no query."""
     now = timezone.now()
     awake = list(Deployment.objects.filter(build_launched_filter(), on_demand=True, desired=Desired.RUN))
     activities = load_instance_activities(awake, now)
     for deployment in refresh_and_list_idle(awake, activities, now):
-        with guarded("putting to sleep", deployment.pk):
+        with log_and_suppress("putting to sleep", deployment.pk):
             sleep_if_due(deployment, now)
     for deployment in awake:
-        with guarded("scaling", deployment.pk):
+        with log_and_suppress("scaling", deployment.pk):
             autoscale_deployment(deployment, activities, now)

@@ -14,13 +14,13 @@ from node.models import Peer
 from node.peers.services import hello, network, outgoing, revocations
 from node.peers.services.host import is_p2p_host_up
 from node.wake import NETWORK_QUEUE
-from workers.runtime.alone import alone
-from workers.runtime.pool import ASKS, send_once
+from workers.runtime.pool import PEER_REQUESTS, send_once
+from workers.runtime.task_locks import run_exclusively
 
 logger = logging.getLogger(__name__)
 
 
-def with_site(peer: Peer, work: Callable[[Peer], object]) -> None:
+def try_with_peer(peer: Peer, work: Callable[[Peer], object]) -> None:
     """Do `work` with a site. That the site refuses or does not answer is no fault of the task."""
     try:
         work(peer)
@@ -28,21 +28,21 @@ def with_site(peer: Peer, work: Callable[[Peer], object]) -> None:
         logger.info("%s: %s", peer, refusal.detail)
 
 
-def _for_each(peers: Iterable[Peer], task: str) -> None:
+def _send_per_peer(peers: Iterable[Peer], task: str) -> None:
     """Send a task for each site. Those that answered last time come first, so that they do not wait for the others."""
     for peer in sorted(peers, key=lambda peer: peer.state == "unreachable"):
         send_once(task, peer.pk, queue=NETWORK_QUEUE)
 
 
 @shared_task(name=hello.GREET)
-@alone
+@run_exclusively
 def greet() -> None:
     """Say hello to every known site."""
-    _for_each(Peer.objects.filter(blocked_at=None).order_by("pk"), hello.GREET_BACK)
+    _send_per_peer(Peer.objects.filter(blocked_at=None).order_by("pk"), hello.GREET_BACK)
 
 
 @shared_task
-@alone
+@run_exclusively
 def announce() -> None:
     """Say hello to all sites by gossip, if this site has a libp2p host."""
     try:
@@ -53,7 +53,7 @@ def announce() -> None:
 
 
 @shared_task(name=revocations.PUBLISH_TASK)
-@ASKS()
+@PEER_REQUESTS()
 def tell_revocations(keys: list[str]) -> None:
     """Send revocations to all sites by gossip, if this site has a libp2p host."""
     try:
@@ -64,12 +64,12 @@ def tell_revocations(keys: list[str]) -> None:
 
 
 @shared_task(name=hello.GREET_BACK)
-@ASKS()
-@alone
+@PEER_REQUESTS()
+@run_exclusively
 def greet_back(pk: int) -> None:
     """Say hello to one site, and fetch its new revocations."""
     for peer in Peer.objects.filter(pk=pk, blocked_at=None):
-        with_site(peer, hello.greet_peer)
+        try_with_peer(peer, hello.greet_peer)
 
 
 @shared_task(name=hello.GREET_OTHERS)
@@ -77,20 +77,20 @@ def greet_others(pk: int, since_s: float) -> None:
     """Say hello to all sites but one, unless they got a hello since then."""
     since = datetime.fromtimestamp(since_s, UTC)
     others = Peer.objects.filter(blocked_at=None).exclude(pk=pk).exclude(greeted_at__gt=since)
-    _for_each(others, hello.GREET_BACK)
+    _send_per_peer(others, hello.GREET_BACK)
 
 
 @shared_task(name=outgoing.DELIVER)
-@alone
+@run_exclusively
 def deliver() -> None:
     """Send the messages that wait for other sites."""
-    _for_each(outgoing.list_peers_with_due_messages(timezone.now()), deliver_to.name)
+    _send_per_peer(outgoing.list_peers_with_due_messages(timezone.now()), deliver_to.name)
 
 
 @shared_task
-@ASKS()
-@alone
+@PEER_REQUESTS()
+@run_exclusively
 def deliver_to(pk: int) -> None:
     """Send the messages that wait for one site."""
     for peer in Peer.objects.filter(pk=pk, blocked_at=None):
-        with_site(peer, outgoing.deliver_outgoing)
+        try_with_peer(peer, outgoing.deliver_outgoing)

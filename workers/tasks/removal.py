@@ -7,25 +7,25 @@ from django.utils import timezone
 
 from deployments.operations.cleanup.removal import purge_deleted_deployments
 from node.workers.rules import is_on_worker_node
-from workers.runtime.alone import alone, leftovers_remove
-from workers.streams.log.retention import folder_remove, sweep
+from workers.runtime.task_locks import remove_stale_task_locks, run_exclusively
+from workers.streams.log.retention import enforce_log_retention, remove_deployment_folder
 
 
 @shared_task
-@alone
+@run_exclusively
 def take_away() -> None:
     """Delete the rows and then the files of deleted deployments."""
-    purge_deleted_deployments(folder_remove)
+    purge_deleted_deployments(remove_deployment_folder)
 
 
 @shared_task
-@alone
+@run_exclusively
 def kept() -> None:
     """Finish the removal of deleted deployments, and remove old logs and lock files.
 
     Only the host node deletes rows. Each node finds the files of deleted deployments itself.
     """
     if not is_on_worker_node():
-        purge_deleted_deployments(folder_remove)
-    sweep(timezone.now())
-    leftovers_remove()
+        purge_deleted_deployments(remove_deployment_folder)
+    enforce_log_retention(timezone.now())
+    remove_stale_task_locks()

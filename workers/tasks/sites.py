@@ -29,12 +29,12 @@ from node.peers.services.sending import build_peer_destination, invoke_peer
 from node.volume.person_keys import PEOPLE_SINCE
 from node.wake import NETWORK_QUEUE
 from node.workers.stopping import Interrupted
-from workers.remote.bids import bids_ask
-from workers.remote.reports import report_send
-from workers.remote.volumes import deleted_there, to_delete
-from workers.runner.reconciliation import guarded
-from workers.runtime.alone import alone
-from workers.runtime.pool import ASKS, Lane, holder_in, send_once
+from workers.remote.bids import collect_remote_bids
+from workers.remote.reports import send_job_report
+from workers.remote.volumes import delete_remote_volume, list_remote_volumes_to_delete
+from workers.runner.reconciliation import log_and_suppress
+from workers.runtime.pool import PEER_REQUESTS, Lane, build_holder_lookup, send_once
+from workers.runtime.task_locks import run_exclusively
 
 logger = logging.getLogger(__name__)
 BID = "/dms/deployment/bid"
@@ -45,8 +45,8 @@ REPORTS = Lane("reports", NUMBERS.reports_at_once, urgent=True)
 
 
 @shared_task(name=rounds.COLLECT)
-@ROUNDS(holder_in(BidRequest, "deployment__owner_id"))
-@alone
+@ROUNDS(build_holder_lookup(BidRequest, "deployment__owner_id"))
+@run_exclusively
 @trace_deployment_task(BidRequest)
 def collect(request_id: int) -> None:
     """Ask all sites of a bidding round for bids at once, and close the round when every reachable site has answered."""
@@ -55,7 +55,7 @@ def collect(request_id: int) -> None:
         return
     peers = list(Peer.objects.filter(did__in=request.asked))
     try:
-        bids_ask(request, peers)
+        collect_remote_bids(request, peers)
         measure_round_edges(request)
     except Interrupted:
         rounds.release_round(request)
@@ -65,7 +65,7 @@ def collect(request_id: int) -> None:
 
 
 @shared_task(name=SEND_BIDS_TASK)
-@ASKS(lambda did, *_: (did,))
+@PEER_REQUESTS(lambda did, *_: (did,))
 def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
     """Send this site's bids to the site that asked by gossip, because gossip has no answers."""
     bids = received_requests.find_stored_bids(did, ensemble_id, nonce)
@@ -85,22 +85,22 @@ def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
 
 
 @shared_task(name=parts.STEP_TASK)
-@PARTS(holder_in(Part, "site"))
+@PARTS(build_holder_lookup(Part, "site"))
 @trace_deployment_task(Part)
 def step(part_id: int) -> None:
     """Send the due messages to a part's site until there are no more, or the site does not answer."""
     while part := part_responses.claim_part(part_id, timezone.now()):
         try:
-            answered = _send(part)
+            accepted = _send_next_message(part)
         finally:
             part.release()
-        if answered is not None:
+        if accepted is not None:
             deployment_advance(part.deployment_id)
-        if not answered and not part_responses.has_newer_generation(part):
+        if not accepted and not part_responses.has_newer_generation(part):
             return
 
 
-def _send(part: Part) -> bool | None:
+def _send_next_message(part: Part) -> bool | None:
     """Send the next message. Return whether the site accepted it, or None when there was none to send."""
     message = part_requests.find_due_part_message(part, timezone.now())
     if message is None:
@@ -115,20 +115,20 @@ def _send(part: Part) -> bool | None:
             grant_ensemble_access(part.site, part.deployment_id)
         if message.commits:
             # A volume that its owner has deleted must not come back with its files.
-            for volume in to_delete(peer):
+            for volume in list_remote_volumes_to_delete(peer):
                 if volume.owner_id == part.deployment.owner_id and peer.has_min_release(PEOPLE_SINCE):
-                    deleted_there(peer, volume)
+                    delete_remote_volume(peer, volume)
         # Try only once, because the row says when to try again.
-        answer = invoke_peer(
+        response = invoke_peer(
             build_peer_destination(peer),
             message.behavior,
             message.payload,
             timeout_s=NUMBERS.part_ask_timeout_s,
             rounds=1,
         )
-        part_responses.record_part_response(part, message, answer.payload, timezone.now())
-    except Unreachable as fault:
-        part_responses.record_part_unreachable(part, message, fault.detail, timezone.now())
+        part_responses.record_part_response(part, message, response.payload, timezone.now())
+    except Unreachable as error:
+        part_responses.record_part_unreachable(part, message, error.detail, timezone.now())
         return False
     except Refusal as refusal:
         part_responses.record_part_refusal(part, message, refusal, timezone.now())
@@ -137,16 +137,16 @@ def _send(part: Part) -> bool | None:
 
 
 @shared_task(name=REPORT_TASK)
-@REPORTS(holder_in(Deployment, "site"))
-@alone
+@REPORTS(build_holder_lookup(Deployment, "site"))
+@run_exclusively
 def report(deployment_id: str) -> None:
     """Report the state of a job to its orchestrator, and repeat this while the state has changed meanwhile."""
-    while report_send(deployment_id):
+    while send_job_report(deployment_id):
         pass
 
 
 @shared_task
-@alone
+@run_exclusively
 def sweep() -> None:
     """Do what a lost wake-up has left undone: open bidding rounds, due messages to parts, and due reports of jobs."""
     now = timezone.now()
@@ -159,7 +159,7 @@ def sweep() -> None:
         *sweeps.list_silent_site_deployments(now),
         *queue.list_due_for_rebid(now),
     ):
-        with guarded("advancing", deployment_id):
+        with log_and_suppress("advancing", deployment_id):
             deployment_advance(deployment_id)
     for job in jobs.list_jobs_due_to_report(now):
         send_once(report.name, job, queue=NETWORK_QUEUE)

@@ -8,39 +8,39 @@ from celery import shared_task
 
 from node.selectors import local_node
 from workers.executors.services import ExternalContainerWatch
-from workers.runner.reconciliation import end_idle
+from workers.runner.reconciliation import evict_idle_gpu_attempts
 from workers.runner.samples import Sampler
-from workers.runtime.alone import alone
+from workers.runtime.task_locks import run_exclusively
 
 
 @cache
-def sampler() -> Sampler:
+def get_sampler() -> Sampler:
     """Return the sampler of this process, which remembers the previous readings."""
     return Sampler(local_node())
 
 
 @cache
-def watch() -> ExternalContainerWatch:
+def get_external_watch() -> ExternalContainerWatch:
     """Return the watch of this process, which remembers the previous readings."""
     return ExternalContainerWatch(local_node())
 
 
 @shared_task
-@alone
+@run_exclusively
 def sample() -> None:
     """Sample what this node's allocations use."""
-    sampler().turn()
+    get_sampler().sample_allocations()
 
 
 @shared_task
-@alone
+@run_exclusively
 def idle() -> None:
     """Look for allocations that leave their GPUs idle."""
-    end_idle(local_node())
+    evict_idle_gpu_attempts(local_node())
 
 
 @shared_task(name="workers.tasks.stats.foreign")
-@alone
+@run_exclusively
 def external_containers() -> None:
     """Record the external containers on this machine's engines."""
-    watch().turn()
+    get_external_watch().poll()

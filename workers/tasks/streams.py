@@ -22,12 +22,12 @@ from node.wake import NETWORK_QUEUE
 from workers.remote import logs as remote_logs
 from workers.remote import results as remote_results
 from workers.remote.samples import RemoteSampler
-from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, send_once
+from workers.runtime.task_locks import run_exclusively
 from workers.storage.files.checkpoints import pack_checkpoint
 from workers.storage.files.results import KEEP_RESULTS
-from workers.storage.site import ended
-from workers.storage.site.access import Unavailable
+from workers.storage.site import ended_attempts
+from workers.storage.site.access import StorageUnavailableError
 from workers.streams.ssh_logins import end_revoked_ssh_logins
 from workers.streams.terminals import AllocationTerminals
 
@@ -41,8 +41,8 @@ def keep_log(allocation_id: str) -> None:
     """Store the log of an allocation that has ended on another site."""
     send_once(KEEP_RESULTS, allocation_id, queue=NETWORK_QUEUE)
     remote_logs.keep_if_due(allocation_id)
-    _tell_array(allocation_id)
-    _store(allocation_id)
+    _wake_array(allocation_id)
+    _copy_to_site_storage(allocation_id)
 
 
 @shared_task(name=KEEP_RESULTS)
@@ -51,20 +51,20 @@ def keep_results(allocation_id: str) -> None:
     """Store the results of an allocation that has ended on another node or site, and fill the site's storage."""
     remote_results.fetch_if_due(allocation_id)
     _make_checkpoint_if_due(allocation_id)
-    _tell_array(allocation_id)
-    _store(allocation_id)
+    _wake_array(allocation_id)
+    _copy_to_site_storage(allocation_id)
 
 
-@alone
+@run_exclusively
 def _make_checkpoint_if_due(allocation_id: str) -> None:
     instance = list_due_checkpoints().filter(pk=allocation_id).first()
-    if instance is None or remote_results.comes(instance, timezone.now()):
+    if instance is None or remote_results.has_pending_results(instance, timezone.now()):
         return
     digest, problem = None, ""
     if instance.started_at and instance.status != Allocation.Status.COMPLETED:
         try:
             digest, problem = pack_checkpoint(instance)
-        except Unavailable:
+        except StorageUnavailableError:
             return  # the site's storage may be back at the next sweep
         except Refusal as refusal:
             problem = f"the next attempt does not get these results: {refusal.detail}"
@@ -72,43 +72,46 @@ def _make_checkpoint_if_due(allocation_id: str) -> None:
     deployment_advance(instance.deployment_id)
 
 
-def _store(allocation_id: str) -> None:
+def _copy_to_site_storage(allocation_id: str) -> None:
     if is_storage_in_use():
-        ended.store_if_due(allocation_id)
+        ended_attempts.store_if_due(allocation_id)
 
 
-def _tell_array(allocation_id: str) -> None:
+def _wake_array(allocation_id: str) -> None:
     """Wake the array that waits for the log and the results of this allocation, if any does."""
     for series in Allocation.objects.filter(pk=allocation_id).values_list("deployment__series", flat=True):
         wake_array(series)
 
 
 @shared_task
-@alone
+@run_exclusively
 def logs() -> None:
     """Store the logs and results whose wake-up was lost, or that were unavailable when the allocation ended."""
     now = timezone.now()
-    for key in remote_logs.due(now):
+    for key in remote_logs.list_pending_remote_logs(now):
         send_once(KEEP_LOG_TASK, key, queue=NETWORK_QUEUE)
-    for key in (*remote_results.due(now), *list_due_checkpoints().values_list("pk", flat=True)):
+    for key in (
+        *remote_results.list_pending_remote_results(now),
+        *list_due_checkpoints().values_list("pk", flat=True),
+    ):
         send_once(KEEP_RESULTS, key, queue=NETWORK_QUEUE)
     if is_storage_in_use():
         send_once(TEND, queue=NETWORK_QUEUE)
         # A move takes the attempts that have ended before it.
         if (storage := find_current_storage()) and storage.filled and not storage.fault:
-            for key in ended.due(now):
+            for key in ended_attempts.list_allocations_to_store(now):
                 send_once(KEEP_RESULTS, key, queue=NETWORK_QUEUE)
 
 
 @shared_task
-@alone
+@run_exclusively
 def sample() -> None:
     """Ask other sites what the allocations of this site use there."""
-    RemoteSampler().turn()
+    RemoteSampler().collect_samples()
 
 
 @shared_task
-@alone
+@run_exclusively
 def ssh_logins() -> None:
     """Kill what revoked ssh logins have left running."""
     end_revoked_ssh_logins(AllocationTerminals())

@@ -14,47 +14,47 @@ from deployments.storage.recovery.services import discard_orphaned_recoveries
 from deployments.storage.transfer.progress import collect_due_transfers
 from deployments.storage.transfer.services import COPY, FINISH
 from node.wake import NETWORK_QUEUE
-from workers.runtime.alone import alone
-from workers.runtime.pool import Lane, holder_in, send_once
-from workers.storage.backup.volumes.mirror import mirrors_trim
-from workers.storage.backup.volumes.restoring import fetched_forget
-from workers.storage.backup.volumes.saving import asked_save
-from workers.storage.dataset.originals import owners_due, tend
-from workers.storage.transfer.services import known_forget, transfer_work
+from workers.runtime.pool import Lane, build_holder_lookup, send_once
+from workers.runtime.task_locks import run_exclusively
+from workers.storage.backup.volumes.mirror import trim_mirrors
+from workers.storage.backup.volumes.restore import delete_fetched_snapshots
+from workers.storage.backup.volumes.snapshots import run_requested_backups
+from workers.storage.dataset.originals import list_owners_with_dataset_work, process_owner_datasets
+from workers.storage.transfer.services import delete_ended_transfer_caches, drive_transfer
 
 COPIES = Lane("copies", NUMBERS.transfers_at_once)
 LAST_PASSES = Lane("last passes", NUMBERS.transfers_at_once)
 SAVES = Lane("backups of volumes", 2)
-_work = alone(transfer_work)
-_save = alone(asked_save)
-_tend = alone(tend)
+_work = run_exclusively(drive_transfer)
+_save = run_exclusively(run_requested_backups)
+_tend = run_exclusively(process_owner_datasets)
 
 
 @shared_task(name=COPY)
-@COPIES(holder_in(Transfer))
+@COPIES(build_holder_lookup(Transfer))
 def copy(transfer_id: int) -> None:
     """Copy a volume until little is left."""
     _work(transfer_id)
 
 
 @shared_task(name=FINISH)
-@LAST_PASSES(holder_in(Transfer))
+@LAST_PASSES(build_holder_lookup(Transfer))
 def finish(transfer_id: int) -> None:
     """Copy the rest of a volume."""
     _work(transfer_id)
 
 
 @shared_task
-@alone
+@run_exclusively
 def sweep() -> None:
     """Send the task of each transfer that is due, and of the datasets that need work."""
     discard_orphaned_recoveries()
     for transfer in collect_due_transfers(timezone.now()):
         task = FINISH if transfer.state == TransferState.FINISHING else COPY
         send_once(task, transfer.pk, queue=NETWORK_QUEUE)
-    for owner_id in owners_due():
+    for owner_id in list_owners_with_dataset_work():
         send_once(TEND, owner_id, queue=NETWORK_QUEUE)
-    known_forget()
+    delete_ended_transfer_caches()
 
 
 @shared_task(name=TEND)
@@ -72,11 +72,11 @@ def save(owner_id: int) -> None:
 
 
 @shared_task
-@alone
+@run_exclusively
 def backups() -> None:
     """Send the task of each backup that a killed worker has left, and free the disk of what backups need no more."""
-    asked = VolumeBackup.objects.filter(volume__delete_wanted=False).exclude(asked_at=None)
-    for owner_id in set(asked.values_list("volume__owner", flat=True)):
+    requested = VolumeBackup.objects.filter(volume__delete_wanted=False).exclude(asked_at=None)
+    for owner_id in set(requested.values_list("volume__owner", flat=True)):
         send_once(SAVE, owner_id, queue=NETWORK_QUEUE)
-    fetched_forget()
-    mirrors_trim()
+    delete_fetched_snapshots()
+    trim_mirrors()

@@ -49,10 +49,10 @@ class PinnedContext(ssl.SSLContext):
 
     def check(self, certificate: bytes | None) -> None:
         """Raise SSLCertVerificationError unless this is the certificate."""
-        shown = hashlib.sha256(certificate or b"").hexdigest()
-        if shown != self.pin:
+        fingerprint = hashlib.sha256(certificate or b"").hexdigest()
+        if fingerprint != self.pin:
             raise ssl.SSLCertVerificationError(
-                f"its certificate is {shown[:16]}.., the one in its signed record is {self.pin[:16]}..; "
+                f"its certificate is {fingerprint[:16]}.., the one in its signed record is {self.pin[:16]}..; "
                 "a new certificate is accepted as soon as a newer record of the site names it"
             )
 
@@ -67,7 +67,7 @@ class PinnedObject(ssl.SSLObject):
         self.context.check(self.getpeercert(binary_form=True))
 
 
-def pinned_context(pin: str) -> PinnedContext:
+def build_pinned_context(pin: str) -> PinnedContext:
     """Return a context for the certificate whose SHA-256 in hex is `pin`."""
     context = PinnedContext(ssl.PROTOCOL_TLS_CLIENT)
     context.pin = pin
@@ -78,39 +78,39 @@ def pinned_context(pin: str) -> PinnedContext:
     return context
 
 
-WIDTH_FIRST_BYTES = 16_384
+BANDWIDTH_FIRST_BYTES = 16_384
 # Error numbers of the system. The words after them say the same.
 ERRNO = re.compile(r"\[Errno -?\d+\] ")
-SAYS: dict[DeliveryStep, str] = {
+STEP_DESCRIPTIONS: dict[DeliveryStep, str] = {
     "resolve": "the name does not resolve",
     "connect": "no connection",
     "tls": "no secure connection",
 }
 
 
-def plain_allowed() -> bool:
+def is_plain_http_allowed() -> bool:
     """Say whether the operator allows plain HTTP to other machines."""
     return os.environ.get("DMS_PEER_PLAIN_HTTP", "").lower() in ("1", "true", "yes", "on")
 
 
-def traced(event: str, facts: Mapping[str, Any]) -> None:
+def track_new_connection(event: str, facts: Mapping[str, Any]) -> None:
     """Have each new connection cut when the worker stops. This is a callback for the extension `trace` of httpcore."""
     if event.endswith((".connect_tcp.complete", ".start_tls.complete")):
         shut_down_socket_on_stop(facts["return_value"].get_extra_info("socket"))
 
 
-def _traced_to_site(event: str, facts: Mapping[str, Any]) -> None:
-    """As `traced`, and have the kernel end the connection when the other machine acknowledges nothing.
+def _track_site_connection(event: str, facts: Mapping[str, Any]) -> None:
+    """As `track_new_connection`, and have the kernel end the connection when the other machine acknowledges nothing.
 
     On a kept connection, a machine that has vanished would otherwise look like a site that is only slow.
     """
-    traced(event, facts)
+    track_new_connection(event, facts)
     if event.endswith(".connect_tcp.complete"):
         link, limit_ms = facts["return_value"].get_extra_info("socket"), NUMBERS.peer_unacknowledged_s * 1000
         link.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(limit_ms))
 
 
-class Https:
+class HttpsTransport:
     """Connection pools of this process: one for all public certificates, one for each self-signed. Thread-safe."""
 
     def __init__(self) -> None:
@@ -122,31 +122,31 @@ class Https:
     ) -> bytes:
         """Post the envelope and return the answer."""
         headers = {"Content-Type": "application/json"}
-        return self._ask(
+        return self._request(
             "POST", address, f"/actor/{verb}", timeout_s, connect_s, content=envelope, headers=headers
         )
 
     def handle(self, address: str, timeout_s: float) -> bytes:
         """Return the handle of the site's node."""
-        return self._ask("GET", address, "/actor/handle", timeout_s, NUMBERS.peer_connect_timeout_s)
+        return self._request("GET", address, "/actor/handle", timeout_s, NUMBERS.peer_connect_timeout_s)
 
     def measure_bandwidth_kbps(self, address: str, timeout_s: float) -> float:
         """Measure the bandwidth with growing amounts of data, which the other site discards.
 
         A new connection is slow at first, so the best result counts.
         """
-        ends_at, long_ago = time.monotonic() + timeout_s, time.monotonic() + NUMBERS.edge_width_s
-        size, best = WIDTH_FIRST_BYTES, 0.0
+        ends_at, measure_until = time.monotonic() + timeout_s, time.monotonic() + NUMBERS.edge_width_s
+        size, best = BANDWIDTH_FIRST_BYTES, 0.0
         while True:
-            begin = time.perf_counter()
+            started_at = time.perf_counter()
             left_s = max(0.1, ends_at - time.monotonic())
-            self._ask("POST", address, "/actor/width", left_s, left_s, content=os.urandom(size))
-            best = max(best, size * 8 / 1000 / (time.perf_counter() - begin))
-            if time.monotonic() > min(long_ago, ends_at):
+            self._request("POST", address, "/actor/width", left_s, left_s, content=os.urandom(size))
+            best = max(best, size * 8 / 1000 / (time.perf_counter() - started_at))
+            if time.monotonic() > min(measure_until, ends_at):
                 return best
             size = min(4 * size, NUMBERS.request_max_bytes)
 
-    def _http(self, pin: str) -> httpx.Client:
+    def _get_client(self, pin: str) -> httpx.Client:
         with self._lock:
             client = self._clients.pop(pin, None)
             if client is None:
@@ -155,7 +155,7 @@ class Https:
                     self._clients.pop(next(iter(self._clients))).close()
                 client = httpx.Client(
                     headers={"Accept": "application/json", "User-Agent": "dms-site"},
-                    verify=trust_of(pin),
+                    verify=build_site_tls_context(pin),
                     follow_redirects=False,
                     trust_env=bool(os.environ.get("DMS_PEER_PROXY_FROM_ENV")),
                     limits=httpx.Limits(
@@ -167,55 +167,55 @@ class Https:
             self._clients[pin] = client
             return client
 
-    def _ask(
+    def _request(
         self, method: str, address: str, path: str, timeout_s: float, connect_s: float, **options: Any
     ) -> bytes:
         pin = address.partition(PIN_MARK)[2]
-        site = validate_site_url(address, allow_http=plain_allowed())
-        patience = httpx.Timeout(timeout_s, connect=min(timeout_s, connect_s))
-        began = time.monotonic()
+        site = validate_site_url(address, allow_http=is_plain_http_allowed())
+        timeout = httpx.Timeout(timeout_s, connect=min(timeout_s, connect_s))
+        started_at = time.monotonic()
         try:
-            with self._http(pin).stream(
+            with self._get_client(pin).stream(
                 method,
                 f"{site}/api/v1{path}",
-                timeout=patience,
-                extensions={"trace": _traced_to_site},
+                timeout=timeout,
+                extensions={"trace": _track_site_connection},
                 **options,
             ) as response:
-                source = _source(response)
-                body = _bounded(response, site, began + timeout_s)
-        except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout) as fault:
-            step = classify_connection_error(fault)
-            said = ERRNO.sub("", str(fault)) or type(fault).__name__
+                source = _get_remote_ip(response)
+                body = _read_bounded_body(response, site, started_at + timeout_s)
+        except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout) as error:
+            step = classify_connection_error(error)
+            detail = ERRNO.sub("", str(error)) or type(error).__name__
             raise Unreachable(
                 step,
-                f"{site} cannot be reached: {SAYS[step]} ({said})",
+                f"{site} cannot be reached: {STEP_DESCRIPTIONS[step]} ({detail})",
                 address=site,
                 again=True,
-                lasting=step == "tls" or is_unknown_host_error(fault),
+                lasting=step == "tls" or is_unknown_host_error(error),
             ) from None
         except httpx.TimeoutException:
-            waited_s = min(timeout_s, time.monotonic() - began)
+            waited_s = min(timeout_s, time.monotonic() - started_at)
             raise Unreachable(
                 "answer", f"{site} did not answer within {waited_s:.0f} s", address=site
             ) from None
-        except (httpx.HTTPError, httpx.InvalidURL) as fault:
-            raise Unreachable("answer", f"the connection to {site} broke: {fault}", address=site) from None
-        body = _checked(response, body, site)
+        except (httpx.HTTPError, httpx.InvalidURL) as error:
+            raise Unreachable("answer", f"the connection to {site} broke: {error}", address=site) from None
+        body = _require_success(response, body, site)
         return ResponseBytes.from_origin(body, response.url.host, source) if source else body
 
 
-def trust_of(pin: str) -> ssl.SSLContext:
+def build_site_tls_context(pin: str) -> ssl.SSLContext:
     """Return the TLS context for a site: for the certificate with this fingerprint, else for public authorities."""
     if pin:
-        return pinned_context(pin)
+        return build_pinned_context(pin)
     trust = httpx.create_ssl_context()
     if authorities := os.environ.get("DMS_PEER_CA"):
         trust.load_verify_locations(authorities)
     return trust
 
 
-def _source(response: httpx.Response) -> str:
+def _get_remote_ip(response: httpx.Response) -> str:
     """Return the IP address at the other end of an open response; empty if that may be the operator's proxy."""
     stream = response.extensions.get("network_stream")
     if stream is None or os.environ.get("DMS_PEER_PROXY_FROM_ENV"):
@@ -226,7 +226,7 @@ def _source(response: httpx.Response) -> str:
         return ""
 
 
-def _bounded(response: httpx.Response, site: str, ends_at: float) -> bytes:
+def _read_bounded_body(response: httpx.Response, site: str, ends_at: float) -> bytes:
     """Return the body; Unreachable when it is too large or too slow."""
     parts: list[bytes] = []
     size = 0
@@ -242,7 +242,7 @@ def _bounded(response: httpx.Response, site: str, ends_at: float) -> bytes:
     return b"".join(parts)
 
 
-def _checked(response: httpx.Response, body: bytes, site: str) -> bytes:
+def _require_success(response: httpx.Response, body: bytes, site: str) -> bytes:
     status = response.status_code
     if status == httpx.codes.OK:
         return body
@@ -258,5 +258,5 @@ def _checked(response: httpx.Response, body: bytes, site: str) -> bytes:
     if status == httpx.codes.REQUEST_TIMEOUT:
         raise Unreachable("answer", f"{site} gave no answer before the message expired", address=site)
     again = status in (httpx.codes.BAD_GATEWAY, httpx.codes.SERVICE_UNAVAILABLE)
-    said = f"{status} {response.reason_phrase}".strip()
-    raise Unreachable("http", f"{site} answered {said}, unlike a DMS site", address=site, again=again)
+    status_line = f"{status} {response.reason_phrase}".strip()
+    raise Unreachable("http", f"{site} answered {status_line}, unlike a DMS site", address=site, again=again)

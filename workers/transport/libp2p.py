@@ -15,28 +15,32 @@ from node.actors.rules.handle import Handle
 from node.peers.rules.addresses import PIN_MARK
 from node.peers.rules.delivery import ResponseBytes
 from node.peers.rules.multiaddr import extract_peer_id, multiaddr_check
-from workers.p2p.control import Control
+from workers.p2p.control import HostControlClient
 
 
-class Libp2p:
+class Libp2pTransport:
     """Sends through the site's libp2p host. Thread-safe."""
 
     def __init__(self, path: Path) -> None:
-        self.control = Control(path)
+        self.control = HostControlClient(path)
 
     def send_envelope(
         self, envelope: bytes, address: str, verb: str, timeout_s: float, connect_s: float
     ) -> bytes:
         """Have the host carry the envelope and return the answer."""
-        question = {
+        request = {
             "ask": "carry",
             "address": address.partition(PIN_MARK)[0],
             "verb": verb,
             "timeout_s": timeout_s,
             "connect_s": connect_s,
         }
-        head, answer = self.control.ask(question, envelope, timeout_s=timeout_s)
-        return ResponseBytes.from_origin(answer, source, source) if (source := head.get("source")) else answer
+        head, response = self.control.ask(request, envelope, timeout_s=timeout_s)
+        return (
+            ResponseBytes.from_origin(response, source, source)
+            if (source := head.get("source"))
+            else response
+        )
 
     def handle(self, address: str, timeout_s: float) -> bytes:
         """Connect, and return the handle that follows from the peer id: the peer has proved that it has this key."""
@@ -48,8 +52,8 @@ class Libp2p:
 
     def publish(self, topic: str, envelope: bytes, timeout_s: float) -> None:
         """Publish a broadcast on a topic."""
-        question = {"ask": "publish", "topic": topic, "timeout_s": timeout_s}
-        self.control.ask(question, envelope, timeout_s=timeout_s)
+        request = {"ask": "publish", "topic": topic, "timeout_s": timeout_s}
+        self.control.ask(request, envelope, timeout_s=timeout_s)
 
     def gather(self, envelope: bytes, timeout_s: float) -> bytes:
         """Publish a broadcast on its topic, and return the replies."""
@@ -57,5 +61,5 @@ class Libp2p:
 
     def query_host(self, what: str, timeout_s: float) -> Any:
         """Return what the host sees: peers, dht, score or counts."""
-        answer, _ = self.control.ask({"ask": what, "timeout_s": timeout_s}, timeout_s=timeout_s)
-        return next(iter(answer.values()), None)
+        response, _ = self.control.ask({"ask": what, "timeout_s": timeout_s}, timeout_s=timeout_s)
+        return next(iter(response.values()), None)

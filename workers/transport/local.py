@@ -8,7 +8,7 @@ from node.actors.actor import get_local_actor
 from node.actors.invocation import receive
 
 
-class Local:
+class LocalTransport:
     """Delivers envelopes to the actor of this process."""
 
     def send_envelope(

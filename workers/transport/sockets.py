@@ -21,8 +21,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.access.worker_interfaces import OpenFailedError
 from node.peers.rules.addresses import PIN_MARK, validate_site_url
 from node.peers.rules.multiaddr import is_multiaddr
-from workers.p2p.control import SOCKET, Control
-from workers.transport.https import plain_allowed, trust_of
+from workers.p2p.control import SOCKET, HostControlClient
+from workers.transport.https import build_site_tls_context, is_plain_http_allowed
 
 CLOSE_TIMEOUT_S: Final = 2.0
 # An address that has failed is tried last for so long. A site behind NAT may publish one that nobody reaches.
@@ -30,7 +30,7 @@ AVOIDED_S: Final = 300.0
 _failed_at: dict[str, float] = {}
 
 
-class Options(TypedDict, total=False):
+class WebSocketOptions(TypedDict, total=False):
     """The options that both clients of the library have."""
 
     sock: socket.socket
@@ -67,7 +67,7 @@ class SiteSocket:
         self._places = sorted(places, key=lambda place: _failed_at.get(place, avoided_since) > avoided_since)
         self._path, self._timeout_s = path, timeout_s / max(1, len(places))
         self._failures: list[str] = []
-        self._options = Options(
+        self._options = WebSocketOptions(
             additional_headers={"Authorization": f"Ticket {ticket}"} if ticket else {},
             compression=None,
             open_timeout=self._timeout_s,
@@ -81,48 +81,54 @@ class SiteSocket:
     def open(self) -> blocking.ClientConnection:
         """Return the socket for threads; Unopened says why there is none."""
         for place in self._places:
-            with self._trying(place):
-                address, options = self._prepared(place)
+            with self._record_attempt(place):
+                address, options = self._prepare_connection(place)
                 # With `legacy` the library returns the connection, which then outlives this function.
                 return blocking.connect(address, legacy=True, **options)
-        raise self._unreachable()
+        raise self._build_unreachable_error()
 
     async def aopen(self) -> asynchronous.ClientConnection:
         """Return the socket for an event loop; Unopened says why there is none."""
         for place in self._places:
-            with self._trying(place):
-                address, options = await asyncio.to_thread(self._prepared, place)
+            with self._record_attempt(place):
+                address, options = await asyncio.to_thread(self._prepare_connection, place)
                 return await asynchronous.connect(address, **options)
-        raise self._unreachable()
+        raise self._build_unreachable_error()
 
-    def _prepared(self, place: str) -> tuple[str, Options]:
-        told, _, pin = place.partition(PIN_MARK)
-        if is_multiaddr(told):
-            tunnel = Control(settings.DMS_HOME.socket(SOCKET)).tunnel(told, self._timeout_s)
-            return f"ws://tunnel{self._path}", self._options | Options(sock=tunnel, proxy=None)
-        address = validate_site_url(told, allow_http=plain_allowed())
+    def _prepare_connection(self, place: str) -> tuple[str, WebSocketOptions]:
+        site_address, _, pin = place.partition(PIN_MARK)
+        if is_multiaddr(site_address):
+            tunnel = HostControlClient(settings.DMS_HOME.socket(SOCKET)).open_tunnel(
+                site_address, self._timeout_s
+            )
+            return f"ws://tunnel{self._path}", self._options | WebSocketOptions(sock=tunnel, proxy=None)
+        address = validate_site_url(site_address, allow_http=is_plain_http_allowed())
         scheme, _, rest = address.partition("://")
-        return f"{'wss' if scheme == 'https' else 'ws'}://{rest}{self._path}", self._options | Options(
-            ssl=trust_of(pin) if scheme == "https" else None,
-            # A site accepts only sockets of its own origin, which a browser cannot forge.
-            origin=Origin(address),
-            proxy=True if os.environ.get("DMS_PEER_PROXY_FROM_ENV") else None,
+        return (
+            f"{'wss' if scheme == 'https' else 'ws'}://{rest}{self._path}",
+            self._options
+            | WebSocketOptions(
+                ssl=build_site_tls_context(pin) if scheme == "https" else None,
+                # A site accepts only sockets of its own origin, which a browser cannot forge.
+                origin=Origin(address),
+                proxy=True if os.environ.get("DMS_PEER_PROXY_FROM_ENV") else None,
+            ),
         )
 
     @contextmanager
-    def _trying(self, place: str) -> Iterator[None]:
-        told = place.partition(PIN_MARK)[0]
+    def _record_attempt(self, place: str) -> Iterator[None]:
+        site_address = place.partition(PIN_MARK)[0]
         try:
             yield
-        except (Refusal, InvalidHandshake, InvalidURI, OSError) as fault:
-            if isinstance(fault, InvalidStatus) and fault.response.status_code in (401, 403):
-                raise OpenFailedError("ticket_spent", f"{told} does not accept the ticket") from None
+        except (Refusal, InvalidHandshake, InvalidURI, OSError) as error:
+            if isinstance(error, InvalidStatus) and error.response.status_code in (401, 403):
+                raise OpenFailedError("ticket_spent", f"{site_address} does not accept the ticket") from None
             _failed_at[place] = time.monotonic()
-            self._failures.append(f"no connection to {told}: {fault}")
+            self._failures.append(f"no connection to {site_address}: {error}")
         else:
             _failed_at.pop(place, None)
 
-    def _unreachable(self) -> OpenFailedError:
+    def _build_unreachable_error(self) -> OpenFailedError:
         advice = (
             []
             if all(map(is_multiaddr, self._places))

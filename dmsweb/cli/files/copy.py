@@ -15,9 +15,9 @@ from deployments.spec.formats.archives import InvalidArchiveError, coalesce_chun
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.files.ignore import warn_of_private
 from dmsweb.cli.files.results import FROM_WORKLOAD, machine
-from workers.storage.browse.packer import name_of, packed
-from workers.storage.browse.tree import CHUNK_BYTES, Fault
-from workers.storage.browse.unpacker import unpacked
+from workers.storage.browse.packer import get_archive_name, pack_tree_path
+from workers.storage.browse.tree import CHUNK_BYTES, FileOperationError
+from workers.storage.browse.unpacker import unpack_into_tree
 
 STREAM = "-"
 MESSAGE_BYTES = 1 << 19
@@ -40,8 +40,8 @@ def copy(session: Session, source: str, target: str) -> None:
         )
     try:
         code = _download(session, *there, target) if there else _upload(session, source, *cast(Side, here))
-    except (Fault, InvalidArchiveError, OSError) as fault:
-        code_of = fault.code if isinstance(fault, Fault) else "copy_failed"
+    except (FileOperationError, InvalidArchiveError, OSError) as fault:
+        code_of = fault.code if isinstance(fault, FileOperationError) else "copy_failed"
         raise Refusal(code_of, str(fault)) from None
     session.exit(code)
 
@@ -74,17 +74,17 @@ def _download(session: Session, deployment: str, path: str, target: str) -> int:
                         sys.stdout.buffer.write(chunk)
                     sys.stdout.buffer.flush()
                     return work.finish()
-                only = "" if name_of(path) == "." else name_of(path)
-                told = unpacked(
+                only = "" if get_archive_name(path) == "." else get_archive_name(path)
+                told = unpack_into_tree(
                     machine(),
                     _absolute(target),
                     work.file(),
                     FROM_WORKLOAD,
                     left_out.append,
                     only=only,
-                    seen=seen,
+                    on_progress=seen,
                 )
-        except (Fault, InvalidArchiveError):
+        except (FileOperationError, InvalidArchiveError):
             if work.ended:  # the other side says why the archive ends early
                 work.finish()
             raise
@@ -100,7 +100,7 @@ def _upload(session: Session, source: str, deployment: str, path: str) -> int:
     if source == STREAM:
         chunks = iter(lambda: sys.stdin.buffer.read(CHUNK_BYTES), b"")
     else:
-        facts, chunks = packed(machine(), _absolute(source), left_out.append)
+        facts, chunks = pack_tree_path(machine(), _absolute(source), left_out.append)
         size = facts["size"] if facts["type"] == "file" else None
         warn_of_private(session.output, Path(source), f"the folder {source}", None)
     with Work.in_allocation(session, deployment, "unpack", path) as work:
@@ -109,7 +109,7 @@ def _upload(session: Session, source: str, deployment: str, path: str) -> int:
                 for chunk in coalesce_chunks(chunks, MESSAGE_BYTES):
                     work.write(chunk)
                     seen(len(chunk))
-            except Fault:
+            except FileOperationError:
                 # The other side removes its half of the file.
                 work.end_input()
                 work.finish()

@@ -13,7 +13,7 @@ from pathlib import Path
 from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.ignore import DMSIGNORE, DOCKERIGNORE, IGNORE_MAX_BYTES, FileReader, IgnoreRules
 from dmsweb.cli.common.output import Output
-from workers.storage.browse.tree import shown
+from workers.storage.browse.tree import format_file_name
 
 # static/dms/private.js has the same names.
 PRIVATE = re.compile(r"\.venv|\.env(?!\.(example|sample|template)$)(\..+)?")
@@ -52,7 +52,7 @@ def warn_of_private(
     if not found:
         return
     more = f" and {len(found) - NAMED_MAX} more" if len(found) > NAMED_MAX else ""
-    output.log(f"warning: {name} is sent with {', '.join(map(shown, found[:NAMED_MAX]))}{more}")
+    output.log(f"warning: {name} is sent with {', '.join(map(format_file_name, found[:NAMED_MAX]))}{more}")
     way = "move them out of the folder" if ignored is None else f"name them in {folder / DMSIGNORE}"
     output.log(f"  hint: .gitignore does not count here; to keep them on this machine, {way}")
 

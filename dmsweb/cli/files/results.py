@@ -26,11 +26,11 @@ from dmsweb.cli.common.patience import patiently
 from dmsweb.cli.common.progress import Progress
 from dmsweb.cli.common.session import Session
 from workers.storage.browse.packer import NO_CONTENT
-from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, NS, Fault, Tree, shown
-from workers.storage.browse.unpacker import Arrival, Rules, Unpacker
+from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, NS, FileOperationError, Tree, format_file_name
+from workers.storage.browse.unpacker import StagedFile, Unpacker, UnpackOptions
 
 # A link that led out of its copy would make the next command that uses its name write or read anywhere.
-FROM_WORKLOAD = Rules(bars_link=describe_link_escape, spares_disk=True)
+FROM_WORKLOAD = UnpackOptions(bars_link=describe_link_escape, spares_disk=True)
 PAUSE_S = 0.5
 
 
@@ -62,7 +62,7 @@ class Wanted:
         if not self.chosen and found != plain and not found.is_relative_to(Path.cwd()):
             raise Refusal(
                 "link_in_the_way",
-                f"{self.here} leads through a link to {shown(str(found))}",
+                f"{self.here} leads through a link to {format_file_name(str(found))}",
                 hint=f"remove the link, or name the place: --results {self.path}:PLACE",
             )
         return found
@@ -88,7 +88,7 @@ class Results:
         for one in self._wanted:
             try:
                 patiently(partial(self._bring, allocation, one, deployment[:8]))
-            except (Refusal, Fault, OSError) as fault:
+            except (Refusal, FileOperationError, OSError) as fault:
                 said = fault.detail if isinstance(fault, Refusal) else str(fault)
                 self._problems.append(f"{one.path} did not come back: {said}")
                 self._stayed |= not isinstance(fault, Refusal) or fault.code != "no_results"
@@ -135,7 +135,7 @@ class Results:
             self._problems.append(f"left out: {text}")
             self._stayed = True
 
-    def _name(self, mark: str, arrival: Arrival) -> str:
+    def _name(self, mark: str, arrival: StagedFile) -> str:
         """Return the name of a result: another one if the file in its place has changed since the run began."""
         new = os.lstat(arrival.new, dir_fd=arrival.folder)
         name, there = arrival.name, None
@@ -145,11 +145,13 @@ class Results:
         if there and is_new and _differ(arrival, new, there):
             if (name, new.st_size, new.st_mtime_ns // NS) in self._untouched:
                 # It went there with the upload, and only the caller has changed it.
-                self._session.output.log(f"{shown(arrival.path)} has changed here meanwhile and stays")
+                self._session.output.log(
+                    f"{format_file_name(arrival.path)} has changed here meanwhile and stays"
+                )
                 return ""
             name = f"{name}.{mark}"
             self._problems.append(
-                f"{shown(arrival.path)} has changed here meanwhile and stays; the result is {shown(name)} beside it"
+                f"{format_file_name(arrival.path)} has changed here meanwhile and stays; the result is {format_file_name(name)} beside it"
             )
         # Another path of the results, or another try, may bring it again.
         self._before.add(_version(name, new))
@@ -170,7 +172,7 @@ def _files(place: Path) -> Iterator[tuple[str, os.stat_result]]:
                 yield name, Path(folder, name).lstat()
 
 
-def _differ(arrival: Arrival, new: os.stat_result, there: os.stat_result) -> bool:
+def _differ(arrival: StagedFile, new: os.stat_result, there: os.stat_result) -> bool:
     if not stat.S_ISREG(new.st_mode) or new.st_size != there.st_size:
         return True
     opener = partial(os.open, dir_fd=arrival.folder)

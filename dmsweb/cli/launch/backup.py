@@ -133,7 +133,7 @@ def _list(session: Session, location: RepositoryLocation) -> None:
     with tempfile.TemporaryDirectory() as folder:
         restic = Restic(location, Path(folder), locks=False)
         restic.identity()
-        found = [one for one in reversed(restic.snapshots()) if one.is_site()]
+        found = [one for one in reversed(restic.list_snapshots()) if one.is_site()]
     items = [{"id": one.id, "at": one.at.astimezone(UTC).isoformat(), "did": one.tags.site} for one in found]
     rows = [[one["id"][:8], minute(one["at"]), one["did"]] for one in items]
     session.show({"items": items}, lambda out: out.table(table(["id", "made", "site"], rows)))

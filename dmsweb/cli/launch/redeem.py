@@ -20,7 +20,7 @@ from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.rules.invitations import WORKER_REDEEM_CAPABILITY, InvitationLink
 from node.peers.rules.multiaddr import is_multiaddr
 from node.workers import rules
-from workers.transport.https import Https
+from workers.transport.https import HttpsTransport
 
 TIMEOUT_S = 20.0
 
@@ -58,7 +58,7 @@ def _ask(link: InvitationLink, public: str) -> dict[str, Any]:
         now_ns=nonce,
         reply_to=f"{REPLY_TO}{nonce}",
     ).sign(link.key)
-    transport, failures = Https(), []
+    transport, failures = HttpsTransport(), []
     # This machine has no libp2p host yet, so addresses of libp2p are no use.
     for address in (one for one in link.addresses if not is_multiaddr(one)):
         try:

@@ -21,8 +21,8 @@ from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.terminal import connection_to
 from workers.streams.connection.socket import SocketCarrier
-from workers.streams.connection.streams import Streams, Unconnected, splice
-from workers.streams.connection.transport import carried
+from workers.streams.connection.streams import StreamPair, StreamPairProtocol, splice
+from workers.streams.connection.transport import open_carried_transport
 
 OPEN: Final = "/dms/node/deployment/open"
 CONNECT: Final = "/dms/node/allocation/exec/connect"
@@ -92,7 +92,7 @@ class Target:
         answer = call(CONNECT, payload | {"Host": self.host}) if self.host else call(OPEN, payload)
         self.name, self.path = answer["AllocationName"], answer["Path"]
 
-    async def connect(self) -> Streams:
+    async def connect(self) -> StreamPair:
         """Return a new connection to the port; Unopened or Refusal says why there is none."""
         path = self.path
         try:
@@ -106,12 +106,12 @@ class Target:
                 await asyncio.to_thread(self.ask)
         return await self._connect(self.path)
 
-    async def _connect(self, path: str) -> Streams:
-        protocol = Unconnected()
+    async def _connect(self, path: str) -> StreamPair:
+        protocol = StreamPairProtocol()
         try:
             socket = await connection_to(self.session.client, path)
-            return protocol.streams(
-                await carried(SocketCarrier(socket), protocol, held_s=NUMBERS.visit_wake_s)
+            return protocol.build_streams(
+                await open_carried_transport(SocketCarrier(socket), protocol, held_s=NUMBERS.visit_wake_s)
             )
         except (InvalidHandshake, InvalidURI, OSError, TimeoutError) as fault:
             text = f"no connection to {self.session.client.url}: {fault}; a proxy before it must allow WebSockets"
@@ -125,7 +125,7 @@ async def serve(target: Target, local: int | None, *, said: Any) -> None:
     carrying: set[asyncio.Task[None]] = set()
 
     def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.ensure_future(_carry(target, Streams(reader, writer)))
+        task = asyncio.ensure_future(_carry(target, StreamPair(reader, writer)))
         carrying.add(task)
         task.add_done_callback(carrying.discard)
 
@@ -173,7 +173,7 @@ async def _look(target: Target) -> None:
     streams.writer.close()
 
 
-async def _carry(target: Target, local: Streams) -> None:
+async def _carry(target: Target, local: StreamPair) -> None:
     """Carry one connection. A program that cannot be connected gets a reset, and the person the reason."""
     try:
         remote = await target.connect()

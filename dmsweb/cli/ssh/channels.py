@@ -17,7 +17,7 @@ from dmsweb.cli.common.output import clean
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.ssh.terminal import Terminal, terminal_for
 from workers.executors.sessions import SIGNALS
-from workers.streams.connection.streams import Streams, Unconnected, splice
+from workers.streams.connection.streams import StreamPair, StreamPairProtocol, splice
 
 # OpenSSH's exit code for a fault of its own.
 EXIT_OURS: Final = 255
@@ -243,13 +243,13 @@ async def _ask_agent(path: str, request: bytes) -> bytes:
 class Forwarded(asyncssh.SSHTCPSession[bytes]):
     """A connection of `-L` or `-D`, whose other end is open already. A channel is a transport, as asyncio has them."""
 
-    def __init__(self, destination: Destination, remote: Streams) -> None:
-        self._destination, self._remote, self._protocol = destination, remote, Unconnected()
+    def __init__(self, destination: Destination, remote: StreamPair) -> None:
+        self._destination, self._remote, self._protocol = destination, remote, StreamPairProtocol()
 
     def connection_made(self, chan: asyncssh.SSHTCPChannel[bytes]) -> None:
         transport = cast("asyncio.Transport", chan)
         self._protocol.connection_made(transport)
-        self._local = self._protocol.streams(transport)
+        self._local = self._protocol.build_streams(transport)
 
     def session_started(self) -> None:
         self._destination.begin(splice(self._local, self._remote))

@@ -11,9 +11,9 @@ import click
 from deployments.spec.formats.ignore import DMSIGNORE, IgnorePatterns, IgnoreRules
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.files.ignore import files_of
-from workers.storage.browse.tree import LINKS_MAX, shown
+from workers.storage.browse.tree import LINKS_MAX, format_file_name
 from workers.storage.transfer.exclusions import Exclusions
-from workers.storage.transfer.listing import Entry
+from workers.storage.transfer.listing import VolumeEntry
 
 
 def read_exclusions(
@@ -48,12 +48,12 @@ def decode_path(path: str) -> str:
     return os.fsdecode(path.encode("latin-1", "replace"))
 
 
-def describe_broken_links(folder: Path, links: Iterable[Entry], skipped: IgnoreRules) -> Iterator[str]:
+def describe_broken_links(folder: Path, links: Iterable[VolumeEntry], skipped: IgnoreRules) -> Iterator[str]:
     """Describe those links of a folder whose targets are no part of a copy without the `skipped` paths."""
     for link in links:
         path = decode_path(link.path)
         if problem := _follow_link(folder, path, skipped):
-            yield f"{shown(path)} -> {shown(decode_path(link.to))} {problem}"
+            yield f"{format_file_name(path)} -> {format_file_name(decode_path(link.to))} {problem}"
 
 
 def _follow_link(folder: Path, path: str, skipped: IgnoreRules) -> str:

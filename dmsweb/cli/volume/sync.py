@@ -24,13 +24,13 @@ from dmsweb.cli.common.simple import says
 from dmsweb.cli.deployment.image import size
 from dmsweb.cli.deployment.volume import named, volume
 from dmsweb.cli.files.ignore import warn_of_private
-from workers.storage.browse.tree import Fault, shown
+from workers.storage.browse.tree import FileOperationError, format_file_name
 
 if TYPE_CHECKING:
     from dmsweb.cli.files.work import Work
-    from workers.storage.transfer.end import End
+    from workers.storage.transfer.endpoint import TransferEndpoint
     from workers.storage.transfer.exclusions import Exclusions
-    from workers.storage.transfer.sync import Sync
+    from workers.storage.transfer.sync import SyncPass
 
 CREATE: Final = "/dms/node/volume/create"
 FILES: Final = "/dms/node/volume/files"
@@ -145,13 +145,13 @@ def sync(
         if sides.uploads:
             chosen = named(sides.name, existing_or_new(session, chosen)["ID"])
         done = patiently(partial(_pass, session, sides, chosen, sent.append, options), lambda: sum(sent))
-    except Fault as fault:
+    except FileOperationError as fault:
         raise Refusal(fault.code, str(fault)) from None
     except OSError as fault:
         raise Refusal(
             "sync_failed", f"{os.fsdecode(fault.filename or sides.folder)}: {fault.strerror}"
         ) from None
-    tally = done.tally
+    tally = done.stats
     left_out = _report_left_out(session, done)
     broken_links = _report_links(session, sides, done, exclusions)
     if tally.unsteady:
@@ -163,14 +163,14 @@ def sync(
     session.exit(int(tally.unsteady or bool(left_out)))
 
 
-def _report_left_out(session: Session, run: Sync) -> list[str]:
-    left_out = [f"{what} ({count})" for what, count in run.tally.left_out.items()]
+def _report_left_out(session: Session, run: SyncPass) -> list[str]:
+    left_out = [f"{what} ({count})" for what, count in run.stats.left_out.items()]
     for text in left_out:
         session.output.log(f"left out: {text}")
     return left_out
 
 
-def _report_links(session: Session, sides: Sides, run: Sync, exclusions: Exclusions) -> list[str]:
+def _report_links(session: Session, sides: Sides, run: SyncPass, exclusions: Exclusions) -> list[str]:
     from dmsweb.cli.volume.selection import describe_broken_links
 
     links = list(describe_broken_links(sides.folder, run.links, exclusions.skipped))
@@ -226,7 +226,7 @@ def _show_dry_run(session: Session, sides: Sides, chosen: Mapping[str, object], 
                 chosen = named(sides.name, existing["ID"])
                 try:
                     target = stack.enter_context(_open_volume(session, sides, chosen, "download"))
-                except Fault as fault:
+                except FileOperationError as fault:
                     # A file in the folder's place has the same code, and would stop the sync.
                     if fault.code != "not_found" or str(fault).endswith("is no folder"):
                         raise
@@ -237,30 +237,32 @@ def _show_dry_run(session: Session, sides: Sides, chosen: Mapping[str, object], 
     left_out = _report_left_out(session, run)
     # The links of a download can only be followed once they are here.
     broken_links = _report_links(session, sides, run, options["exclusions"]) if sides.uploads else []
-    lines = [f"{change['action']} {shown(change['path'])}" for change in changes]
+    lines = [f"{change['action']} {format_file_name(change['path'])}" for change in changes]
     lines.append(f"dry run: {len(changes):,} to change, of which {run.deleted:,} to delete")
     session.show({"changes": changes, "left_out": left_out, "broken_links": broken_links}, "\n".join(lines))
 
 
 @contextmanager
-def _open_volume(session: Session, sides: Sides, chosen: Mapping[str, object], act: str) -> Iterator[End]:
+def _open_volume(
+    session: Session, sides: Sides, chosen: Mapping[str, object], act: str
+) -> Iterator[TransferEndpoint]:
     from dmsweb.cli.files.work import Work
-    from workers.storage.transfer.end import End
+    from workers.storage.transfer.endpoint import TransferEndpoint
 
     ticket = session.call(FILES, {**chosen, "Files": act, "Path": sides.path})
     with Work(session, ticket["Path"]) as work:
-        end = End(_Link(work), sides.name, lambda: None)
-        end.greet()
+        end = TransferEndpoint(_Link(work), sides.name, lambda: None)
+        end.read_greeting()
         yield end
         work.end_input()
         work.finish()
 
 
-def _open_folder(stack: ExitStack, folder: Path, *, sends: bool, exclusions: Exclusions) -> End:
-    from workers.storage.transfer.sync import LocalEnd
+def _open_folder(stack: ExitStack, folder: Path, *, sends: bool, exclusions: Exclusions) -> TransferEndpoint:
+    from workers.storage.transfer.sync import LocalEndpoint
 
     stack.callback(os.close, handle := os.open(folder, os.O_RDONLY | os.O_DIRECTORY))
-    return LocalEnd(handle, sends=sends, exclusions=exclusions)
+    return LocalEndpoint(handle, sends=sends, exclusions=exclusions)
 
 
 def _pass(
@@ -269,8 +271,8 @@ def _pass(
     chosen: Mapping[str, object],
     sent: Callable[[int], None],
     options: Options,
-) -> Sync:
-    from workers.storage.transfer.sync import Sync
+) -> SyncPass:
+    from workers.storage.transfer.sync import SyncPass
 
     with ExitStack() as stack:
         there = stack.enter_context(
@@ -279,13 +281,13 @@ def _pass(
         sides.folder.mkdir(parents=True, exist_ok=True)
         here = _open_folder(stack, sides.folder, sends=sides.uploads, exclusions=options["exclusions"])
         source, target = (here, there) if sides.uploads else (there, here)
-        progress = stack.enter_context(Progress(session.output, "syncing", source.ask(int, "total")[0]))
+        progress = stack.enter_context(Progress(session.output, "syncing", source.call(int, "total")[0]))
 
         def advanced(sent_bytes: int) -> None:
             sent(sent_bytes)
-            progress.add(run.tally.read_bytes + run.tally.skipped_bytes - progress.done)
+            progress.add(run.stats.read_bytes + run.stats.skipped_bytes - progress.done)
 
-        run = Sync(source, target, advanced, **options)
+        run = SyncPass(source, target, advanced, **options)
         run.run(last=True, flush=False)
     return run
 

@@ -125,7 +125,7 @@ def _named(address: str) -> Check:
         # Imported here because this client, which supports TLS, takes a moment to load.
         from workers.executors.docker.engine import Engine
 
-        found = Engine().availability()
+        found = Engine().check_availability()
         if not found.available:
             return Check("docker", False, f"DOCKER_HOST={address}: {found.detail}", COST, found.hint)
         return Check("docker", True, f"{found.version} at {address}")

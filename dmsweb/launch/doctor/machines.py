@@ -10,16 +10,16 @@ COST = "virtual machines cannot run"
 def emulator() -> Check:
     """Say whether QEMU is installed, and whether guests run on the processor itself."""
     # Imported here because the other checks need no executor.
-    from workers.executors.docker.engine import missing
-    from workers.executors.vm.firmware import uefi
-    from workers.executors.vm.image import lacking, version
-    from workers.probes.kvm import group_of_kvm
+    from workers.executors.docker.engine import is_engine_missing
+    from workers.executors.vm.firmware import find_uefi_firmware
+    from workers.executors.vm.image import describe_missing_vm_support, read_qemu_version
+    from workers.probes.kvm import find_kvm_group
 
-    detail, hint = lacking()
+    detail, hint = describe_missing_vm_support()
     if detail:
         return Check("vm", False, detail, COST, hint or "use a worker node with another processor")
-    way = "an emulated processor" if group_of_kvm() is None or missing() else "KVM"
-    if missing():
+    way = "an emulated processor" if find_kvm_group() is None or is_engine_missing() else "KVM"
+    if is_engine_missing():
         way += ", and no network because Docker is missing"
-    firmware = "BIOS and UEFI" if uefi() else "BIOS only (for UEFI: apt install ovmf)"
-    return Check("vm", True, f"QEMU {version()} with {way}; {firmware}")
+    firmware = "BIOS and UEFI" if find_uefi_firmware() else "BIOS only (for UEFI: apt install ovmf)"
+    return Check("vm", True, f"QEMU {read_qemu_version()} with {way}; {firmware}")

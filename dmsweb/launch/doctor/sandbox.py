@@ -29,7 +29,7 @@ def user_namespaces() -> Check:
         return Check(
             "user_namespaces", False, "neither bwrap nor unshare is on PATH", COST, namespaces.INSTALL
         )
-    return Check("user_namespaces", False, str(faults[0]), COST, namespaces.remedy())
+    return Check("user_namespaces", False, str(faults[0]), COST, namespaces.describe_namespace_fix())
 
 
 def sandbox() -> Check:
@@ -37,7 +37,7 @@ def sandbox() -> Check:
     from workers.executors.process.executor import ProcessExecutor
 
     with tempfile.TemporaryDirectory(prefix="dms-doctor-") as folder:
-        found = ProcessExecutor(f"doctor {os.getpid()}", Path(folder)).availability()
+        found = ProcessExecutor(f"doctor {os.getpid()}", Path(folder)).check_availability()
     return judged(found.available, found.detail, found.hint, polled=bool(found.unlimited))
 
 

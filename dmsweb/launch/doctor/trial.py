@@ -14,7 +14,7 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.nvidia import list_device_ids
 from workers.executors.docker.self_test import VOLUME, TrialError, find_gpu_problem, run_trial_container
 from workers.probes import gpu_compute
-from workers.probes.gpu import gpus
+from workers.probes.gpu import list_gpu_uses
 
 NAME = "container"
 # The first use of a card starts its driver, which then compiles the kernel.
@@ -29,7 +29,7 @@ CARD_HINT = (
 def check_container(home: Home) -> Check | None:
     """Check that a guest's container starts and can use a volume. None without an engine."""
     engine = Engine()
-    if not engine.availability().available:
+    if not engine.check_availability().available:
         return None
     try:
         run_trial_container(
@@ -45,7 +45,7 @@ def check_container(home: Home) -> Check | None:
 def check_cards(home: Home, states: Sequence[GpuState] | None, *, compute: bool) -> list[Check]:
     """Check each dedicated GPU. `states` are those of the running site, which knows what work holds."""
     if states is None:
-        uses = gpus()
+        uses = list_gpu_uses()
         states = find_gpu_states((use.gpu for use in uses), uses)
     return [_check_card(home, state, compute=compute) for state in states if not state.gpu.traits.integrated]
 

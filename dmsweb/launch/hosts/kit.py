@@ -17,7 +17,7 @@ from dmsweb.launch.broker import LISTEN, broker_listen
 from dmsweb.launch.hosts import membership
 from dmsweb.launch.hosts.election import WILDCARDS
 from dmsweb.launch.hosts.membership import Membership
-from workers.probes.network import address_towards
+from workers.probes.network import find_source_address
 
 FILES: Final = (
     *(f"secrets/{name}" for name in ("site", "django", "broker", "swarm.key")),
@@ -91,4 +91,4 @@ def own_address(database_url: str) -> str:
     at = broker_listen()
     if at is not None and at[0] not in WILDCARDS:
         return at[0]
-    return next(filter(None, map(address_towards, shared.database_hosts(database_url))), "127.0.0.1")
+    return next(filter(None, map(find_source_address, shared.database_hosts(database_url))), "127.0.0.1")

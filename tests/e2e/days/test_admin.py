@@ -18,7 +18,7 @@ from tests.support.engine import client
 from tests.support.require import require
 from tests.support.services import free_port, wait_for
 from tests.support.site import running_site
-from workers.images.base_files import machine_layer
+from workers.images.base_files import build_host_tools_layer
 
 pytestmark = pytest.mark.timeout(600)
 IMAGE = "dms-test/notebook-of-a-day"
@@ -29,10 +29,10 @@ START = b"#!/bin/sh\ncd /tmp\necho '<h1>A notebook</h1>' | tee api >index.html\n
 @pytest.fixture
 def image() -> Iterator[str]:
     require("docker")
-    layer, engine = machine_layer(), client()
+    layer, engine = build_host_tools_layer(), client()
     assert layer is not None
     layer.add("bin/start-notebook.py", START, 0o755)
-    engine.api.import_image_from_data(layer.tar(), repository=IMAGE, tag="1")
+    engine.api.import_image_from_data(layer.build_tar(), repository=IMAGE, tag="1")
     yield f"{IMAGE}:1"
     engine.images.remove(f"{IMAGE}:1", force=True)
     engine.close()

@@ -151,7 +151,7 @@ def image_built_again(side):
     ],
 )
 def test_a_line_does_what_it_does_with_compose(day, site, docker_client, tmp_path, monkeypatch):
-    base.ensure(docker_client.api, timeout_s=PATIENCE_S)
+    base.ensure_base_image(docker_client.api, timeout_s=PATIENCE_S)
     seen = []
     for name, where in (("compose", None), ("site", site)):
         (folder := tmp_path / name / f"{day.__name__}-{os.getpid()}").mkdir(parents=True)

@@ -39,7 +39,7 @@ def prepared(case, folder):
 @pytest.mark.parametrize("case", sorted(one.name for one in CASES.iterdir()))
 def test_a_file_means_the_same_as_with_compose(case, site, docker_client, tmp_path, monkeypatch):
     engine = docker_client.api
-    base.ensure(engine, timeout_s=PATIENCE_S)
+    base.ensure_base_image(engine, timeout_s=PATIENCE_S)
     theirs = with_compose(prepared(case, tmp_path / "compose"), engine)
     folder = prepared(case, tmp_path / "site")
     monkeypatch.chdir(folder)

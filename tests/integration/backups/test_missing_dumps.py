@@ -24,8 +24,8 @@ from tests.integration.backups.test_volumes import place, restored, site
 from tests.unit.deployments import world
 from tests.unit.deployments.sleeping import fall_asleep
 from tests.unit.deployments.updating import played, service, tree
-from workers.storage.backup.access import site_restic
-from workers.storage.backup.volumes.saving import volumes_save
+from workers.storage.backup.access import open_site_repository
+from workers.storage.backup.volumes.snapshots import back_up_volumes
 
 __all__ = ["place", "site"]
 DUMP = {"command": ["dump"], "leave_out": ["/data"]}
@@ -56,7 +56,7 @@ def sleep_without_quota(deployment):
 
 
 def back_up() -> dict[str, Snapshot]:
-    outcomes = list(volumes_save(list_volumes_to_back_up(), reason="schedule"))
+    outcomes = list(back_up_volumes(list_volumes_to_back_up(), reason="schedule"))
     assert not any(outcome.fault for outcome in outcomes)
     return {outcome.volume.name: outcome.snapshot for outcome in outcomes}
 
@@ -86,7 +86,7 @@ def test_owner_can_keep_a_volume_out_and_the_mark_survives_the_database(site):
     site.ask("backup/choose", Name="data")
     assert set(back_up()) == {"dump"}
     Snapshot.objects.all().delete()
-    sync_snapshot_rows(site_restic().snapshots(), listed_at=timezone.now())
+    sync_snapshot_rows(open_site_repository().list_snapshots(), listed_at=timezone.now())
     assert Snapshot.objects.get().incomplete
 
 

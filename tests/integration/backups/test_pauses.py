@@ -26,14 +26,14 @@ from tests.support.engine import client
 from tests.support.services import wait_for
 from workers.executors.base import ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.hooks import exec_lock, pausing
-from workers.executors.docker.hooks.pausing import Pause, paused_since, pauses_end
+from workers.executors.docker.hooks import backup_pause, exec_lock
+from workers.executors.docker.hooks.backup_pause import BackupPause, release_orphaned_pauses, was_paused_since
 from workers.images import base
 
 HOLDS = """import pathlib, sys
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.hooks.pausing import Pause
-pause = Pause(Engine(), sys.argv[1], pathlib.Path(sys.argv[2]), "x-1")
+from workers.executors.docker.hooks.backup_pause import BackupPause
+pause = BackupPause(Engine(), sys.argv[1], pathlib.Path(sys.argv[2]), "x-1")
 print("paused", flush=True)
 sys.stdin.read()
 """
@@ -42,7 +42,7 @@ sys.stdin.read()
 @pytest.fixture(scope="module")
 def container() -> Iterator[Container]:
     with closing(client()) as engine:
-        base.ensure(engine.api, timeout_s=120)
+        base.ensure_base_image(engine.api, timeout_s=120)
         made = engine.containers.run(base.REFERENCE, ["sleep", "600"], detach=True, network_mode="none")
         yield made
         made.remove(force=True)
@@ -56,22 +56,22 @@ def state(container: Container) -> str:
 def test_a_pause_lasts_until_its_input_ends_and_health_checks_learn_of_it(
     container: Container, tmp_path: Path
 ) -> None:
-    began, pause = time.time(), Pause(Engine(), str(container.id), tmp_path, "x-1")
+    began, pause = time.time(), BackupPause(Engine(), str(container.id), tmp_path, "x-1")
     with pytest.raises(ExecutorError, match="another backup"):
-        Pause(Engine(), str(container.id), tmp_path, "x-1")
-    pauses_end(Engine(), tmp_path)
+        BackupPause(Engine(), str(container.id), tmp_path, "x-1")
+    release_orphaned_pauses(Engine(), tmp_path)
     assert (pause.read(), state(container)) == (("stdout", b"paused\n"), "paused")
-    assert paused_since(tmp_path, "x-1", time.time()) and not paused_since(tmp_path, "x-2", began)
+    assert was_paused_since(tmp_path, "x-1", time.time()) and not was_paused_since(tmp_path, "x-2", began)
     pause.close_input()
     assert (pause.read(), pause.wait(), state(container)) == (None, 0, "running")
-    assert paused_since(tmp_path, "x-1", began) and not paused_since(tmp_path, "x-1", time.time() + 1)
+    assert was_paused_since(tmp_path, "x-1", began) and not was_paused_since(tmp_path, "x-1", time.time() + 1)
 
 
 def test_a_pause_that_nobody_ends_runs_out_and_says_so(
     container: Container, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pausing, "NUMBERS", replace(NUMBERS, backup_pause_s=0.1))
-    pause = Pause(Engine(), str(container.id), tmp_path, "x-1")
+    monkeypatch.setattr(backup_pause, "NUMBERS", replace(NUMBERS, backup_pause_s=0.1))
+    pause = BackupPause(Engine(), str(container.id), tmp_path, "x-1")
     pause.read()
     assert (pause.read(), pause.wait(), state(container)) == (None, 1, "running")
 
@@ -107,7 +107,7 @@ def test_a_command_that_nobody_starts_does_not_prevent_a_pause(
 ) -> None:
     monkeypatch.setattr(exec_lock, "START_MAX_S", 0.1)
     container.client.api.exec_create(container.id, ["true"])
-    with closing(Pause(Engine(), str(container.id), tmp_path, "x-1")):
+    with closing(BackupPause(Engine(), str(container.id), tmp_path, "x-1")):
         assert state(container) == "paused"
     container.restart(timeout=0)  # the engine then forgets the command
 
@@ -124,10 +124,10 @@ def test_a_pause_ends_when_its_process_is_killed(
         holder.kill()
     if with_guard:
         assert state(container) == "paused"
-        pauses_end(Engine(), tmp_path)
+        release_orphaned_pauses(Engine(), tmp_path)
     wait_for(lambda: state(container) == "running", what="the end of the pause", timeout_s=60)
-    pauses_end(Engine(), tmp_path)
-    assert not paused_since(tmp_path, "x-1", time.time() + 1)
+    release_orphaned_pauses(Engine(), tmp_path)
+    assert not was_paused_since(tmp_path, "x-1", time.time() + 1)
 
 
 def test_pause_is_refused_while_a_command_is_still_starting(
@@ -139,7 +139,7 @@ def test_pause_is_refused_while_a_command_is_still_starting(
     inspect = APIClient.exec_inspect
     monkeypatch.setattr(APIClient, "exec_inspect", lambda api, key: inspect(api, key) | {"Running": True})
     with pytest.raises(ExecutorError, match="still starting"):
-        Pause(Engine(), str(container.id), tmp_path, "x-1")
+        BackupPause(Engine(), str(container.id), tmp_path, "x-1")
     assert state(container) == "running"
-    assert not paused_since(tmp_path, "x-1", time.time() + 1)
+    assert not was_paused_since(tmp_path, "x-1", time.time() + 1)
     container.restart(timeout=0)

@@ -48,7 +48,7 @@ def test_a_folder_comes_back_with_its_mode(restic, saved, tmp_path):
 
 
 def test_a_snapshot_is_listed_with_its_tags_and_files(restic, saved):
-    (stored,) = restic.snapshots()
+    (stored,) = restic.list_snapshots()
     assert (stored.id[:8], stored.root, stored.tags) == (saved.id[:8], "-data", TAGS)
     assert [one.path for one in restic.ls(saved.id, "/-data")] == ["/-data", "/-data/inner", "/-data/note"]
 

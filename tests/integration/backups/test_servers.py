@@ -10,12 +10,12 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from node.backup.rules.location import RepositoryLocation
 from tests.support.backups import KEY, S3_KEYS, s3_server, sftp_server
-from workers.storage.backup.access import repository_open
+from workers.storage.backup.access import ensure_repository
 
 
 def refused(location, **changes):
     with pytest.raises(Refusal) as caught:
-        repository_open(replace(location, **changes))
+        ensure_repository(replace(location, **changes))
     return caught.value.code
 
 
@@ -23,7 +23,7 @@ def test_s3_tells_wrong_credentials_from_a_server_that_is_down(tmp_path):
     with s3_server(tmp_path) as address:
         location = RepositoryLocation(address, KEY, *S3_KEYS.values())
         assert refused(location, secret_key="another secret") == "repository_denied"
-        assert repository_open(location) == repository_open(location)
+        assert ensure_repository(location) == ensure_repository(location)
     assert refused(location) == "repository_unreachable"
 
 
@@ -34,5 +34,5 @@ def test_sftp_believes_only_the_given_host_key(tmp_path):
         assert refused(location, host_key=(tmp_path / "other.pub").read_text()) == "wrong_host_key"
         assert refused(location, ssh_key=(tmp_path / "other").read_text()) == "repository_denied"
         assert not (tmp_path / "server" / "site").exists()
-        assert repository_open(location) == repository_open(location)
+        assert ensure_repository(location) == ensure_repository(location)
     assert refused(location) == "repository_unreachable"

@@ -37,21 +37,21 @@ from tests.support.trees import MIB, described
 from tests.unit.deployments import world
 from tests.unit.deployments.storage.transfer.test_copying import Place, refused
 from tests.unit.deployments.storage.transfer.test_copying import place as place  # noqa: PLC0414 - a fixture
-from workers.storage.backup.access import backup_folder, site_restic
-from workers.storage.backup.volumes import owners, saving
-from workers.storage.backup.volumes.mirror import mirrors_trim
-from workers.storage.backup.volumes.restoring import fetched_forget, snapshot_restore
-from workers.storage.backup.volumes.saving import asked_save, volumes_save
-from workers.storage.backup.volumes.straight import has_views, view_of
+from workers.storage.backup.access import get_backup_work_path, open_site_repository
+from workers.storage.backup.volumes import owners, snapshots
+from workers.storage.backup.volumes.mirror import trim_mirrors
+from workers.storage.backup.volumes.mount_view import build_mount_view_command, can_create_mount_view
+from workers.storage.backup.volumes.restore import delete_fetched_snapshots, restore_snapshot_to_folder
+from workers.storage.backup.volumes.snapshots import back_up_volumes, run_requested_backups
 
 
 @pytest.fixture
 def site(place: Place, tmp_path: Path) -> Iterator[Place]:
     require("restic")
-    shutil.rmtree(backup_folder(), ignore_errors=True)
+    shutil.rmtree(get_backup_work_path(), ignore_errors=True)
     set_up_repository(tmp_path / "repository")
     yield place
-    shutil.rmtree(backup_folder(), ignore_errors=True)
+    shutil.rmtree(get_backup_work_path(), ignore_errors=True)
 
 
 def filled(folder: Path) -> None:
@@ -61,7 +61,7 @@ def filled(folder: Path) -> None:
 
 def saved(site: Place, name: str) -> int:
     assert site.ask("backup", Name=name)["Saving"]
-    asked_save(site.alice.pk)
+    run_requested_backups(site.alice.pk)
     state = site.ask("info/backup", Name=name)
     assert (state["Saving"], state["Fault"]) == (False, "")
     return int(state["Newest"])
@@ -92,8 +92,8 @@ def test_a_volume_comes_back_in_place_with_its_owners_links_and_odd_names(
     assert restored(site, number, Replace=True) == ("done", "")
     assert described(site.folder("data")) == before
     assert (site.names(), Volume.objects.get(name="data").mounted_at) == (["data"], used)
-    fetched_forget()
-    assert not list(backup_folder("restores").iterdir())
+    delete_fetched_snapshots()
+    assert not list(get_backup_work_path("restores").iterdir())
 
 
 @pytest.mark.parametrize(("saves", "restores"), [(True, True), (False, False), (False, True), (True, False)])
@@ -107,7 +107,7 @@ def test_a_lost_machine_gets_its_volumes_back_with_or_without_root(
     snapshot = Snapshot.objects.get(pk=saved(site, "data"))
     monkeypatch.setattr(owners, "is_root", lambda: restores and os.geteuid() == 0)
     (tmp_path / "new").mkdir()
-    snapshot_restore(site_restic(), snapshot, tmp_path / "new" / "data")
+    restore_snapshot_to_folder(open_site_repository(), snapshot, tmp_path / "new" / "data")
     expected = described(folder)
     assert described(tmp_path / "new" / "data") == expected
     assert [one.name for one in (tmp_path / "new").iterdir()] == ["data"]
@@ -116,14 +116,14 @@ def test_a_lost_machine_gets_its_volumes_back_with_or_without_root(
 def test_a_deleted_volume_is_listed_and_comes_back_and_its_mirror_goes(
     site: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(saving, "has_views", lambda: False)
+    monkeypatch.setattr(snapshots, "can_create_mount_view", lambda: False)
     monkeypatch.setattr("workers.storage.backup.volumes.mirror.FREE_PART", 0)
     site.volume("data", "precious")
     number = saved(site, "data")
-    assert list(backup_folder("mirrors").iterdir())
+    assert list(get_backup_work_path("mirrors").iterdir())
     site.ask("delete", Name="data")
-    mirrors_trim()
-    assert not list(backup_folder("mirrors").iterdir())
+    trim_mirrors()
+    assert not list(get_backup_work_path("mirrors").iterdir())
     assert [one["ID"] for one in site.ask("list/backups", Name="data")["Backups"]] == [number]
     assert restored(site, number, As="other") == ("done", "")
     assert restored(site, number) == ("done", "")
@@ -165,7 +165,7 @@ def test_a_damaged_backup_leaves_the_volume_as_it_is(site: Place, tmp_path: Path
     (site.folder("data") / "notes").write_text("new")
     before = described(site.folder("data"))["notes"]
     for pack in (tmp_path / "repository" / "data").glob("*/*"):
-        if not list(backup_folder("restic").glob(f"cache/*/data/*/{pack.name}")):
+        if not list(get_backup_work_path("restic").glob(f"cache/*/data/*/{pack.name}")):
             pack.chmod(0o600)
             pack.write_bytes(bytes(pack.stat().st_size))
     for asked in ({}, {"File": "notes"}):
@@ -220,19 +220,19 @@ def test_its_owner_or_all_its_services_leave_a_volume_out(site: Place) -> None:
 def test_a_volume_that_fails_says_why_and_keeps_no_other_from_its_backup(site: Place) -> None:
     volumes = [site.volume(name) for name in ("first", "second")]
     shutil.rmtree(site.folder("first"))
-    first, second = volumes_save(volumes, reason="schedule")
+    first, second = back_up_volumes(volumes, reason="schedule")
     assert (first.snapshot, bool(first.fault), second.fault) == (None, True, "")
     assert VolumeBackup.objects.get(volume=volumes[0]).fault == first.fault
     assert list(Snapshot.objects.all()) == [second.snapshot]
 
 
 def test_restic_gets_a_view_in_which_no_link_leads_out_of_the_volume(tmp_path: Path) -> None:
-    if not has_views():
+    if not can_create_mount_view():
         pytest.skip("this user may not mount, so volumes go through a mirror")
     (tmp_path / "volume").mkdir()
     (tmp_path / "secret").write_text("secret")
     (tmp_path / "volume" / "swapped").symlink_to(tmp_path)
-    read = [*view_of(tmp_path / "volume"), "cat", "volume/swapped/secret"]
+    read = [*build_mount_view_command(tmp_path / "volume"), "cat", "volume/swapped/secret"]
     done = subprocess.run(read, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=30)
     assert done.returncode == 1 and not done.stdout
 
@@ -255,7 +255,7 @@ def test_a_sparse_file_needs_and_takes_no_more_disk_than_before(site: Place, tmp
     number = saved(site, "data")
     set_quota(site.alice, {"disk_bytes": 16 * MIB})
     assert restored(site, number, As="back") == ("done", "")
-    snapshot_restore(site_restic(), Snapshot.objects.get(pk=number), tmp_path / "new")
+    restore_snapshot_to_folder(open_site_repository(), Snapshot.objects.get(pk=number), tmp_path / "new")
     for folder in (site.folder("back"), tmp_path / "new"):
         assert described(folder) == described(site.folder("data"))
         assert (folder / "disk").stat().st_blocks * 512 < MIB
@@ -333,7 +333,9 @@ def test_fewer_backups_free_a_repository_that_is_full(site: Place, tmp_path: Pat
         )
         for days in (6, 5):
             (tmp_path / "old").write_bytes(os.urandom(4 * MIB))
-            old = site_restic().backup(tmp_path / "old", SnapshotTags(read_site_did_column(), "schedule"))
+            old = open_site_repository().backup(
+                tmp_path / "old", SnapshotTags(read_site_did_column(), "schedule")
+            )
             row = record_snapshot(old, reason="schedule")
             Snapshot.objects.filter(pk=row.pk).update(created_at=timezone.now() - timedelta(days=days))
         (ballast := settings.DMS_HOME.path("ballast")).write_bytes(os.urandom(5 * MIB))
@@ -342,4 +344,4 @@ def test_fewer_backups_free_a_repository_that_is_full(site: Place, tmp_path: Pat
             patch("dmsweb.backup.saving.databases.snapshot", return_value={})
         )  # it is in memory
         assert back_up(BackupRun.objects.create(kind="backup"), lambda step: None)[1] == []
-        assert len(site_restic().snapshots()) == 1
+        assert len(open_site_repository().list_snapshots()) == 1

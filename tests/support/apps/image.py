@@ -45,9 +45,9 @@ class System(Installed):
 
     def fill(self, folder: Path) -> None:
         layer = layer_for([content.folder() for content in self.contents], ("bash", "env", *self.tools))
-        layer.link("bin/bash", "/usr/bin/bash")
+        layer.add_link("bin/bash", "/usr/bin/bash")
         folder.mkdir()
-        subprocess.run(["tar", "-xpC", folder], input=layer.tar(), check=True)
+        subprocess.run(["tar", "-xpC", folder], input=layer.build_tar(), check=True)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -19,8 +19,8 @@ from deployments.operations.cleanup.removal import purge_deleted_deployments
 from deployments.selectors import tombstones_visible_to, visible_to
 from tests.unit.deployments import world
 from tests.unit.deployments.test_behaviors import Site, site
-from workers.streams.log.retention import Kept, sweep, too_much
-from workers.streams.log.storage import RESULTS, root
+from workers.streams.log.retention import RetainedOutput, enforce_log_retention, select_outputs_to_remove
+from workers.streams.log.storage import RESULTS, get_logs_root
 
 __all__ = ["site"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -117,68 +117,71 @@ def test_prune_takes_what_ended_before(site: Site) -> None:
 
 
 def test_the_oldest_kept_logs_go_first() -> None:
-    kept = [Kept(Path(str(age)), 1000.0 - age, 10) for age in (1, 2, 3, 50)]
-    assert [one.at for one in too_much(kept, now=1000, most_s=40, most_bytes=99)] == [950.0]
-    assert [one.at for one in too_much(kept, now=1000, most_s=99, most_bytes=25)] == [997.0, 950.0]
+    kept = [RetainedOutput(Path(str(age)), 1000.0 - age, 10) for age in (1, 2, 3, 50)]
+    assert [one.at for one in select_outputs_to_remove(kept, now=1000, most_s=40, max_bytes=99)] == [950.0]
+    assert [one.at for one in select_outputs_to_remove(kept, now=1000, most_s=99, max_bytes=25)] == [
+        997.0,
+        950.0,
+    ]
 
 
 def test_the_logs_of_an_array_go_only_for_their_size() -> None:
-    old = Kept(Path("old"), 0.0, 10, ageless=True)
-    assert too_much([old], now=1000, most_s=40, most_bytes=99) == []
-    assert too_much([old], now=1000, most_s=40, most_bytes=9) == [old]
+    old = RetainedOutput(Path("old"), 0.0, 10, ageless=True)
+    assert select_outputs_to_remove([old], now=1000, most_s=40, max_bytes=99) == []
+    assert select_outputs_to_remove([old], now=1000, most_s=40, max_bytes=9) == [old]
 
 
 def test_whoever_keeps_most_loses_their_oldest_first() -> None:
-    old = Kept(Path("old"), 900.0, 10, owner=1)
-    flood = [Kept(Path(str(age)), 1000.0 - age, 10, owner=2) for age in range(5)]
-    assert too_much([old, *flood], now=1000, most_s=999, most_bytes=30) == flood[2:]
+    old = RetainedOutput(Path("old"), 900.0, 10, owner=1)
+    flood = [RetainedOutput(Path(str(age)), 1000.0 - age, 10, owner=2) for age in range(5)]
+    assert select_outputs_to_remove([old, *flood], now=1000, most_s=999, max_bytes=30) == flood[2:]
 
 
 def test_folders_of_nobody_are_swept(site: Site) -> None:
-    shutil.rmtree(root(), ignore_errors=True)  # what tests before this one kept
+    shutil.rmtree(get_logs_root(), ignore_errors=True)  # what tests before this one kept
     ended = finished(site, site.alice)
     for name in (ended.pk, "f" * 64):
-        folder = root() / name / "here.one" / "attempt-1"
+        folder = get_logs_root() / name / "here.one" / "attempt-1"
         folder.mkdir(parents=True)
         (folder / "stdout.log").write_text("kept\n")
-        os.utime(root() / name, (0, 0))
-    assert sweep(timezone.now()) == 1
-    assert (root() / ended.pk / "here.one" / "attempt-1" / "stdout.log").exists()
-    assert not (root() / ("f" * 64)).exists()
-    assert sweep(timezone.now() + timedelta(days=365)) == 1
-    assert not (root() / ended.pk / "here.one" / "attempt-1").exists()
+        os.utime(get_logs_root() / name, (0, 0))
+    assert enforce_log_retention(timezone.now()) == 1
+    assert (get_logs_root() / ended.pk / "here.one" / "attempt-1" / "stdout.log").exists()
+    assert not (get_logs_root() / ("f" * 64)).exists()
+    assert enforce_log_retention(timezone.now() + timedelta(days=365)) == 1
+    assert not (get_logs_root() / ended.pk / "here.one" / "attempt-1").exists()
 
 
 def test_results_outlast_large_logs_and_wait_for_their_orchestrator(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shutil.rmtree(root(), ignore_errors=True)
+    shutil.rmtree(get_logs_root(), ignore_errors=True)
     monkeypatch.setitem(NUMBERS.__dict__, "log_kept_max_bytes", 1)
     monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1_500)
     own, job = (finished(site, site.alice).pk for _ in range(2))
     Deployment.objects.filter(pk=job).update(site="did:key:orchestrator")
-    folders = [root() / key / "here.one" / "attempt-1" for key in (own, job)]
+    folders = [get_logs_root() / key / "here.one" / "attempt-1" for key in (own, job)]
     for folder, size in zip(folders, (1_000, 2_000), strict=True):
         folder.mkdir(parents=True)
         (folder / "stdout.log").write_text("too long\n")
         (folder / RESULTS).write_bytes(bytes(size))
-    sweep(timezone.now())
+    enforce_log_retention(timezone.now())
     assert [[path.name for path in folder.iterdir()] for folder in folders] == [[RESULTS], [RESULTS]]
-    sweep(timezone.now() + timedelta(days=2))
+    enforce_log_retention(timezone.now() + timedelta(days=2))
     assert not (folders[1] / RESULTS).exists()
 
 
 def test_large_results_go_before_any_log(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    shutil.rmtree(root(), ignore_errors=True)
+    shutil.rmtree(get_logs_root(), ignore_errors=True)
     monkeypatch.setitem(NUMBERS.__dict__, "log_kept_max_bytes", 100)
     monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1_500)
-    folders = [root() / finished(site, site.alice).pk / "here.one" / "attempt-1" for _ in range(2)]
+    folders = [get_logs_root() / finished(site, site.alice).pk / "here.one" / "attempt-1" for _ in range(2)]
     for age, folder in enumerate(folders):
         folder.mkdir(parents=True)
         (folder / "stdout.log").write_text("kept\n")
         (folder / RESULTS).write_bytes(bytes(1_000))
         at = timezone.now().timestamp() - age
         os.utime(folder / RESULTS, (at, at))
-    assert sweep(timezone.now()) == 0
+    assert enforce_log_retention(timezone.now()) == 0
     assert [(folder / RESULTS).exists() for folder in folders] == [True, False]
     assert all((folder / "stdout.log").exists() for folder in folders)

@@ -34,7 +34,7 @@ from tests.unit.deployments import world
 from tests.unit.dmsweb.conftest import People
 from tests.unit.node.doorway import Sender
 from tests.unit.node.machines import StillProbe
-from workers.storage.files.store import Store
+from workers.storage.files.store import BundleStore
 
 
 class Nobody:
@@ -119,7 +119,7 @@ def sealed(folder: Path) -> Iterator[None]:
                 logs=Logs(),
                 terminals=Files(),
                 container_name=work_outside.WORKER_INTERFACES.container_name,
-                files=lambda did: Store.of(folder, did),
+                files=lambda did: BundleStore.for_owner(folder, did),
                 repository=_no_repository,
             ),
         }

@@ -8,12 +8,12 @@ import pytest
 from node.machine.rules.gpus import Gpu
 from tests.support.gpus.machines import DESKTOP, GAME, MACHINES, Process
 from tests.support.gpus.simulation import make_uuid
-from workers.probes.gpu import GpuProbe, gpus
-from workers.probes.gpu_use import look
+from workers.probes.gpu import GpuProbe, list_gpu_uses
+from workers.probes.gpu_use import take_gpu_snapshot
 
 
 def test_versions_and_integrated_graphics_are_probed(simulation):
-    card, _, graphics = (use.gpu for use in gpus())
+    card, _, graphics = (use.gpu for use in list_gpu_uses())
     assert card.traits.summary == "driver 550.163.01, CUDA 12.4, compute capability 8.6"
     assert Gpu.parse(card.document()).traits == card.traits
     assert (card.traits.integrated, graphics.traits.integrated) == (False, True)
@@ -43,12 +43,12 @@ def test_driver_is_asked_only_about_offered_cards_that_are_awake(simulation, is_
 )
 def test_load_of_an_allocation_leaves_out_the_desktop(simulation, processes, load):
     simulation.change_card(0, processes=processes)
-    assert look().portions([Gpu(uuid=make_uuid(0))], [77])[0]["busy_percent"] == load
+    assert take_gpu_snapshot().compute_portions([Gpu(uuid=make_uuid(0))], [77])[0]["busy_percent"] == load
 
 
 def test_slice_without_processes_is_idle(simulation):
     simulation.install(MACHINES["MIG"])
-    assert look().portions([Gpu(uuid=make_uuid(2, "MIG"))], [77])[0]["busy_percent"] == 0
+    assert take_gpu_snapshot().compute_portions([Gpu(uuid=make_uuid(2, "MIG"))], [77])[0]["busy_percent"] == 0
 
 
 def test_old_driver_without_lists_of_processes_still_has_its_cards(simulation, monkeypatch):
@@ -59,5 +59,5 @@ def test_old_driver_without_lists_of_processes_still_has_its_cards(simulation, m
             return getattr(library, name.replace("RunningProcesses_v3", "Missing"))
 
     monkeypatch.setattr(pynvml, "nvmlLib", OldLibrary())
-    assert [use.process_count for use in gpus()] == [None] * 3
-    assert look().by_process == {}
+    assert [use.process_count for use in list_gpu_uses()] == [None] * 3
+    assert take_gpu_snapshot().by_process == {}

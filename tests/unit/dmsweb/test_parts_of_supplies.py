@@ -17,8 +17,8 @@ from deployments.storage.files.services import fetch_git_repository
 from deployments.storage.image.services import add_disk_image
 from node.models import Image
 from tests.unit.workers.storage.test_downloads import CHECKSUM, CONTENT, server  # noqa: F401
-from workers.images import named
-from workers.images.cleaning import full_for
+from workers.images import vm_downloads
+from workers.images.maintenance import describe_image_space_problem
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ def test_one_person_does_not_take_all_room_for_disk_images(people, size, server)
     VmImage.objects.filter(pk=add_disk(people, "bob", "first").pk).update(size_bytes=len(CONTENT))
     rows = [add_disk(people, name, "second", server.url) for name in ("bob", "charlie")]
     for row in rows:
-        named.fetch(people.node, row)
+        vm_downloads.download_vm_image(people.node, row)
         row.refresh_from_db()
     assert [row.state for row in rows] == ["failed", "here"]
     assert "DMS_VM_IMAGES_MAX_BYTES" in rows[0].progress
@@ -56,10 +56,10 @@ def test_only_images_in_use_count_for_the_part_of_their_owner(people, size):
     bob, charlie = people.identity("bob"), people.identity("charlie")
     held = {"node": people.node, "owner": bob, "brought": True, "state": "here", "counted_bytes": 40}
     Image.objects.create(image_id="unused", **held)
-    assert not full_for(people.node, bob.pk, 20)
+    assert not describe_image_space_problem(people.node, bob.pk, 20)
     Image.objects.create(image_id="used", busy=True, **held)
-    assert "DMS_IMAGES_MAX_BYTES" in full_for(people.node, bob.pk, 20)
-    assert not full_for(people.node, charlie.pk, 20)
+    assert "DMS_IMAGES_MAX_BYTES" in describe_image_space_problem(people.node, bob.pk, 20)
+    assert not describe_image_space_problem(people.node, charlie.pk, 20)
 
 
 def test_one_person_does_not_fill_the_queue(people, size):

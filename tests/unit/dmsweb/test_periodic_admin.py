@@ -16,12 +16,12 @@ pytestmark = pytest.mark.django_db(databases="__all__")
 
 @pytest.fixture(autouse=True)
 def nothing_noted() -> None:
-    periodic._noted.clear()
+    periodic._last_recorded.clear()
 
 
 def ran(task: str, queue: str, outcome: object = None) -> None:
     request = SimpleNamespace(delivery_info={"routing_key": queue})
-    periodic.note_run(SimpleNamespace(name=f"workers.tasks.{task}", request=request), outcome)
+    periodic.record_periodic_run(SimpleNamespace(name=f"workers.tasks.{task}", request=request), outcome)
 
 
 def test_a_run_is_written_from_time_to_time_and_a_new_outcome_at_once(django_assert_num_queries) -> None:

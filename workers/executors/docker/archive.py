@@ -11,44 +11,49 @@ from docker.errors import NotFound
 
 from deployments.spec.formats.results import ABSENT
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.dialects.podman import facts_of
+from workers.executors.docker.dialects.podman import normalize_path_stat
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Container
-from workers.executors.docker.starting.subpaths import held
+from workers.executors.docker.starting.subpaths import hold_subpath_mounts
 
 CHUNK_BYTES = 2 << 20
 
 
-def packed(engine: Engine, document: Container, path: str) -> tuple[str, Generator[bytes]]:
+def open_container_archive(engine: Engine, document: Container, path: str) -> tuple[str, Generator[bytes]]:
     """Return the absolute path, and a tar archive with this file or folder; see `workers.executors.base.Executor`."""
     folder = str((document.get("Config") or {}).get("WorkingDir") or "/")
-    place = posixpath.normpath(posixpath.join("/", folder, path))
-    chunks = _archive(engine, document, place, place)
-    if to := next(chunks).decode():  # the link alone would arrive without its content
+    absolute_path = posixpath.normpath(posixpath.join("/", folder, path))
+    chunks = _stream_archive(engine, document, absolute_path, absolute_path)
+    if link_target := next(chunks).decode():  # the link alone would arrive without its content
         chunks.close()
-        chunks = _archive(engine, document, to, f"{place}: it is a link to {to!r}")
+        chunks = _stream_archive(
+            engine, document, link_target, f"{absolute_path}: it is a link to {link_target!r}"
+        )
         next(chunks)
-    return place, chunks
+    return absolute_path, chunks
 
 
-def _archive(engine: Engine, document: Container, place: str, called: str) -> Generator[bytes]:
+def _stream_archive(engine: Engine, document: Container, path: str, display_name: str) -> Generator[bytes]:
     """Yield the path at which a link ends, which is empty for anything else, and then the archive.
 
     The engine answers nothing else about the container until the archive is read or this generator is closed.
     """
-    if place == "/":
+    if path == "/":
         raise ExecutorError(Cause.GONE, "the whole container is no result: name a folder in it")
-    with engine.errors(f"reading {place}", Cause.ENGINE_UNREACHABLE), held(engine, document, Cause.GONE):
+    with (
+        engine.translate_errors(f"reading {path}", Cause.ENGINE_UNREACHABLE),
+        hold_subpath_mounts(engine, document, Cause.GONE),
+    ):
         try:
-            response = engine.open(
+            response = engine.open_stream(
                 "GET",
                 f"/containers/{document['Id']}/archive",
-                params={"path": place},
+                params={"path": path},
                 headers={"Accept-Encoding": "identity"},
             )
         except NotFound:
-            raise ExecutorError(Cause.GONE, f"{ABSENT}{called}") from None
+            raise ExecutorError(Cause.GONE, f"{ABSENT}{display_name}") from None
         with response:
-            facts = json.loads(base64.b64decode(response.headers["X-Docker-Container-Path-Stat"]))
-            yield facts_of(place, facts)["linkTarget"].encode()
+            path_stat = json.loads(base64.b64decode(response.headers["X-Docker-Container-Path-Stat"]))
+            yield normalize_path_stat(path, path_stat)["linkTarget"].encode()
             yield from response.iter_content(CHUNK_BYTES)

@@ -27,23 +27,25 @@ from deployments.rules.browsing import FOR_SSH
 from node.workers.locks import hold_file_lock
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.hijack import hijacked
+from workers.executors.docker.hijack import open_hijacked_stream
 from workers.executors.docker.rules.documents import Container
 from workers.executors.docker.rules.selinux import UNCONFINED
-from workers.executors.docker.streams import frames
-from workers.executors.docker.terminal import STREAMS, chunks_of, is_in
+from workers.executors.docker.streams import iter_frames
+from workers.executors.docker.terminal import STREAMS, is_pid_in_container, iter_socket_chunks
 from workers.images import base
-from workers.storage.browse.here import Files, program_text, request
+from workers.storage.browse.local_process import FileProcess, build_program_argument, build_program_source
 
-PLACE = "/volumes"
+MOUNT_POINT = "/volumes"
 
 
-def inside(engine: Engine, document: Container, command: ExecCommand) -> Terminal:
+def browse_container(engine: Engine, document: Container, command: ExecCommand) -> Terminal:
     """Work on the files of a running container."""
     leader = int((document.get("State") or {}).get("Pid") or 0)
-    who = _user_of(document, command) if command.files in FOR_SSH else {}
-    if leader > 1 and os.geteuid() == 0 and is_in(leader, str(document["Id"])):
-        return Files(request(command, process=leader, belongs=str(document["Id"]), **who))
+    identity = _get_user_and_home(document, command) if command.files in FOR_SSH else {}
+    if leader > 1 and os.geteuid() == 0 and is_pid_in_container(leader, str(document["Id"])):
+        return FileProcess(
+            build_program_argument(command, process=leader, belongs=str(document["Id"]), **identity)
+        )
     mode = str((document.get("HostConfig") or {}).get("PidMode") or "")
     if mode not in ("", "private", "host"):
         detail = (
@@ -51,11 +53,14 @@ def inside(engine: Engine, document: Container, command: ExecCommand) -> Termina
         )
         raise ExecutorError(Cause.START_FAILED, detail)
     shared = mode == "host"
-    return Beside(
+    return SidecarTerminal(
         engine,
         # Among the container's own processes, the first one is certainly the right one.
-        request(
-            command, process=leader if shared else 1, belongs=str(document["Id"]) if shared else "", **who
+        build_program_argument(
+            command,
+            process=leader if shared else 1,
+            belongs=str(document["Id"]) if shared else "",
+            **identity,
         ),
         space_socket=command.space_socket,
         # Without this right, and with the engine's profile, /proc does not show another container's files.
@@ -65,24 +70,24 @@ def inside(engine: Engine, document: Container, command: ExecCommand) -> Termina
     )
 
 
-def _user_of(document: Container, command: ExecCommand) -> dict[str, str]:
+def _get_user_and_home(document: Container, command: ExecCommand) -> dict[str, str]:
     """Return the user and the home folder that a command in the container would have."""
     config = document.get("Config") or {}
     homes = [entry.removeprefix("HOME=") for entry in config.get("Env") or () if entry.startswith("HOME=")]
     return {"user": command.user or str(config.get("User") or ""), "home": homes[-1] if homes else ""}
 
 
-def below(engine: Engine, folder: Path, command: ExecCommand) -> Terminal:
+def browse_host_folder(engine: Engine, folder: Path, command: ExecCommand) -> Terminal:
     """Work on the files of a folder of the engine's machine."""
-    return Beside(
+    return SidecarTerminal(
         engine,
-        request(command, root=PLACE),
+        build_program_argument(command, root=MOUNT_POINT),
         space_socket=command.space_socket,
-        binds={str(folder): {"bind": PLACE, "mode": "rw"}},
+        binds={str(folder): {"bind": MOUNT_POINT, "mode": "rw"}},
     )
 
 
-class Beside:
+class SidecarTerminal:
     """The program in a container of its own; implements `deployments.access.worker_interfaces.Terminal`."""
 
     handle = ""
@@ -92,15 +97,15 @@ class Beside:
     ) -> None:
         self._engine = engine
         self._closed = threading.Lock()
-        source = source or program_text()
+        source = source or build_program_source()
         host["security_opt"] = [*host.get("security_opt", ()), UNCONFINED]
-        with engine.errors("preparing to read files"):
+        with engine.translate_errors("preparing to read files"):
             client = engine.client()
             if space_socket and engine.is_local:
                 host["mounts"] = [*host.get("mounts", ()), Mount(space_socket, space_socket, "bind")]
 
             def create() -> str:
-                made = client.create_container(
+                container = client.create_container(
                     base.WITH_PYTHON,
                     command=["python3", "-I", "-S", "-c", source, argument],
                     stdin_open=True,
@@ -109,19 +114,23 @@ class Beside:
                     use_config_proxy=False,  # a workload sees this process, and a proxy may have credentials
                     name=f"dms-files-{uuid.uuid4().hex[:12]}",
                 )
-                return str(made["Id"])
+                return str(container["Id"])
 
             try:
                 self._container = create()
             except ImageNotFound:
                 with hold_file_lock(settings.DMS_HOME.path("run", "base-image.lock")):
-                    base.ensure(client, timeout_s=NUMBERS.docker_timeout_s, reference=base.WITH_PYTHON)
+                    base.ensure_base_image(
+                        client, timeout_s=NUMBERS.docker_timeout_s, reference=base.WITH_PYTHON
+                    )
                 self._container = create()
         try:
             path = f"/containers/{quote(self._container)}/attach?stream=1&stdin=1&stdout=1&stderr=1"
-            self._connection, begun = hijacked(engine, path, {})
-            self._pieces: Iterator[tuple[int, bytes]] = frames(chunks_of(self._connection, begun))
-            with engine.errors("starting to read files"):
+            self._connection, buffered = open_hijacked_stream(engine, path, {})
+            self._pieces: Iterator[tuple[int, bytes]] = iter_frames(
+                iter_socket_chunks(self._connection, buffered)
+            )
+            with engine.translate_errors("starting to read files"):
                 client.start(self._container)
         except ExecutorError:
             self._remove()
@@ -151,9 +160,9 @@ class Beside:
 
     def wait(self) -> int:
         """Return the exit code."""
-        with self._engine.errors("reading files", Cause.ENGINE_UNREACHABLE):
-            found = self._engine.client().wait(self._container, timeout=int(NUMBERS.docker_timeout_s))
-        return int(found["StatusCode"])
+        with self._engine.translate_errors("reading files", Cause.ENGINE_UNREACHABLE):
+            response = self._engine.client().wait(self._container, timeout=int(NUMBERS.docker_timeout_s))
+        return int(response["StatusCode"])
 
     def close(self) -> None:
         """Remove the container, and close the connection."""
@@ -167,6 +176,8 @@ class Beside:
     def _remove(self) -> None:
         with (
             suppress(APIError),
-            self._engine.errors("ending the work on files", Cause.ENGINE_UNREACHABLE, kept=(APIError,)),
+            self._engine.translate_errors(
+                "ending the work on files", Cause.ENGINE_UNREACHABLE, passthrough=(APIError,)
+            ),
         ):
             self._engine.client().remove_container(self._container, force=True)

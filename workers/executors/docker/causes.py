@@ -32,7 +32,7 @@ from workers.executors.base import Cause, Execution, ExecutorError
 from workers.executors.docker.engine import Engine
 
 
-class Causes:
+class ExitCauseStore:
     """Stores the causes of ends that this node brings about, as one small file for each execution."""
 
     def __init__(self, folder: Path) -> None:
@@ -65,102 +65,114 @@ class Causes:
 
 
 # The exit codes of SIGKILL, and of SIGTERM when the workload does not handle it.
-CODES: Final = frozenset({128 + 9, 128 + 15})
+SIGNAL_EXIT_CODES: Final = frozenset({128 + 9, 128 + 15})
 UNKNOWN_CODE: Final = 255
-OWN_ENDS: Final = frozenset({Cause.COMPLETED, Cause.EXIT_CODE})
+SELF_EXIT_CAUSES: Final = frozenset({Cause.COMPLETED, Cause.EXIT_CODE})
 ENGINES: Final = frozenset({"dockerd", "podman"})
 # In a container, the machine's files are below the root of its first process.
 PID_FILES: Final = (Path("/var/run/docker.pid"), Path("/proc/1/root/run/docker.pid"))
 
 
-def with_engine(engine: Engine, found: Execution, kind: str) -> tuple[Cause, str] | None:
+def detect_engine_restart(engine: Engine, execution: Execution, kind: str) -> tuple[Cause, str] | None:
     """Return `engine_restarted` and a detail when the container ended because of a restart of its engine.
 
     `kind` is service, task, or empty when unknown. The answer is None, too, when the start of the engine is unknown: it
     runs on another machine, or its process is not visible. ExecutorError while the engine accepts no connections: an
     engine that shuts down may still report ends on an open connection, and only the next engine shows their reason.
     """
-    if found.exit_code is None or found.started_at is None or found.ended_at is None:
+    if execution.exit_code is None or execution.started_at is None or execution.ended_at is None:
         return None
-    killed = found.exit_code in CODES
+    killed = execution.exit_code in SIGNAL_EXIT_CODES
     if not killed and not (
-        found.cause in OWN_ENDS and (kind == AllocationType.SERVICE or (kind and found.exit_code))
+        execution.cause in SELF_EXIT_CAUSES
+        and (kind == AllocationType.SERVICE or (kind and execution.exit_code))
     ):
         return None
-    began = engine_began(engine.address)
-    if began is None or not between(began, found.started_at, found.ended_at):
+    engine_started_at = find_engine_start_time(engine.address)
+    if engine_started_at is None or not spans_engine_start(
+        engine_started_at, execution.started_at, execution.ended_at
+    ):
         return None
-    if found.exit_code == UNKNOWN_CODE and found.ended_at >= began:
+    if execution.exit_code == UNKNOWN_CODE and execution.ended_at >= engine_started_at:
         return (
             Cause.ENGINE_RESTARTED,
-            f"engine restarted at {began:%H:%M:%S} UTC, and does not know how the container ended",
+            f"engine restarted at {engine_started_at:%H:%M:%S} UTC, and does not know how the container ended",
         )
-    shortly = asked_to_end(began, booted(), found.ended_at, killed=killed)
-    if not killed and not shortly:
+    stopped_by_shutdown = was_stopped_by_shutdown(
+        engine_started_at, read_boot_time(), execution.ended_at, killed=killed
+    )
+    if not killed and not stopped_by_shutdown:
         return None
     # An engine with live-restore ends no containers, but the engine before it may have run without.
-    if not shortly or found.ended_at >= began:
-        with engine.errors("asking the engine about itself"):
+    if not stopped_by_shutdown or execution.ended_at >= engine_started_at:
+        with engine.translate_errors("asking the engine about itself"):
             if engine.client().info().get("LiveRestoreEnabled"):
                 return None
-    return Cause.ENGINE_RESTARTED, f"engine restarted at {began:%H:%M:%S} UTC, which ended the container"
+    return (
+        Cause.ENGINE_RESTARTED,
+        f"engine restarted at {engine_started_at:%H:%M:%S} UTC, which ended the container",
+    )
 
 
-def between(began: datetime, started_at: datetime, ended_at: datetime) -> bool:
+def spans_engine_start(engine_started_at: datetime, started_at: datetime, ended_at: datetime) -> bool:
     """Say whether a container started before the engine did, and ended before the engine had finished its start.
 
     When an engine was killed, the next one ends the containers that still run while it starts.
     """
-    return started_at < began and ended_at <= began + timedelta(seconds=NUMBERS.docker_restart_s)
+    return started_at < engine_started_at and ended_at <= engine_started_at + timedelta(
+        seconds=NUMBERS.docker_restart_s
+    )
 
 
-def asked_to_end(began: datetime, booted: datetime, ended_at: datetime, *, killed: bool) -> bool:
+def was_stopped_by_shutdown(
+    engine_started_at: datetime, booted_at: datetime, ended_at: datetime, *, killed: bool
+) -> bool:
     """Say whether a container ended so shortly before the engine began that the previous engine must have stopped it.
 
     A machine that was shut down may stay off for any time, so there is no limit across a boot. The limit is longer when
     a signal ended the container: an engine on a busy machine takes minutes to shut down, and the previous engine would
     have reported a signal from elsewhere.
     """
-    if ended_at < booted <= began:
+    if ended_at < booted_at <= engine_started_at:
         return True
     within = NUMBERS.docker_reboot_s if killed else NUMBERS.docker_stop_s
-    return ended_at >= began - timedelta(seconds=within)
+    return ended_at >= engine_started_at - timedelta(seconds=within)
 
 
-def booted() -> datetime:
+def read_boot_time() -> datetime:
     """Return the time at which this machine started."""
     return datetime.fromtimestamp(time.time() - time.clock_gettime(time.CLOCK_BOOTTIME), UTC)
 
 
-def start_of(process: psutil.Process) -> datetime:
+def read_process_start_time(process: psutil.Process) -> datetime:
     """Return when a process started.
 
     psutil counts from a boot time in whole seconds. Its answer may therefore lie before the start of a container that
     the engine before this one has started.
     """
-    return booted() + timedelta(seconds=process.create_time() - psutil.boot_time())
+    return read_boot_time() + timedelta(seconds=process.create_time() - psutil.boot_time())
 
 
-def engine_began(address: str) -> datetime | None:
+def find_engine_start_time(address: str) -> datetime | None:
     """Return the start time of the engine behind a unix socket, or None when its process is not visible.
 
     ExecutorError when nothing listens on the socket.
     """
     if not address.startswith("unix://"):
         return None
-    pid = _listener(address.removeprefix("unix://"))
+    pid = _find_listener_pid(address.removeprefix("unix://"))
     try:
         process = psutil.Process(pid)
         if process.name() not in ENGINES:
             # With socket activation the service manager listens, and the engine's pid file names the engine.
-            file = next((one for one in PID_FILES if one.exists()), PID_FILES[0])
+            file = next((pid_file for pid_file in PID_FILES if pid_file.exists()), PID_FILES[0])
             process = psutil.Process(int(file.read_text()))
-        return start_of(process)
+        return read_process_start_time(process)
     except (psutil.Error, OSError, ValueError):
         return None
 
 
-def _listener(path: str) -> int:
+def _find_listener_pid(path: str) -> int:
     """Return the pid of the process that listens on a unix socket, or 0 when it is not visible from here."""
     with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
         client.settimeout(NUMBERS.docker_probe_timeout_s)

@@ -26,7 +26,7 @@ from capabilities.config.numbers import NUMBERS
 from node.machine.rules.engines import DOCKER_SOCKET, EngineTraits, list_other_sockets
 from workers.executors.base import Availability, Cause, ExecutorError
 from workers.executors.docker.dialects.podman import PodmanClient
-from workers.executors.docker.rules.limits import lacking
+from workers.executors.docker.rules.limits import list_unsupported_limits
 
 # The newest version of the Engine API that the tests speak. A later one may leave out members that the site reads.
 API_TESTED = "1.50"
@@ -34,7 +34,7 @@ FULL_HINT = "the disk of the container engine is full: `docker system df` shows 
 INSTALL_HINT = "Install Docker Engine (Debian: apt install docker.io) or Podman, or set DOCKER_HOST."
 
 
-def candidates(environ: Mapping[str, str], uid: int) -> list[str]:
+def list_engine_addresses(environ: Mapping[str, str], uid: int) -> list[str]:
     """Return the addresses to try, best first; DOCKER_HOST, when set, is the only one."""
     host = environ.get("DOCKER_HOST")
     if host:
@@ -43,20 +43,20 @@ def candidates(environ: Mapping[str, str], uid: int) -> list[str]:
     return [f"unix://{path}" for path in sockets]
 
 
-def missing(environ: Mapping[str, str] | None = None) -> bool:
+def is_engine_missing(environ: Mapping[str, str] | None = None) -> bool:
     """Say whether this machine has no container engine at all, not even one that is stopped."""
-    found = os.environ if environ is None else environ
-    if found.get("DOCKER_HOST"):
+    variables = os.environ if environ is None else environ
+    if variables.get("DOCKER_HOST"):
         return False
-    sockets = (address.removeprefix("unix://") for address in candidates(found, os.getuid()))
+    sockets = (address.removeprefix("unix://") for address in list_engine_addresses(variables, os.getuid()))
     programs = ("dockerd", "docker", "podman")
-    path = f"{found.get('PATH', os.defpath)}:/usr/sbin:/sbin"
+    path = f"{variables.get('PATH', os.defpath)}:/usr/sbin:/sbin"
     return not any(map(os.path.exists, sockets)) and not any(
         shutil.which(name, path=path) for name in programs
     )
 
 
-def obstacle(address: str) -> Availability | None:
+def find_socket_problem(address: str) -> Availability | None:
     """Return why the socket at `address` cannot be opened, or None. Only unix sockets are checked."""
     if not address.startswith("unix://"):
         return None
@@ -86,7 +86,7 @@ class SharedConnections(UnixHTTPAdapter):
         return super().get_connection("", proxies)
 
 
-def api_version_for(newest: str, oldest: str) -> str:
+def choose_api_version(newest: str, oldest: str) -> str:
     """Return the version of the API to speak with an engine that knows those from `oldest` to `newest`."""
     if version_lt(newest, API_TESTED):
         return newest
@@ -109,7 +109,7 @@ class Engine:
         self.runtimes: tuple[
             str, ...
         ] = ()  # the programs with which it can run containers, the usual one first
-        self._seen: tuple[float, Availability] | None = None
+        self._cached_availability: tuple[float, Availability] | None = None
 
     def client(self) -> APIClient:
         """Return the connected SDK client. ExecutorError `engine_unreachable` says why there is none."""
@@ -125,26 +125,28 @@ class Engine:
         """Say whether the engine sees the folders of this machine. Only valid after `client` has been called."""
         return self.address.startswith("unix://")
 
-    def availability(self) -> Availability:
+    def check_availability(self) -> Availability:
         """Say whether the engine answers. The result is cached for `docker_availability_s`."""
-        seen = self._seen
-        if seen is not None and time.monotonic() - seen[0] < NUMBERS.docker_availability_s:
-            return seen[1]
+        cached = self._cached_availability
+        if cached is not None and time.monotonic() - cached[0] < NUMBERS.docker_availability_s:
+            return cached[1]
         try:
             client = self.client()
             timeout_s = NUMBERS.docker_probe_timeout_s
             client.get(self._url(client, "/_ping"), timeout=timeout_s).raise_for_status()
-            answer = Availability(True, "the engine answers", version=self.traits.title)
-        except Unreachable as error:
-            answer = error.availability
+            availability = Availability(True, "the engine answers", version=self.traits.title)
+        except EngineUnreachableError as error:
+            availability = error.availability
         except requests.RequestException as error:
             self.reset()
             hint = "Start the daemon (systemctl start docker) or read its log."
-            answer = Availability(False, f"the engine does not answer: {_words(error)}", hint)
-        self._seen = (time.monotonic(), answer)
-        return answer
+            availability = Availability(
+                False, f"the engine does not answer: {_describe_connection_error(error)}", hint
+            )
+        self._cached_availability = (time.monotonic(), availability)
+        return availability
 
-    def data_folders(self) -> tuple[str, ...]:
+    def list_data_folders(self) -> tuple[str, ...]:
         """Return the folders in which the engine keeps its data; none if they are on another machine.
 
         An engine in a virtual machine has a folder of the same name, but another kernel.
@@ -153,43 +155,45 @@ class Engine:
         here = self.is_local and facts.get("KernelVersion") == platform.release()
         return EngineTraits.from_engine_info({}, facts).list_data_folders() if here else ()
 
-    def demand(self, ability: str) -> None:
+    def require_feature(self, feature: str) -> None:
         """Raise ExecutorError if the engine cannot do this, which is a key of `INABILITIES`."""
         self.client()
-        if lack := self.traits.limitations.get(ability):
+        if lack := self.traits.limitations.get(feature):
             raise ExecutorError(Cause.START_FAILED, f"{lack.what}; {lack.hint}")
 
     def reset(self) -> None:
         """Drop the client, so that the next call looks for the engine again."""
         with self._lock:
             self._client = None
-        self._seen = None
+        self._cached_availability = None
 
     @contextmanager
-    def errors(
+    def translate_errors(
         self,
-        what: str,
+        action: str,
         cause: Cause = Cause.START_FAILED,
         *,
-        kept: tuple[type[Exception], ...] = (),
+        passthrough: tuple[type[Exception], ...] = (),
     ) -> Iterator[None]:
-        """Turn the SDK's exceptions, except those in `kept`, into an `ExecutorError` that begins with `what`."""
+        """Turn the SDK's exceptions, except those in `passthrough`, into an `ExecutorError` that begins with `action`."""
         try:
             yield
-        except kept:
+        except passthrough:
             raise
         except APIError as error:
             raise ExecutorError(
-                cause, f"{what}: {words(error)}{_full(error)}", transient=error.is_server_error()
+                cause,
+                f"{action}: {describe_api_error(error)}{_format_disk_full_hint(error)}",
+                transient=error.is_server_error(),
             ) from error
         except (requests.RequestException, urllib3.exceptions.HTTPError) as error:
             if isinstance(error, requests.ConnectionError | requests.Timeout):
                 self.reset()
-            raise unreachable(f"{what}: {_words(error)}") from error
+            raise build_unreachable_error(f"{action}: {_describe_connection_error(error)}") from error
         except DockerException as error:
-            raise ExecutorError(cause, f"{what}: {error}") from error
+            raise ExecutorError(cause, f"{action}: {error}") from error
 
-    def open(
+    def open_stream(
         self,
         method: str,
         path: str,
@@ -244,25 +248,27 @@ class Engine:
 
     def _connect(self) -> APIClient:
         problems: list[Availability] = []
-        for address in candidates(self._environ, os.getuid()):
-            problem = obstacle(address)
+        for address in list_engine_addresses(self._environ, os.getuid()):
+            problem = find_socket_problem(address)
             if problem is None:
                 try:
                     return self._open(address)
                 except (requests.RequestException, DockerException) as error:
                     hint = "Start the daemon (systemctl start docker), or correct DOCKER_HOST."
                     problem = Availability(
-                        False, f"the engine at {address} does not answer: {_words(error)}", hint
+                        False,
+                        f"the engine at {address} does not answer: {_describe_connection_error(error)}",
+                        hint,
                     )
             problems.append(problem)
         # Prefer a problem with an existing socket: "no permission" helps more than "no engine socket".
-        told = next((p for p in problems if not p.detail.startswith("no engine socket")), problems[0])
-        raise Unreachable(told)
+        main_problem = next((p for p in problems if not p.detail.startswith("no engine socket")), problems[0])
+        raise EngineUnreachableError(main_problem)
 
-    def _client_for(self, address: str, kind: type[APIClient], version: str) -> APIClient:
+    def _build_client(self, address: str, client_class: type[APIClient], version: str) -> APIClient:
         options = kwargs_from_env(dict(self._environ)) if self._environ.get("DOCKER_HOST") else {}
         try:
-            client = kind(
+            client = client_class(
                 base_url=address,
                 version=version,
                 timeout=math.ceil(NUMBERS.docker_timeout_s),
@@ -274,33 +280,35 @@ class Engine:
         if address.startswith("unix://"):
             # Proxy variables and .netrc never apply to a unix socket, and reading them costs each call a millisecond.
             client.trust_env = False
-            path, most = address.removeprefix("unix://"), NUMBERS.docker_connections_max
-            client.mount("http+docker://", SharedConnections(path, client.timeout, max_pool_size=most))
+            path, pool_size = address.removeprefix("unix://"), NUMBERS.docker_connections_max
+            client.mount("http+docker://", SharedConnections(path, client.timeout, max_pool_size=pool_size))
         return client
 
     def _open(self, address: str) -> APIClient:
-        with self._client_for(address, APIClient, API_TESTED) as first:
+        with self._build_client(address, APIClient, API_TESTED) as first:
             # The ping shows soon that an engine hangs. A busy one, above all Podman, needs seconds for its version.
             first.get(f"{first.base_url}/_ping", timeout=NUMBERS.docker_probe_timeout_s)
             version = first.version(api_version=False)
         if "ApiVersion" not in version:
             raise DockerException("it names no version of Docker's API")
         self.traits = EngineTraits.from_engine_info(version, {})
-        spoken = api_version_for(version["ApiVersion"], str(version.get("MinAPIVersion") or API_TESTED))
-        client = self._client_for(address, PodmanClient if self.traits.podman else APIClient, spoken)
+        api_version = choose_api_version(
+            version["ApiVersion"], str(version.get("MinAPIVersion") or API_TESTED)
+        )
+        client = self._build_client(address, PodmanClient if self.traits.podman else APIClient, api_version)
         self.platform = (str(version.get("Os") or ""), str(version.get("Arch") or ""))
         with suppress(requests.RequestException, DockerException):  # a refused start shows the same later
             facts = client.info()
             self.traits = EngineTraits.from_engine_info(version, facts)
-            self.lacks = lacking(facts)
+            self.lacks = list_unsupported_limits(facts)
             self.is_apart = self.traits.rootless or facts.get("KernelVersion") != platform.release()
-            usual = str(facts.get("DefaultRuntime") or "")
-            self.runtimes = tuple(dict.fromkeys([usual, *(facts.get("Runtimes") or ())]))
+            default_runtime = str(facts.get("DefaultRuntime") or "")
+            self.runtimes = tuple(dict.fromkeys([default_runtime, *(facts.get("Runtimes") or ())]))
         self.address = address
         return client
 
 
-class Unreachable(ExecutorError):
+class EngineUnreachableError(ExecutorError):
     """No engine answers. `availability` holds the reason and the remedy."""
 
     def __init__(self, availability: Availability) -> None:
@@ -310,24 +318,24 @@ class Unreachable(ExecutorError):
         self.availability = availability
 
 
-def unreachable(detail: str) -> ExecutorError:
+def build_unreachable_error(detail: str) -> ExecutorError:
     """Return the error for an engine that no longer answers."""
     return ExecutorError(Cause.ENGINE_UNREACHABLE, detail, transient=True)
 
 
-def words(error: APIError) -> str:
+def describe_api_error(error: APIError) -> str:
     """Return the engine's own message without the text that the SDK adds."""
     return str(error.explanation or error)
 
 
-def _full(error: APIError) -> str:
+def _format_disk_full_hint(error: APIError) -> str:
     """Return a hint when the engine's disk is full, which need not be the disk of the site; else an empty text."""
-    if "no space left on device" not in words(error).lower():
+    if "no space left on device" not in describe_api_error(error).lower():
         return ""
     return f"; {FULL_HINT}"
 
 
-def _words(error: BaseException) -> str:
+def _describe_connection_error(error: BaseException) -> str:
     """Return the operating system's message behind `error`, such as "connection refused", else plain words."""
     cause: BaseException | None = error
     while cause is not None:

@@ -11,29 +11,29 @@ from contextlib import closing
 from capabilities.config.numbers import NUMBERS
 from workers.executors.base import EXECUTOR, LABEL, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.streams import BROKEN, json_lines, pumped
+from workers.executors.docker.streams import CONNECTION_ERRORS, iter_json_lines, stream_response_items
 
 OVERLAP_S = 2
 FIRST_PAUSE_S = 0.2
-LOOK_S = 1.0  # between two looks whether to stop; ends are reported at once
+POLL_S = 1.0  # between two looks whether to stop; ends are reported at once
 
 
-def watch(
+def watch_exits(
     engine: Engine,
     node_did: str,
     ended: Callable[[str], None],
     stop: threading.Event,
     *,
-    ended_now: Callable[[], Iterable[str]],
+    list_ended: Callable[[], Iterable[str]],
     executor: str = "docker",
-    execution_of: Callable[[Mapping[str, str]], str] = lambda attributes: attributes.get(
+    get_execution_id: Callable[[Mapping[str, str]], str] = lambda attributes: attributes.get(
         f"{LABEL}.execution", ""
     ),
 ) -> None:
     """Call `ended(execution_id)` for each execution of this node and `executor` that ends, until `stop`.
 
     1. Subscribe from a moment in the past on, because the engine answers before it collects events.
-    2. Report the executions that `ended_now` lists: they ended before the subscription.
+    2. Report the executions that `list_ended` lists: they ended before the subscription.
     3. Report the ends among the events. When the stream breaks, begin again after a growing pause.
 
     Each end is reported once in each subscription. An engine that shuts down reports the ends of its containers, but
@@ -55,24 +55,26 @@ def watch(
                     {"type": ["container"], "event": ["die"], "label": [f"{LABEL}.node={node_did}"]}
                 ),
             }
-            with engine.errors("watching the engine"):
-                response = engine.open("GET", "/events", params=params)
+            with engine.translate_errors("watching the engine"):
+                response = engine.open_stream("GET", "/events", params=params)
             reported.clear()
-            for execution_id in ended_now():
+            for execution_id in list_ended():
                 report(execution_id)
             pause_s = FIRST_PAUSE_S
-            for event in pumped(response, json_lines(response), stop.is_set, look_s=LOOK_S):
+            for event in stream_response_items(
+                response, iter_json_lines(response), stop.is_set, poll_s=POLL_S
+            ):
                 attributes = (event.get("Actor") or {}).get("Attributes") or {}
                 if attributes.get(EXECUTOR, "docker") == executor:
-                    report(execution_of(attributes))
-        except (ExecutorError, *BROKEN):
+                    report(get_execution_id(attributes))
+        except (ExecutorError, *CONNECTION_ERRORS):
             # The loop connects again, and availability() reports the absence of the engine.
             pass
         stop.wait(pause_s)
         pause_s = min(2 * pause_s, NUMBERS.docker_reconnect_max_s)
 
 
-def ran_out_of_memory(engine: Engine, container: str, *, since_s: float, until_s: float) -> bool:
+def has_oom_event(engine: Engine, container: str, *, since_s: float, until_s: float) -> bool:
     """Say whether the engine reported an out-of-memory kill in the container between two times (Unix seconds).
 
     On some kernels the engine handles the exit before the out-of-memory message, and the container's flag stays false.
@@ -82,7 +84,9 @@ def ran_out_of_memory(engine: Engine, container: str, *, since_s: float, until_s
         "until": str(int(until_s) + 1),
         "filters": json.dumps({"type": ["container"], "event": ["oom"], "container": [container]}),
     }
-    with engine.errors("reading the engine's events"):
-        response = engine.open("GET", "/events", params=params, read_timeout_s=NUMBERS.docker_timeout_s)
+    with engine.translate_errors("reading the engine's events"):
+        response = engine.open_stream(
+            "GET", "/events", params=params, read_timeout_s=NUMBERS.docker_timeout_s
+        )
         with closing(response):
-            return any(True for _ in json_lines(response))
+            return any(True for _ in iter_json_lines(response))

@@ -35,58 +35,58 @@ from workers.executors.base import (
     Availability,
     Cause,
     Execution,
+    ExecutionState,
+    ExecutionStats,
     ExecutorError,
     ExternalContainer,
-    Membership,
-    State,
-    Stats,
+    NetworkMembership,
 )
-from workers.executors.defaults import Defaults
+from workers.executors.defaults import BaseExecutor
 from workers.executors.docker import archive, browse, causes, events, logs, terminal, usage
 from workers.executors.docker import recording as recorded
-from workers.executors.docker.causes import Causes
-from workers.executors.docker.engine import Engine, words
+from workers.executors.docker.attach_sessions import ConsoleSession, StdinSession
+from workers.executors.docker.causes import ExitCauseStore
+from workers.executors.docker.engine import Engine, describe_api_error
 from workers.executors.docker.external_containers import ExternalContainers
-from workers.executors.docker.feeding import Console, Input
+from workers.executors.docker.hooks.backup_pause import BackupPause
 from workers.executors.docker.hooks.exec_lock import ExecLock
-from workers.executors.docker.hooks.pausing import Pause
-from workers.executors.docker.hooks.rules import request_for
-from workers.executors.docker.hooks.running import HookFailed, Hooks, Watch
-from workers.executors.docker.launch import Launch
-from workers.executors.docker.nvidia import Driver
-from workers.executors.docker.recording import Recording, attach
+from workers.executors.docker.hooks.hook_runner import HookDeadline, HookFailedError, HookRunner
+from workers.executors.docker.hooks.rules import build_hook_request
+from workers.executors.docker.launch import ContainerLaunch
+from workers.executors.docker.nvidia import NvidiaDriver
+from workers.executors.docker.recording import Recording, start_recording
 from workers.executors.docker.rules import container as spec
 from workers.executors.docker.rules import state
 from workers.executors.docker.rules.documents import Container, Image
 from workers.executors.docker.rules.endpoint import RESOLVER, Endpoint
-from workers.executors.docker.rules.healthcheck import image_check
+from workers.executors.docker.rules.healthcheck import parse_image_healthcheck
 from workers.executors.docker.rules.limits import LIMITS
 from workers.executors.docker.starting import volumes
-from workers.executors.docker.starting.prepared import Preparations
-from workers.executors.docker.starting.resuming import Resumptions
-from workers.executors.docker.starting.subpaths import Leftovers
-from workers.executors.docker.starting.trial import try_out
-from workers.executors.docker.usage import Meter
-from workers.executors.order import ExecutionRequest, Unnamed
+from workers.executors.docker.starting.preflight import run_container_preflight
+from workers.executors.docker.starting.preparations import Preparations
+from workers.executors.docker.starting.resumptions import Resumptions
+from workers.executors.docker.starting.subpaths import SubpathVolumeCleaner
+from workers.executors.docker.usage import ContainerMeter
+from workers.executors.order import ExecutionRequest, UnnamedVolumeFactory
 from workers.images import base as base_image
 from workers.images import pull
-from workers.images.access import Private
+from workers.images.access import ImageAccessStore
 from workers.images.base import REFERENCE
-from workers.images.building.log import BuildLog, with_build
-from workers.images.exchange import awaited
-from workers.images.platforms import platforms
-from workers.images.stock import Stock
-from workers.images.supply import Images
+from workers.images.building.log import BuildLog, prepend_build_log
+from workers.images.engine_requests import post_and_wait
+from workers.images.inventory import ImageInventory
+from workers.images.platforms import list_runnable_architectures
+from workers.images.supply import ImageSupplier
 from workers.network.firewall.firewall import Firewall
-from workers.network.names.keeper import Keeper
+from workers.network.names.manager import NameManager
 from workers.network.names.memberships import Memberships
-from workers.network.names.tool import Tool
+from workers.network.names.tool import NetlinkTool
 from workers.network.tunnel.tunnels import Tunnels
 
 LISTED_STATES = ("created", "dead", "removing")
 
 
-class DockerExecutor(Defaults):
+class DockerExecutor(BaseExecutor):
     """Runs containers of one node on a Docker Engine or Podman; implements `workers.executors.base.Executor`.
 
     `home` is DMS_HOME, and `bind_address` is the address on which published ports listen, empty for all.
@@ -96,28 +96,28 @@ class DockerExecutor(Defaults):
     # The image that the node builds for it, from programs of the machine.
     own_image = REFERENCE
     # Gives containers GPUs where the engine lacks NVIDIA's toolkit.
-    driver = Driver.from_root(get_gpu_root())
+    driver = NvidiaDriver.from_root(get_gpu_root())
 
     def __init__(
         self, node_did: str, home: Path, *, engine: Engine | None = None, bind_address: str = ""
     ) -> None:
         self._node_did = node_did
         self._home = home
-        self._noted: Availability | None = None
+        self._recorded_availability: Availability | None = None
         self._engine = engine or Engine()
-        self._causes = Causes(home / "work" / "causes")
+        self._causes = ExitCauseStore(home / "work" / "causes")
         self._resumptions = Resumptions(self._engine, node_did, home / "work" / "resumed", self._forget)
         self._recordings = home / "work" / "recorded"
         self._image_lock = home / "run" / "base-image.lock"
-        self._private = Private(home / "work" / "images")
-        self.stock = Stock(self._engine, node_did, self._private)
+        self._private = ImageAccessStore(home / "work" / "images")
+        self.stock = ImageInventory(self._engine, node_did, self._private)
         self.firewall = Firewall(self._engine, node_did, home)
         self._networks = self.firewall.networks
-        self._names = Keeper(self._engine, self._networks, node_did, home, bind_address=bind_address)
+        self._names = NameManager(self._engine, self._networks, node_did, home, bind_address=bind_address)
         self._memberships = Memberships(self._engine, self.firewall, node_did, home)
-        self._tunnels = Tunnels(self._engine, Tool(self._engine, node_did, self._image_lock))
-        self._built = home / "work" / "built"
-        self._images = Images(
+        self._tunnels = Tunnels(self._engine, NetlinkTool(self._engine, node_did, self._image_lock))
+        self._build_logs = home / "work" / "built"
+        self._images = ImageSupplier(
             self._engine,
             self.firewall,
             home,
@@ -126,83 +126,94 @@ class DockerExecutor(Defaults):
             make_own=self._make_own_image,
         )
         self._preparations = Preparations(home / "work" / "prepared", self._forget)
-        self._hooks = Hooks(self._engine, node_did, home)
-        self._subpaths = Leftovers(self._engine, node_did, home / "work" / "subpaths")
+        self._hooks = HookRunner(self._engine, node_did, home)
+        self._subpaths = SubpathVolumeCleaner(self._engine, node_did, home / "work" / "subpaths")
         self._bind_address = bind_address
-        self._meter = Meter(self._engine)
+        self._meter = ContainerMeter(self._engine)
         self._external = ExternalContainers(self._engine)
 
-    def availability(self) -> Availability:
+    def check_availability(self) -> Availability:
         """Say whether the engine answers, and if not, what helps. Say also what it runs and what it cannot limit."""
-        found = self._engine.availability()
-        if not found.available:
-            self._noted = None  # it may come back with another folder for its data
-            return found
-        if found != self._noted:
+        availability = self._engine.check_availability()
+        if not availability.available:
+            self._recorded_availability = None  # it may come back with another folder for its data
+            return availability
+        if availability != self._recorded_availability:
             with suppress(APIError, ExecutorError, OSError):
-                record_engine_roots(self._home, *self._engine.data_folders())
-                self._noted = found
+                record_engine_roots(self._home, *self._engine.list_data_folders())
+                self._recorded_availability = availability
         unlimited = [limit.what for name, limit in LIMITS.items() if name in self._engine.lacks]
         cannot = list(self._engine.traits.limitations)
         with suppress(ExecutorError):
-            found = replace(found, router=self._memberships.engine_digest())
-        return replace(found, platforms=platforms(self._engine), unlimited=unlimited, cannot=cannot)
+            availability = replace(availability, router=self._memberships.get_engine_digest())
+        return replace(
+            availability,
+            platforms=list_runnable_architectures(self._engine),
+            unlimited=unlimited,
+            cannot=cannot,
+        )
 
     def prepare(self, request: ExecutionRequest) -> None:
         """Pull or build the image, and let the engine check the options, the user and the command."""
         self._admit(request)
         self._names.admit(request)
-        with self._preparations.preparing(request):
-            with BuildLog(self._built / self._container(request.execution_id), starts=False) as log:
+        with self._preparations.track_preparation(request):
+            with BuildLog(
+                self._build_logs / self._get_container_name(request.execution_id), starts=False
+            ) as log:
                 request, _ = self._images.provide(request, log, prepared=self._preparations.is_ready(request))
             request.ran(request.image)
-            try_out(self._engine, request, self.driver, partial(self._images.obtain, request))
+            run_container_preflight(self._engine, request, self.driver, partial(self._images.obtain, request))
             for hook in request.workload.hooks_before_start:
                 if hook.image:
-                    self._images.provide(request_for(request, hook), log)
+                    self._images.provide(build_hook_request(request, hook), log)
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Create and start the container, or adopt it when it exists. A failed start leaves nothing behind."""
         self._admit(request)
-        with BuildLog(self._built / self._container(request.execution_id), starts=True) as log:
+        with BuildLog(self._build_logs / self._get_container_name(request.execution_id), starts=True) as log:
             request, image = self._images.provide(request, log, prepared=self._preparations.is_ready(request))
-            if paths := volumes.declared(self._engine, request, image):
+            if paths := volumes.list_declared_volumes(self._engine, request, image):
                 request = replace(request, mounts=(*request.mounts, *request.unnamed(paths)))
-            self._subpaths.expect(request.mounts)
-            with self._hooks.failing(request.execution_id, self.kill):
+            self._subpaths.record_mounts(request.mounts)
+            with self._hooks.abort_start_on_failure(request.execution_id, self.kill):
                 launch = self._launch(request, image, partial(self._before_start, request, image, log))
-        if self._resumptions.of(self._container(request.execution_id)) is None:
+        if self._resumptions.find_attempt(self._get_container_name(request.execution_id)) is None:
             if not launch.carried:  # else it has the image that it had, as a resumed one has
                 request.ran(request.image)
-        elif RESOLVER in (self._document(request.execution_id) or {}).get("Config", {}).get("Labels", ()):
-            self._memberships.recall(request.network_of or request.deployment_id)
-        self._preparations.started(request)
-        with self._hooks.failing(request.execution_id, self.kill):
-            self._hooks.after_start(request)
+        elif RESOLVER in (self._find_container(request.execution_id) or {}).get("Config", {}).get(
+            "Labels", ()
+        ):
+            self._memberships.record_leftover(request.network_of or request.deployment_id)
+        self._preparations.mark_started(request)
+        with self._hooks.abort_start_on_failure(request.execution_id, self.kill):
+            self._hooks.run_post_start(request)
         return self.inspect(request.execution_id)
 
     def _admit(self, request: ExecutionRequest) -> None:
         if request.node_did != self._node_did:
             raise ExecutorError(Cause.CONFINEMENT, "the execution belongs to another node")
-        spec.refuse_unconfined(request)
+        spec.require_confinement(request)
         if request.workload.links:
-            self._engine.demand(LINKS)
+            self._engine.require_feature(LINKS)
         if any(mount.subpath for mount in request.mounts):
-            self._engine.demand(SUBPATHS)
+            self._engine.require_feature(SUBPATHS)
         self.firewall.admit(request)
 
     def _before_start(self, request: ExecutionRequest, image: Image, log: BuildLog, container: str) -> None:
         """Run the `pre_start` hooks once the container has its volumes, and begin to record its output."""
 
-        def launch(own: ExecutionRequest, hook: PreStartHook) -> None:
-            provided = self._images.provide(own, log) if hook.image else (own, image)
+        def launch(hook_request: ExecutionRequest, hook: PreStartHook) -> None:
+            provided = self._images.provide(hook_request, log) if hook.image else (hook_request, image)
             self._launch(*provided, lambda _: None)
 
-        self._hooks.before_start(request, launch)
-        self._record(request, container)
+        self._hooks.run_pre_start(request, launch)
+        self._start_recording(request, container)
 
-    def _launch(self, request: ExecutionRequest, image: Image, before_start: Callable[[str], None]) -> Launch:
-        launch = Launch(
+    def _launch(
+        self, request: ExecutionRequest, image: Image, before_start: Callable[[str], None]
+    ) -> ContainerLaunch:
+        launch = ContainerLaunch(
             self._engine,
             self._networks,
             self._resumptions,
@@ -212,72 +223,76 @@ class DockerExecutor(Defaults):
             image_id=image.get("Id", ""),
             obtain_image=partial(self._images.obtain, request),
             record=before_start,
-            check=image_check(image.get("Config") or {}),
+            check=parse_image_healthcheck(image.get("Config") or {}),
             driver=self.driver,
-            endpoint=partial(self.firewall.endpoint, request, self._endpoint),
-            await_firewall=partial(self.firewall.cover_endpoint, request),
+            endpoint=partial(self.firewall.prepare_endpoint, request, self._prepare_endpoint),
+            await_firewall=partial(self.firewall.ensure_endpoint_rules, request),
         )
         launch.run()
         return launch
 
-    def _endpoint(self, request: ExecutionRequest) -> Endpoint:
-        endpoint = self._names.endpoint(request)
+    def _prepare_endpoint(self, request: ExecutionRequest) -> Endpoint:
+        endpoint = self._names.prepare_endpoint(request)
         if endpoint.others and endpoint.servers:
-            self._memberships.expect(request.network_of or request.deployment_id)
+            self._memberships.announce_new_container(request.network_of or request.deployment_id)
         return endpoint
 
     def inspect(self, execution_id: str) -> Execution:
         """Return what the engine knows; the state is GONE when this node has no such container."""
-        document = self._document(execution_id)
+        document = self._find_container(execution_id)
         if document is None:
-            return Execution(execution_id, "", "", State.GONE, cause=Cause.GONE)
+            return Execution(execution_id, "", "", ExecutionState.GONE, cause=Cause.GONE)
         remembered = self._causes.recall(execution_id)
-        found = state.execution(document, remembered=remembered)
-        since = state.memory_matters_since(found, ended_by_us=remembered is not None)
-        if since and found.ended_at:
-            oom = events.ran_out_of_memory(
+        execution = state.parse_inspected_container(document, remembered=remembered)
+        since = state.find_oom_window_start(execution, ended_by_us=remembered is not None)
+        if since and execution.ended_at:
+            oom = events.has_oom_event(
                 self._engine,
                 str(document["Id"]),
                 since_s=since.timestamp(),
-                until_s=found.ended_at.timestamp(),
+                until_s=execution.ended_at.timestamp(),
             )
             if oom:
-                return state.execution(document, ran_out_of_memory=True)
-        if remembered is None and (known := causes.with_engine(self._engine, found, state.kind(document))):
-            return state.execution(document, remembered=known)
+                return state.parse_inspected_container(document, ran_out_of_memory=True)
+        if remembered is None and (
+            restart_cause := causes.detect_engine_restart(
+                self._engine, execution, state.get_allocation_type(document)
+            )
+        ):
+            return state.parse_inspected_container(document, remembered=restart_cause)
         codes = (*state.NOT_STARTED_CODES, *((state.CATATONIT_CODE,) if self._engine.traits.podman else ()))
-        if found.cause is Cause.EXIT_CODE and found.exit_code in codes:
+        if execution.cause is Cause.EXIT_CODE and execution.exit_code in codes:
             stream = "stdout" if (document.get("Config") or {}).get("Tty") else "stderr"
-            tail = b"".join(self.logs(execution_id, stream=stream, tail=1))
-            return self._not_started(found, document, tail.decode(errors="replace"))
-        return found
+            tail = b"".join(self.read_logs(execution_id, stream=stream, tail=1))
+            return self._detect_failed_start(execution, document, tail.decode(errors="replace"))
+        return execution
 
-    def _not_started(self, found: Execution, document: Container, last_error: str) -> Execution:
+    def _detect_failed_start(self, execution: Execution, document: Container, last_error: str) -> Execution:
         """Return the execution as `start_failed` if its last line says that its program never ran."""
-        return state.not_started(found, document, last_error)
+        return state.detect_failed_start(execution, document, last_error)
 
-    def executions(self, node_did: str) -> list[Execution]:
+    def list_executions(self, node_did: str) -> list[Execution]:
         """Return all executions with the node's label. Running and ended ones come without times and causes.
 
         The engine answers no question about a single container while somebody copies files out of it.
         """
-        with self._engine.errors("listing containers", Cause.ENGINE_UNREACHABLE):
-            found = self._engine.client().containers(
+        with self._engine.translate_errors("listing containers", Cause.ENGINE_UNREACHABLE):
+            containers = self._engine.client().containers(
                 all=True, filters={"label": [f"{LABEL}.node={node_did}"]}
             )
         executions = []
-        for document in found:
-            marks = document.get("Labels") or {}
-            if marks.get(EXECUTOR, "docker") != self.name:
+        for document in containers:
+            labels = document.get("Labels") or {}
+            if labels.get(EXECUTOR, "docker") != self.name:
                 continue
-            execution_id = self._resumptions.listed(document)
+            execution_id = self._resumptions.identify_listed_container(document)
             if document.get("State") in LISTED_STATES and node_did == self._node_did:
                 executions.append(self.inspect(execution_id))
                 continue
-            executions.append(state.listed(document, execution_id))
-        return [execution for execution in executions if execution.state is not State.GONE]
+            executions.append(state.parse_listed_container(document, execution_id))
+        return [execution for execution in executions if execution.state is not ExecutionState.GONE]
 
-    def before_stop(
+    def run_pre_stop_hooks(
         self,
         execution_id: str,
         hooks: Sequence[LifecycleHook],
@@ -288,8 +303,8 @@ class DockerExecutor(Defaults):
     ) -> str:
         """Run hooks inside the container. Return why one has failed or was given up, or ""."""
         try:
-            self._hooks.inside(execution_id, hooks, Watch(within_s, cancelled), covers)
-        except HookFailed as failure:
+            self._hooks.run_in_container(execution_id, hooks, HookDeadline(within_s, cancelled), covers)
+        except HookFailedError as failure:
             return str(failure)
         except OSError as error:  # a full disk must not prevent the stop that may free it
             return f"its pre_stop hooks could not run: {error.strerror}"
@@ -297,55 +312,62 @@ class DockerExecutor(Defaults):
 
     def stop(self, execution_id: str, grace_s: float) -> Execution:
         """Send the image's stop signal (usually SIGTERM), and SIGKILL after `grace_s`. Harmless after the end."""
-        self._hooks.end(execution_id)
-        found = self.inspect(execution_id)
-        if found.state is not State.RUNNING:
-            return found
+        self._hooks.remove_containers(execution_id)
+        execution = self.inspect(execution_id)
+        if execution.state is not ExecutionState.RUNNING:
+            return execution
         self._causes.remember(execution_id, Cause.STOPPED, "stopped on request")
-        with self._engine.errors("stopping the container", Cause.ENGINE_UNREACHABLE), suppress(NotFound):
-            path = f"/containers/{self._container(execution_id)}/stop"
-            awaited(
+        with (
+            self._engine.translate_errors("stopping the container", Cause.ENGINE_UNREACHABLE),
+            suppress(NotFound),
+        ):
+            path = f"/containers/{self._get_container_name(execution_id)}/stop"
+            post_and_wait(
                 self._engine, path, within_s=grace_s + NUMBERS.docker_timeout_s, t=str(math.ceil(grace_s))
             )
         return self.inspect(execution_id)
 
-    def gap(self, request: ExecutionRequest) -> str:
+    def describe_overlap_obstacle(self, request: ExecutionRequest) -> str:
         """Return why this machine cannot pass the names of a running container to this one, or ""."""
-        return self._names.gap(request)
+        return self._names.describe_overlap_obstacle(request)
 
-    def arrange(self, deployment_id: str, layout: NameLayout) -> None:
+    def apply_layout(self, deployment_id: str, layout: NameLayout) -> None:
         """Make the load balancers and the names in the deployment's network what the layout says."""
-        self._names.arrange(deployment_id, layout)
+        self._names.apply_layout(deployment_id, layout)
 
-    def join(self, wish: Membership) -> Report:
+    def join_network(self, membership: NetworkMembership) -> Report:
         """Have the bridges and the router that a plan wants here, and return the machine's report."""
-        return self._memberships.join(wish)
+        return self._memberships.join(membership)
 
-    def leave(self, deployment_id: str) -> None:
+    def leave_network(self, deployment_id: str) -> None:
         """Remove the deployment's router, and give its containers their lookups back."""
         self._memberships.leave(deployment_id)
 
-    def joined(self) -> list[str]:
+    def list_joined_deployments(self) -> list[str]:
         """Return the deployments that have or had a router here."""
-        return self._memberships.deployments()
+        return self._memberships.list_deployments()
 
     def drain(self, execution_id: str, within_s: float, quiet_s: float, alive: Callable[[], None]) -> None:
         """Pass new connections on to the container that has the same names, and wait for the open ones."""
-        if (document := self._document(execution_id)) and document["State"].get("Running"):
+        if (document := self._find_container(execution_id)) and document["State"].get("Running"):
             self._names.drain(document, within_s, quiet_s, alive)
 
-    def listening(self, execution_id: str) -> frozenset[str] | None:
+    def find_listening_ports(self, execution_id: str) -> frozenset[str] | None:
         """Return the container's open ports; None if they are not known."""
-        document = self._document(execution_id)
-        return self._names.listening(document) if document and document["State"].get("Running") else None
+        document = self._find_container(execution_id)
+        return (
+            self._names.find_listening_ports(document)
+            if document and document["State"].get("Running")
+            else None
+        )
 
-    def bridges_are_elsewhere(self) -> bool:
+    def has_remote_bridges(self) -> bool:
         """Say whether the engine is rootless, or runs on another kernel. Only valid after a call to the engine."""
         return self._engine.is_apart
 
-    def tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
+    def open_tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
         """Connect to a port of the container through the engine."""
-        document = self._running(execution_id)
+        document = self._require_running(execution_id)
         networks = document["NetworkSettings"].get("Networks") or {}
         if not address or address not in (network.get("IPAddress") for network in networks.values()):
             raise ExecutorError(
@@ -355,22 +377,22 @@ class DockerExecutor(Defaults):
 
     def dial(self, execution_id: str, host: str, port: int, timeout_s: float) -> socket.socket:
         """Connect to any host from the container's network."""
-        return self._tunnels.open(self._running(execution_id), host, port, timeout_s)
+        return self._tunnels.open(self._require_running(execution_id), host, port, timeout_s)
 
-    def _running(self, execution_id: str) -> Container:
-        document = self._document(execution_id)
+    def _require_running(self, execution_id: str) -> Container:
+        document = self._find_container(execution_id)
         if document is None or not (document.get("State") or {}).get("Running"):
             raise ExecutorError(Cause.GONE, "the container does not run")
         return document
 
     def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
         """Send SIGKILL and store the cause. Harmless when the container does not run."""
-        if self.inspect(execution_id).state is not State.RUNNING:
+        if self.inspect(execution_id).state is not ExecutionState.RUNNING:
             return
         first = self._causes.remember(execution_id, cause, detail)
-        with self._engine.errors("killing the container", Cause.ENGINE_UNREACHABLE):
+        with self._engine.translate_errors("killing the container", Cause.ENGINE_UNREACHABLE):
             try:
-                self._engine.client().kill(self._container(execution_id), signal="SIGKILL")
+                self._engine.client().kill(self._get_container_name(execution_id), signal="SIGKILL")
             except APIError as error:
                 if error.status_code not in (404, 409):
                     raise
@@ -379,160 +401,183 @@ class DockerExecutor(Defaults):
 
     def remove(self, execution_id: str) -> None:
         """Remove the container with its anonymous volumes. Harmless when it is gone."""
-        if self._document(execution_id) is not None:
-            with self._engine.errors("removing the container", Cause.ENGINE_UNREACHABLE):
+        if self._find_container(execution_id) is not None:
+            with self._engine.translate_errors("removing the container", Cause.ENGINE_UNREACHABLE):
                 try:
-                    self._engine.client().remove_container(self._container(execution_id), v=True, force=True)
+                    self._engine.client().remove_container(
+                        self._get_container_name(execution_id), v=True, force=True
+                    )
                 except NotFound:
                     pass
                 except APIError as error:
-                    if "already in progress" not in words(error):
+                    if "already in progress" not in describe_api_error(error):
                         raise
         self._forget(execution_id)
 
-    def rescue_volumes(self, execution_id: str, unnamed: Unnamed, alive: Callable[[], None]) -> None:
+    def rescue_volumes(
+        self, execution_id: str, unnamed: UnnamedVolumeFactory, alive: Callable[[], None]
+    ) -> None:
         """Copy the engine's anonymous volumes of an ended container, which would go with it, into unnamed volumes."""
-        if document := self._document(execution_id):
-            volumes.rescue(self._engine, document, unnamed, alive)
+        if document := self._find_container(execution_id):
+            volumes.rescue_anonymous_volumes(self._engine, document, unnamed, alive)
 
     def _forget(self, execution_id: str) -> None:
         """Drop what is stored about an execution that has no container any more."""
-        self._resumptions.drop(self._container(execution_id))
-        self._recording(execution_id).remove()
-        self._hooks.end(execution_id)
-        self._hooks.journal(execution_id).remove()
+        self._resumptions.drop(self._get_container_name(execution_id))
+        self._get_recording(execution_id).remove()
+        self._hooks.remove_containers(execution_id)
+        self._hooks.get_journal(execution_id).remove()
         ExecLock(self._home, execution_id).remove()
-        if (built := self._built / self._container(execution_id)).exists():
+        if (built := self._build_logs / self._get_container_name(execution_id)).exists():
             # A worker that was killed may have left the container of a build.
             with suppress(APIError, ExecutorError):
-                self._engine.client().remove_container(f"{built.name}{spec.BUILDS}", v=True, force=True)
+                self._engine.client().remove_container(f"{built.name}{spec.BUILD_SUFFIX}", v=True, force=True)
             shutil.rmtree(built, ignore_errors=True)
         self._causes.forget(execution_id)
         self._meter.forget(execution_id)
-        self._subpaths.remove()
+        self._subpaths.remove_unused()
 
-    def guard(self, deployment_id: str, egress: Egress) -> None:
+    def set_egress(self, deployment_id: str, egress: Egress) -> None:
         """Give the deployment's networks this egress."""
-        self.firewall.guard(deployment_id, egress)
+        self.firewall.set_egress(deployment_id, egress)
 
     def prepare_deployment(self, deployment_id: str) -> None:
         """Create the deployment's network, with its rules. The engine needs a tenth of a second for it."""
-        self.firewall.cover(deployment_id, [self._networks.ensure(deployment_id)])
+        self.firewall.ensure_rules(deployment_id, [self._networks.ensure(deployment_id)])
 
-    def stand_by(self, *, wanted: bool) -> None:
+    def keep_spare_network(self, *, wanted: bool) -> None:
         """Have a network ready for the next deployment, or remove it."""
-        self.firewall.stand_by(wanted=wanted)
+        self.firewall.keep_spare_networks(wanted=wanted)
 
     def remove_deployment(self, deployment_id: str, kept: Sequence[str] = ()) -> None:
         """Remove the deployment's networks, and its containers but the `kept`. ExecutorError while some run."""
         self._preparations.clear(deployment_id)
         self._resumptions.clear(deployment_id, kept)
-        self._memberships.end(deployment_id)
+        self._memberships.remove_deployment(deployment_id)
         self._names.clear(deployment_id)
         self.firewall.forget(deployment_id)
 
-    def deployments(self, node_did: str) -> list[str]:
+    def list_deployments(self, node_did: str) -> list[str]:
         """Return the ids of the deployments that still have a network, a router, an egress or a preparation here."""
-        stored = (*self._preparations.deployments(), *self.firewall.deployments())
+        stored = (*self._preparations.list_deployments(), *self.firewall.list_deployments())
         return list(
-            dict.fromkeys([*self._networks.deployments(node_did), *stored, *self._memberships.strays()])
+            dict.fromkeys(
+                [*self._networks.list_deployments(node_did), *stored, *self._memberships.discover_routers()]
+            )
         )
 
-    def pieces(
+    def read_log_pieces(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
     ) -> Iterator[list[LogPiece]]:
         """Yield the log with its times. It begins with the output of the build, if there was one."""
-        journal = self._hooks.journal(execution_id)
-        rest = partial(self._with_build, execution_id, stopped=stopped)
-        return journal.merged(query, rest, stopped) if journal.folder.exists() else rest(query)
+        journal = self._hooks.get_journal(execution_id)
+        rest = partial(self._read_log_with_build, execution_id, stopped=stopped)
+        return journal.merge_into_log(query, rest, stopped) if journal.folder.exists() else rest(query)
 
-    def _with_build(
+    def _read_log_with_build(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool]
     ) -> Iterator[list[LogPiece]]:
-        build = self._built / self._container(execution_id)
-        rest = partial(self._pieces, execution_id, stopped=stopped)
-        return with_build(build, query, rest, stopped) if build.exists() else rest(query)
+        build = self._build_logs / self._get_container_name(execution_id)
+        rest = partial(self._read_container_log, execution_id, stopped=stopped)
+        return prepend_build_log(build, query, rest, stopped) if build.exists() else rest(query)
 
-    def _pieces(
+    def _read_container_log(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool]
     ) -> Iterator[list[LogPiece]]:
         """Yield the log of the container, from the recording if there is one, else from the engine."""
-        recording, container = self._recording(execution_id), self._container(execution_id)
+        recording, container = self._get_recording(execution_id), self._get_container_name(execution_id)
         if not recording.exists:
-            return logs.read(self._engine, container, query, stopped, recording.begins)
+            return logs.read_engine_log(self._engine, container, query, stopped, recording.begins)
 
         def runs() -> bool:
-            document = self._document(execution_id)
+            document = self._find_container(execution_id)
             return bool(document and document["State"].get("Running"))
 
-        return recorded.read(self._engine, container, recording, query, runs=runs, stopped=stopped)
+        return recorded.read_recording(
+            self._engine, container, recording, query, is_running=runs, stopped=stopped
+        )
 
-    def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
+    def open_archive(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Return a file or folder of the container as a tar archive, also of an ended one."""
-        document = self._document(execution_id)
+        document = self._find_container(execution_id)
         if document is None:
             raise ExecutorError(Cause.GONE, "the container no longer exists")
-        return archive.packed(self._engine, document, path)
+        return archive.open_container_archive(self._engine, document, path)
 
     def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Run a command inside the container, with the same user, limits and namespaces."""
-        document = self._running(execution_id)
+        document = self._require_running(execution_id)
         if command.files == PAUSE:
-            return Pause(self._engine, str(document["Id"]), self._home, execution_id)
+            return BackupPause(self._engine, str(document["Id"]), self._home, execution_id)
         if command.files:
-            return browse.inside(self._engine, document, command)
+            return browse.browse_container(self._engine, document, command)
         if command.attach and command.tty:
-            return Console(self._engine, document, command)
+            return ConsoleSession(self._engine, document, command)
         if command.attach:
-            return Input(self._engine, document)
-        return terminal.opened(self._engine, document, command, ExecLock(self._home, execution_id))
+            return StdinSession(self._engine, document)
+        return terminal.open_docker_terminal(
+            self._engine, document, command, ExecLock(self._home, execution_id)
+        )
 
-    def end_terminal(self, execution_id: str, handle: str) -> None:
+    def kill_terminal(self, execution_id: str, handle: str) -> None:
         """End the processes that a terminal left behind in the container."""
-        document = self._document(execution_id)
+        document = self._find_container(execution_id)
         if document is not None and (document.get("State") or {}).get("Running"):
-            with ExecLock(self._home, execution_id).starting():
-                terminal.ended(self._engine, document, handle)
+            with ExecLock(self._home, execution_id).hold_for_exec():
+                terminal.kill_orphaned_terminal(self._engine, document, handle)
 
-    def disk_used_bytes(self, execution_id: str) -> int:
+    def measure_disk_usage(self, execution_id: str) -> int:
         """Return the bytes written to the container's layer and to its image's volumes; 0 when it is gone."""
-        document = self._document(execution_id, size=True)
+        document = self._find_container(execution_id, size=True)
         if not document:
             return 0
-        return self._meter.disks.note(execution_id, usage.written_bytes(document))
+        return self._meter.disks.record(execution_id, usage.measure_written_bytes(document))
 
-    def fullest_folder(self, execution_id: str) -> str:
+    def find_fullest_folder(self, execution_id: str) -> str:
         """Return the folder in which the container has written most, as far as this process may read it."""
-        return usage.fullest_folder(self._document(execution_id) or {})
+        return usage.find_fullest_folder(self._find_container(execution_id) or {})
 
-    def stats(self, execution_ids: Iterable[str]) -> dict[str, Stats]:
+    def read_stats(self, execution_ids: Iterable[str]) -> dict[str, ExecutionStats]:
         """Return what each running container uses, read from its control groups if possible, else from the engine."""
-        return self._meter.read({key: self._container(key) for key in execution_ids})
+        return self._meter.read({key: self._get_container_name(key) for key in execution_ids})
 
-    def external_containers(self, node_did: str) -> list[ExternalContainer]:
+    def list_external_containers(self, node_did: str) -> list[ExternalContainer]:
         """Return the engine's containers without this node's label."""
-        return self._external.look(node_did)
+        return self._external.list_containers(node_did)
 
     def watch(self, node_did: str, ended: Callable[[str], None], stop: threading.Event) -> None:
         """Block and call `ended(execution_id)` for each execution that has ended or ends, until `stop`."""
 
-        def ended_now() -> list[str]:
-            return [e.execution_id for e in self.executions(node_did) if e.state is State.EXITED]
+        def list_ended() -> list[str]:
+            return [
+                e.execution_id for e in self.list_executions(node_did) if e.state is ExecutionState.EXITED
+            ]
 
-        def of(attributes: Mapping[str, str]) -> str:
-            return self._resumptions.execution_id(attributes.get("name", ""), attributes)
+        def get_execution_id(attributes: Mapping[str, str]) -> str:
+            return self._resumptions.resolve_execution_id(attributes.get("name", ""), attributes)
 
-        events.watch(
-            self._engine, node_did, ended, stop, ended_now=ended_now, executor=self.name, execution_of=of
+        events.watch_exits(
+            self._engine,
+            node_did,
+            ended,
+            stop,
+            list_ended=list_ended,
+            executor=self.name,
+            get_execution_id=get_execution_id,
         )
 
-    def own_images_build(self) -> None:
+    def build_own_images(self) -> None:
         """Build the node's own images if they are missing, so that no deployment has to wait for that."""
-        with hold_file_lock(self._image_lock), self._engine.errors("building the node's own images"):
-            base_image.complete(self._engine.client(), timeout_s=NUMBERS.docker_pull_timeout_s)
+        with (
+            hold_file_lock(self._image_lock),
+            self._engine.translate_errors("building the node's own images"),
+        ):
+            base_image.build_missing_base_images(
+                self._engine.client(), timeout_s=NUMBERS.docker_pull_timeout_s
+            )
 
     def _make_own_image(self, request: ExecutionRequest) -> None:
-        pull.obtain(
+        pull.obtain_image(
             self._engine,
             request.workload.image,
             lock_path=self._image_lock,
@@ -541,37 +586,43 @@ class DockerExecutor(Defaults):
             cancelled=request.cancelled,
         )
 
-    def _record(self, request: ExecutionRequest, container: str) -> None:
+    def _start_recording(self, request: ExecutionRequest, container: str) -> None:
         """Record the output of a task, because a person may need every byte of it and without delay.
 
         A recording needs the engine's frames, which a terminal does not have.
         """
         if request.type == AllocationType.TASK and not request.workload.tty:
-            folder = self._recording(request.execution_id).folder
-            attach(self._engine, container, folder, request.covers)
+            folder = self._get_recording(request.execution_id).folder
+            start_recording(self._engine, container, folder, request.covers)
 
-    def _recording(self, execution_id: str) -> Recording:
-        name = self._container(execution_id)
-        return Recording(self._recordings / name, self._resumptions.log_since(name))
+    def _get_recording(self, execution_id: str) -> Recording:
+        name = self._get_container_name(execution_id)
+        return Recording(self._recordings / name, self._resumptions.find_log_start(name))
 
-    def _container(self, execution_id: str) -> str:
-        return spec.container_name(self._node_did, execution_id)
+    def _get_container_name(self, execution_id: str) -> str:
+        return spec.format_container_name(self._node_did, execution_id)
 
-    def _document(self, execution_id: str, *, size: bool = False) -> Container | None:
+    def _find_container(self, execution_id: str, *, size: bool = False) -> Container | None:
         """Return the engine's document of the container, or None when it is gone or belongs to another node."""
-        with self._engine.errors("inspecting the container", Cause.ENGINE_UNREACHABLE):
+        with self._engine.translate_errors("inspecting the container", Cause.ENGINE_UNREACHABLE):
             client = self._engine.client()
             try:
-                name = self._container(execution_id)
+                name = self._get_container_name(execution_id)
                 document: Container
                 if size:
                     path = f"/containers/{name}/json"
                     timeout_s = NUMBERS.docker_timeout_s
-                    response = self._engine.open("GET", path, params={"size": "1"}, read_timeout_s=timeout_s)
+                    response = self._engine.open_stream(
+                        "GET", path, params={"size": "1"}, read_timeout_s=timeout_s
+                    )
                     document = response.json()
                 else:
                     document = client.inspect_container(name)
             except NotFound:
                 return None
-        marks = (document.get("Config") or {}).get("Labels") or {}
-        return self._resumptions.present(document) if marks.get(f"{LABEL}.node") == self._node_did else None
+        labels = (document.get("Config") or {}).get("Labels") or {}
+        return (
+            self._resumptions.apply_current_attempt(document)
+            if labels.get(f"{LABEL}.node") == self._node_did
+            else None
+        )

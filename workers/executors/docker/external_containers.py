@@ -11,9 +11,9 @@ from capabilities.config.numbers import NUMBERS
 from workers.executors import usage
 from workers.executors.base import DOCTOR_NODE, LABEL, Cause, ExternalContainer
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.container import BUILDS
+from workers.executors.docker.rules.container import BUILD_SUFFIX
 from workers.executors.docker.rules.documents import Container, HostConfig, ListedContainer
-from workers.executors.docker.rules.state import moment
+from workers.executors.docker.rules.state import parse_engine_time
 from workers.executors.docker.usage import RunningContainer
 
 logger = logging.getLogger(__name__)
@@ -26,24 +26,29 @@ class ExternalContainers:
         self._engine = engine
         self._documents: dict[tuple[str, str], Container] = {}
 
-    def look(self, node_did: str) -> list[ExternalContainer]:
+    def list_containers(self, node_did: str) -> list[ExternalContainer]:
         """Return the containers without the node's label. Running ones come first, with what they use."""
-        with self._engine.errors("listing containers", Cause.ENGINE_UNREACHABLE):
-            listed = self._engine.fetch(
+        with self._engine.translate_errors("listing containers", Cause.ENGINE_UNREACHABLE):
+            containers = self._engine.fetch(
                 "/containers/json", params={"all": "true"}, timeout_s=NUMBERS.docker_probe_timeout_s
             )
-            others = [item for item in listed if _is_external(item, node_did)]
-            others.sort(key=lambda item: (item.get("State") != "running", -int(item.get("Created") or 0)))
+            others = [container for container in containers if _is_external(container, node_did)]
+            others.sort(
+                key=lambda container: (
+                    container.get("State") != "running",
+                    -int(container.get("Created") or 0),
+                )
+            )
             others = others[: NUMBERS.foreign_containers_max]
-            known = self._documents
+            cached = self._documents
             self._documents = {}
-            for item in others:
-                key = (str(item["Id"]), str(item.get("State")))
-                document = known.get(key) or self._inspect(key[0])
+            for container in others:
+                key = (str(container["Id"]), str(container.get("State")))
+                document = cached.get(key) or self._inspect(key[0])
                 if document is not None:
                     self._documents[key] = document
-        where = usage.mounts()
-        return [self._container(item, where) for item in others]
+        cgroup_mounts = usage.read_cgroup_mounts()
+        return [self._measure_container(container, cgroup_mounts) for container in others]
 
     def _inspect(self, container_id: str) -> Container | None:
         try:
@@ -54,37 +59,41 @@ class ExternalContainers:
             return None
         return document
 
-    def _container(self, item: ListedContainer, where: usage.Mounts) -> ExternalContainer:
-        container_id = str(item["Id"])
-        key = (container_id, str(item.get("State")))
+    def _measure_container(
+        self, container: ListedContainer, cgroup_mounts: usage.CgroupMounts
+    ) -> ExternalContainer:
+        container_id = str(container["Id"])
+        key = (container_id, str(container.get("State")))
         document = self._documents.get(key)
         host = (document or {}).get("HostConfig") or {}
-        place = RunningContainer.of(document) if document else None
-        folders = usage.folders_of(place.pid, container_id, where) if place else None
-        if place and folders is None:
+        running = RunningContainer.from_document(document) if document else None
+        folders = usage.find_cgroup_folders(running.pid, container_id, cgroup_mounts) if running else None
+        if running and folders is None:
             self._documents.pop(key)  # the container has restarted since: inspect it again next time
-        started = moment(str(((document or {}).get("State") or {}).get("StartedAt") or ""))
-        created = datetime.fromtimestamp(int(item.get("Created") or 0), UTC)
+        started = parse_engine_time(str(((document or {}).get("State") or {}).get("StartedAt") or ""))
+        created = datetime.fromtimestamp(int(container.get("Created") or 0), UTC)
         return ExternalContainer(
             container_id=container_id,
-            name=next(iter(item.get("Names") or ()), container_id[:12]).lstrip("/"),
-            image=str(item.get("Image") or ""),
-            state=str(item.get("State") or ""),
+            name=next(iter(container.get("Names") or ()), container_id[:12]).lstrip("/"),
+            image=str(container.get("Image") or ""),
+            state=str(container.get("State") or ""),
             since=started or created,
-            cpu_limit_centicores=_centicores(host),
+            cpu_limit_centicores=_find_cpu_limit(host),
             ram_limit_bytes=int(host["Memory"]) if host.get("Memory") else None,
-            stats=usage.stats(folders) if folders else None,
-            other_node=f"{LABEL}.node" in (item.get("Labels") or {}),
+            stats=usage.read_cgroup_stats(folders) if folders else None,
+            other_node=f"{LABEL}.node" in (container.get("Labels") or {}),
         )
 
 
-def _is_external(item: ListedContainer, node_did: str) -> bool:
+def _is_external(container: ListedContainer, node_did: str) -> bool:
     """Say whether the container belongs neither to the node, nor to a build, nor to `doctor`."""
-    builds = any(name.endswith(BUILDS) and name.startswith("/dms-") for name in item.get("Names") or ())
-    return (item.get("Labels") or {}).get(f"{LABEL}.node") not in (node_did, DOCTOR_NODE) and not builds
+    builds = any(
+        name.endswith(BUILD_SUFFIX) and name.startswith("/dms-") for name in container.get("Names") or ()
+    )
+    return (container.get("Labels") or {}).get(f"{LABEL}.node") not in (node_did, DOCTOR_NODE) and not builds
 
 
-def _centicores(host: HostConfig) -> int | None:
+def _find_cpu_limit(host: HostConfig) -> int | None:
     """Return the CPU limit in a container's host configuration, or None without one."""
     if host.get("NanoCpus"):
         return int(host["NanoCpus"]) // 10_000_000

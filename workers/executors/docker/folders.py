@@ -20,26 +20,26 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.selinux import UNCONFINED
 from workers.images import pull
 from workers.images.base import REFERENCE
-from workers.images.exchange import awaited
+from workers.images.engine_requests import post_and_wait
 
-PLACE = "/volumes"
+MOUNT_POINT = "/volumes"
 ENGINE = Engine()
 
 
-def used_bytes(folder: Path) -> int:
+def measure_folder_as_root(folder: Path) -> int:
     """Return the disk space used below `folder`, in bytes."""
-    text = _run(folder, ["du", "-s", "-k", PLACE])
+    text = _run_as_root(folder, ["du", "-s", "-k", MOUNT_POINT])
     return int(text.split()[0]) * 1024
 
 
-def remove(folder: Path) -> None:
+def remove_folder_as_root(folder: Path) -> None:
     """Delete a folder and its content."""
-    _run(folder.parent, ["rm", "-rf", f"{PLACE}/{folder.name}"])
+    _run_as_root(folder.parent, ["rm", "-rf", f"{MOUNT_POINT}/{folder.name}"])
 
 
-def _run(folder: Path, argv: Sequence[str]) -> str:
+def _run_as_root(folder: Path, argv: Sequence[str]) -> str:
     """Run a command in a container that sees only `folder`, at PLACE, and return its output."""
-    pull.obtain(
+    pull.obtain_image(
         ENGINE,
         REFERENCE,
         lock_path=settings.DMS_HOME.path("run", "base-image.lock"),
@@ -47,12 +47,14 @@ def _run(folder: Path, argv: Sequence[str]) -> str:
         progress=lambda text: None,
         cancelled=lambda: False,
     )
-    with ENGINE.errors(f"reading {folder}", Cause.ENGINE_UNREACHABLE):
+    with ENGINE.translate_errors(f"reading {folder}", Cause.ENGINE_UNREACHABLE):
         client = ENGINE.client()
         bind = client.create_host_config(
-            binds={str(folder): {"bind": PLACE, "mode": "rw"}}, network_mode="none", security_opt=[UNCONFINED]
+            binds={str(folder): {"bind": MOUNT_POINT, "mode": "rw"}},
+            network_mode="none",
+            security_opt=[UNCONFINED],
         )
-        made = client.create_container(
+        container = client.create_container(
             REFERENCE,
             entrypoint=list(argv),
             command=[],
@@ -62,15 +64,19 @@ def _run(folder: Path, argv: Sequence[str]) -> str:
             name=f"dms-volume-{uuid.uuid4().hex[:12]}",
         )
         try:
-            client.start(made)
-            ended = awaited(ENGINE, f"/containers/{made['Id']}/wait", within_s=NUMBERS.volume_rooted_s)
-            code = int(ended["StatusCode"])
-            output = bytes(client.logs(made, stdout=True, stderr=False)).decode(errors="replace")
+            client.start(container)
+            response = post_and_wait(
+                ENGINE, f"/containers/{container['Id']}/wait", within_s=NUMBERS.volume_rooted_s
+            )
+            code = int(response["StatusCode"])
+            output = bytes(client.logs(container, stdout=True, stderr=False)).decode(errors="replace")
             if code and not output:
-                said = bytes(client.logs(made, stdout=False, stderr=True)).decode(errors="replace").strip()
-                detail = f"{argv[0]} in {folder} failed with exit code {code}: {said[:500]}"
+                stderr = (
+                    bytes(client.logs(container, stdout=False, stderr=True)).decode(errors="replace").strip()
+                )
+                detail = f"{argv[0]} in {folder} failed with exit code {code}: {stderr[:500]}"
                 raise ExecutorError(Cause.EXIT_CODE, detail)
             return output
         finally:
             with suppress(APIError):
-                client.remove_container(made, force=True)
+                client.remove_container(container, force=True)

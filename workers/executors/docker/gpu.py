@@ -17,14 +17,14 @@ KFD = "/dev/kfd"
 DRI = Path("/dev/dri")
 
 
-def device_nodes(pci_address: str) -> list[str]:
+def list_device_nodes(pci_address: str) -> list[str]:
     """Return the /dev/dri nodes of the GPU at `pci_address`, or all nodes where the kernel has no /dev/dri/by-path."""
     links = sorted((DRI / "by-path").glob(f"pci-{pci_address}-*")) if pci_address else []
     nodes = links or [*sorted(DRI.glob("renderD*")), *sorted(DRI.glob("card*"))]
     return [str(node.resolve()) for node in nodes]
 
 
-def owner_groups(paths: Iterable[str]) -> list[str]:
+def list_device_groups(paths: Iterable[str]) -> list[str]:
     """Return the numeric ids of the groups that own the device nodes.
 
     Names would not do, because images rarely know the groups `render` and `video`.
@@ -37,27 +37,29 @@ def owner_groups(paths: Iterable[str]) -> list[str]:
     return [str(group) for group in sorted(groups)]
 
 
-def gpu_options_on(engine: Engine, gpus: Sequence[GpuDocument], driver: nvidia.Driver) -> HostConfig:
+def choose_gpu_options(
+    engine: Engine, gpus: Sequence[GpuDocument], driver: nvidia.NvidiaDriver
+) -> HostConfig:
     """Return the members of HostConfig that give these GPUs in the way that this engine understands."""
-    if names := _cdi_names(engine, gpus):
+    if names := _list_cdi_names(engine, gpus):
         return {"DeviceRequests": [{"Driver": "cdi", "DeviceIDs": names}]}
     if gpus and engine.is_local and driver.jetson.exists():
-        return nvidia.on_jetson(engine.runtimes)
-    toolkit = engine_gives(engine, gpus)
-    return gpu_options(gpus, driver=driver if engine.is_local or not toolkit else None, toolkit=toolkit)
+        return nvidia.build_jetson_options(engine.runtimes)
+    toolkit = can_engine_provide_driver(engine, gpus)
+    return build_gpu_options(gpus, driver=driver if engine.is_local or not toolkit else None, toolkit=toolkit)
 
 
-def engine_gives(engine: Engine, gpus: Sequence[GpuDocument]) -> bool:
+def can_engine_provide_driver(engine: Engine, gpus: Sequence[GpuDocument]) -> bool:
     """Say whether the engine brings NVIDIA's driver into a container with these GPUs. Otherwise the node does."""
-    return _takes_request(engine) or bool(_cdi_names(engine, gpus))
+    return _supports_device_request(engine) or bool(_list_cdi_names(engine, gpus))
 
 
-def _takes_request(engine: Engine) -> bool:
+def _supports_device_request(engine: Engine) -> bool:
     # Podman accepts NVIDIA's request and ignores it.
     return not engine.traits.podman and nvidia.has_toolkit(engine.runtimes)
 
 
-def _cdi_names(engine: Engine, gpus: Sequence[GpuDocument]) -> list[str]:
+def _list_cdi_names(engine: Engine, gpus: Sequence[GpuDocument]) -> list[str]:
     """Return the CDI names of the GPUs, if the engine knows each. Only a UUID is certain to fit.
 
     They go before the toolkit's hook, which refuses every container if the toolkit is set to `mode=cdi`.
@@ -67,16 +69,16 @@ def _cdi_names(engine: Engine, gpus: Sequence[GpuDocument]) -> list[str]:
     names = [str(gpu.get("uuid")) for gpu in gpus]
     # Podman on another machine does not list its names, but refuses one that it does not know.
     unseen = engine.traits.podman and not engine.is_local
-    known = unseen or engine.traits.list_nvidia_cdi_names().issuperset(names)
-    return [f"{NVIDIA_KIND}={name}" for name in names] if known else []
+    all_known = unseen or engine.traits.list_nvidia_cdi_names().issuperset(names)
+    return [f"{NVIDIA_KIND}={name}" for name in names] if all_known else []
 
 
-def gpu_options(
+def build_gpu_options(
     gpus: Sequence[GpuDocument],
     *,
-    nodes_of: Callable[[str], list[str]] = device_nodes,
-    groups_of: Callable[[Iterable[str]], list[str]] = owner_groups,
-    driver: nvidia.Driver | None = None,
+    list_nodes: Callable[[str], list[str]] = list_device_nodes,
+    list_groups: Callable[[Iterable[str]], list[str]] = list_device_groups,
+    driver: nvidia.NvidiaDriver | None = None,
     toolkit: bool = False,
 ) -> HostConfig:
     """Return the members of HostConfig that give exactly these GPUs. ExecutorError says what is impossible.
@@ -93,17 +95,21 @@ def gpu_options(
     vendor = vendors.pop()
     if "NVIDIA" in vendor:
         if driver is None:
-            return nvidia.requested(gpus)
-        return nvidia.requested(gpus) | driver.named(gpus) if toolkit else driver.files(gpus)
+            return nvidia.build_toolkit_request(gpus)
+        return (
+            nvidia.build_toolkit_request(gpus) | driver.build_device_options(gpus)
+            if toolkit
+            else driver.build_passthrough_options(gpus)
+        )
     if "AMD" in vendor or "INTEL" in vendor:
         paths = [KFD] if "AMD" in vendor else []
         for gpu in gpus:
-            paths += nodes_of(str(gpu.get("pci_address", "")))
+            paths += list_nodes(str(gpu.get("pci_address", "")))
         paths = list(dict.fromkeys(paths))
         if not any(path.startswith(str(DRI)) for path in paths):
             raise ExecutorError(Cause.START_FAILED, f"no device below {DRI}; is the {vendor} driver loaded?")
         try:
-            groups = groups_of(paths)
+            groups = list_groups(paths)
         except OSError as error:
             raise ExecutorError(
                 Cause.START_FAILED, f"GPU device {error.filename}: {error.strerror}"

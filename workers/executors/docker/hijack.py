@@ -18,13 +18,15 @@ from docker.utils import kwargs_from_env
 
 from capabilities.config.numbers import NUMBERS
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.engine import Engine, unreachable
+from workers.executors.docker.engine import Engine, build_unreachable_error
 
 HEAD_MAX_BYTES = 65_536
 UPGRADED = (101, 200)  # 200 comes from an engine, or a proxy before it, that does not know the upgrade
 
 
-def hijacked(engine: Engine, path: str, body: Mapping[str, object]) -> tuple[socket.socket, bytes]:
+def open_hijacked_stream(
+    engine: Engine, path: str, body: Mapping[str, object]
+) -> tuple[socket.socket, bytes]:
     """Post `body` to `path`; return the connection as a stream, and the bytes already read from it."""
     client = engine.client()
     content = json.dumps(body).encode()
@@ -33,34 +35,34 @@ def hijacked(engine: Engine, path: str, body: Mapping[str, object]) -> tuple[soc
         f"Upgrade: tcp\r\nContent-Type: application/json\r\nContent-Length: {len(content)}\r\n\r\n"
     )
     try:
-        connection = connected(engine.address)
+        connection = connect_to_engine(engine.address)
     except OSError as error:
-        raise unreachable(f"connecting to the engine: {error}") from error
+        raise build_unreachable_error(f"connecting to the engine: {error}") from error
     try:
         connection.sendall(head.encode() + content)
         received = b""
         while b"\r\n\r\n" not in received:
             chunk = connection.recv(4096)
             if not chunk or len(received) > HEAD_MAX_BYTES:
-                raise unreachable("the engine closed the connection instead of answering")
+                raise build_unreachable_error("the engine closed the connection instead of answering")
             received += chunk
-        answer, _, rest = received.partition(b"\r\n\r\n")
-        status = int(answer.split(b" ", 2)[1])
+        response_head, _, rest = received.partition(b"\r\n\r\n")
+        status = int(response_head.split(b" ", 2)[1])
         if status not in UPGRADED:
             raise ExecutorError(
-                Cause.START_FAILED, _refusal(connection, rest) or f"the engine answered {status}"
+                Cause.START_FAILED, _read_error_message(connection, rest) or f"the engine answered {status}"
             )
         connection.settimeout(None)
         return connection, rest
     except (OSError, ValueError, IndexError) as error:
         connection.close()
-        raise unreachable(f"the engine's answer: {error}") from error
+        raise build_unreachable_error(f"the engine's answer: {error}") from error
     except ExecutorError:
         connection.close()
         raise
 
 
-def connected(address: str) -> socket.socket:
+def connect_to_engine(address: str) -> socket.socket:
     """Return a new connection to the engine at `address`."""
     timeout_s = NUMBERS.docker_timeout_s
     if address.startswith("unix://"):
@@ -91,16 +93,16 @@ def connected(address: str) -> socket.socket:
     return context.wrap_socket(connection, server_hostname=parts.hostname)
 
 
-def _refusal(connection: socket.socket, begun: bytes) -> str:
+def _read_error_message(connection: socket.socket, buffered: bytes) -> str:
     """Return the engine's reason: the `message` of the JSON object that follows the head."""
     connection.settimeout(1.0)
     try:
-        while b"}" not in begun and (chunk := connection.recv(4096)):
-            begun += chunk
+        while b"}" not in buffered and (chunk := connection.recv(4096)):
+            buffered += chunk
     except OSError:
         pass
-    start, end = begun.find(b"{"), begun.rfind(b"}")
+    start, end = buffered.find(b"{"), buffered.rfind(b"}")
     try:
-        return str(json.loads(begun[start : end + 1]).get("message", ""))
+        return str(json.loads(buffered[start : end + 1]).get("message", ""))
     except ValueError:
         return ""

@@ -20,29 +20,33 @@ from node.machine.rules.gpus import normalize_gpu_vendor
 from node.machine.rules.instances import to_public_allocation_id
 from workers.executors.base import LABEL, NOTES, Cause, ExecutorError
 from workers.executors.docker import nvidia
-from workers.executors.docker.engine import Engine, words
-from workers.executors.docker.gpu import engine_gives, gpu_options_on
+from workers.executors.docker.engine import Engine, describe_api_error
+from workers.executors.docker.gpu import can_engine_provide_driver, choose_gpu_options
 from workers.executors.docker.proxies import get_container_proxies
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.cuda import CudaFit, check_cuda
 from workers.executors.docker.rules.documents import Config, Container, EndpointSettings, NewContainer
 from workers.executors.docker.rules.endpoint import Endpoint
-from workers.executors.docker.rules.limits import notes, refused, without
+from workers.executors.docker.rules.limits import (
+    describe_missing_limits,
+    drop_unsupported_limits,
+    parse_refused_limits,
+)
 from workers.executors.docker.rules.selinux import relabel_binds
-from workers.executors.docker.starting import connecting, first_files, subpaths, updates, volumes
-from workers.executors.docker.starting.carrying import Carrier
-from workers.executors.docker.starting.resuming import (
+from workers.executors.docker.starting import initial_files, network_connections, subpaths, updates, volumes
+from workers.executors.docker.starting.file_copier import ContainerFileCopier
+from workers.executors.docker.starting.resumptions import (
     FILES_LOST,
-    Inherited,
+    PreviousContainer,
     Resumptions,
     digest_extras,
-    fingerprint,
+    fingerprint_container,
 )
 from workers.executors.order import ExecutionRequest
-from workers.images.platforms import chosen, inspected
-from workers.network.bridges import Networks
-from workers.network.names.doubles import is_ambiguous
-from workers.probes.ports import in_use
+from workers.images.platforms import choose_image_platform, inspect_image_for_platform
+from workers.network.bridges import NetworkPool
+from workers.network.names.duplicate_networks import is_ambiguous_network_error
+from workers.probes.ports import describe_busy_ports
 
 APPEAR_TRIES = 100
 APPEAR_PAUSE_S = 0.05
@@ -56,7 +60,7 @@ class LeftOverError(ExecutorError):
     """The engine's runtime still has an entry with the container's id, so starting this container always fails."""
 
 
-class Launch:
+class ContainerLaunch:
     """Creates and starts the container of one request.
 
     1. Create the container without looking for its image first. The image is obtained only when the engine reports that
@@ -74,7 +78,7 @@ class Launch:
     def __init__(
         self,
         engine: Engine,
-        networks: Networks,
+        networks: NetworkPool,
         resumptions: Resumptions,
         request: ExecutionRequest,
         *,
@@ -84,13 +88,13 @@ class Launch:
         obtain_image: Callable[[], None],
         check: Mapping[str, object] | None,
         record: Callable[[str], None],
-        driver: nvidia.Driver,
+        driver: nvidia.NvidiaDriver,
         endpoint: Callable[[], Endpoint],
         await_firewall: Callable[[Endpoint], None],
     ) -> None:
         self._engine = engine
         self._networks = networks
-        self._network_of = request.network_of or request.deployment_id
+        self._network_deployment_id = request.network_of or request.deployment_id
         self._resumptions = resumptions
         self._request = request
         self._home = home
@@ -104,8 +108,8 @@ class Launch:
         self._driver = driver
         self._endpoint = endpoint
         self._await_firewall = await_firewall
-        self._name = provision.container_name(request.node_did, request.execution_id)
-        self._asked: NewContainer = {}  # the document with which the container is created
+        self._name = provision.format_container_name(request.node_did, request.execution_id)
+        self._create_document: NewContainer = {}  # the document with which the container is created
         self._files_lost = False  # whether the engine has lost the container of the attempt before
         self._unstartable = False  # whether that container cannot start again
         self.carried = False  # whether the container has the image and the files of that one
@@ -123,7 +127,7 @@ class Launch:
             self._run()
         except ExecutorError as error:
             # Not every engine says beforehand which limits it cannot apply.
-            missing = refused(error.detail) - self._refused
+            missing = parse_refused_limits(error.detail) - self._refused
             if not missing:
                 raise
             self._engine.lacks |= missing
@@ -134,43 +138,43 @@ class Launch:
         inherited = self._inherit()
         container = inherited.resumed["Id"] if inherited.resumed else self._create_or_find()
         if container is None:
-            self._limit(self._name)  # the worker that started it may have died before it did this
+            self._apply_cpu_limit(self._name)  # the worker that started it may have died before it did this
             return
-        resumed = self._resumptions.of(self._name) is not None
+        resumed = self._resumptions.find_attempt(self._name) is not None
         try:
             if resumed:
-                had = inherited.resumed or self._inspect(container)
-                updates.renew(self._engine, had, self._asked["HostConfig"])
+                existing = inherited.resumed or self._inspect(container)
+                updates.sync_container_limits(self._engine, existing, self._create_document["HostConfig"])
             else:
-                self._demand_image(container)
-            with self._mounted(container):
+                self._require_checked_image(container)
+            with self._prepare_mounts(container):
                 if inherited.source:
-                    Carrier(self._engine, self._request, inherited.source, container).run()
+                    ContainerFileCopier(self._engine, self._request, inherited.source, container).run()
                 elif not resumed:
-                    first_files.put(self._engine, self._request, container)
+                    initial_files.put_initial_files(self._engine, self._request, container)
                 if self._request.cancelled():
                     raise ExecutorError(Cause.STOPPED, "cancelled before the start")
                 self._record(container)
                 self._start(container, resumed=resumed)
-            self._limit(container)
+            self._apply_cpu_limit(container)
         except ExecutorError as error:
             # An engine that has not answered may have started it. The next try adopts it, so it runs only once.
             answered = error.cause is not Cause.ENGINE_UNREACHABLE
             if answered and not resumed:
                 self._discard(container)
             elif isinstance(error, LeftOverError):
-                self._resumptions.give_back(self._inspect(container))
+                self._resumptions.restore_original_name(self._inspect(container))
                 self._unstartable = True
             raise
         if inherited.source:
-            self._resumptions.release(inherited.source)
+            self._resumptions.remove_predecessor(inherited.source)
 
-    def _inherit(self) -> Inherited:
+    def _inherit(self) -> PreviousContainer:
         """Take what the attempt before has left. Its files fit only the image that it had."""
         if not self._request.workload.keep_container or self._request.attempt <= 1:
-            return Inherited()
-        with self._engine.errors("looking for the container of the attempt before"):
-            labels = {} if self._unstartable else self._document()["Labels"]
+            return PreviousContainer()
+        with self._engine.translate_errors("looking for the container of the attempt before"):
+            labels = {} if self._unstartable else self._build_document()["Labels"]
             inherited = self._resumptions.take_over(self._request, labels)
         self._files_lost |= inherited.lost
         if inherited.source:
@@ -178,23 +182,23 @@ class Launch:
             self.carried = True
         return inherited
 
-    def _demand_image(self, container: str) -> None:
+    def _require_checked_image(self, container: str) -> None:
         """Refuse another image than the checked one: somebody's private pull may have taken its name meanwhile."""
         if self._image_id and self._inspect(container)["Image"].removeprefix("sha256:") != self._image_id:
             detail = f"image {self._request.workload.image} has changed during the start"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 
-    def _mounted(self, container: str) -> AbstractContextManager[None]:
+    def _prepare_mounts(self, container: str) -> AbstractContextManager[None]:
         """Fill the volumes, and hold the folders inside them. An older container may have new volumes, too."""
         request = self._request
         if request.merges or any(mount.new for mount in request.mounts):
-            volumes.fill(self._engine, self._inspect(container), request)
+            volumes.populate_volumes(self._engine, self._inspect(container), request)
         if not any(mount.subpath for mount in request.mounts):
             return nullcontext()
-        return subpaths.held(self._engine, self._inspect(container))
+        return subpaths.hold_subpath_mounts(self._engine, self._inspect(container))
 
     def _inspect(self, container: str) -> Container:
-        with self._engine.errors("inspecting the container"):
+        with self._engine.translate_errors("inspecting the container"):
             return cast("Container", self._engine.client().inspect_container(container))
 
     def _create_or_find(self) -> str | None:
@@ -206,8 +210,11 @@ class Launch:
             created = self._create()
             if created is not None:
                 return created
-            with suppress(NotFound), self._engine.errors("adopting the container", kept=(NotFound,)):
-                return self._existing()
+            with (
+                suppress(NotFound),
+                self._engine.translate_errors("adopting the container", passthrough=(NotFound,)),
+            ):
+                return self._find_unstarted_container()
             time.sleep(APPEAR_PAUSE_S)
         detail = f"the name {self._name} belongs to a container that the engine does not show"
         raise ExecutorError(Cause.START_FAILED, detail)
@@ -215,71 +222,78 @@ class Launch:
     def _create(self) -> str | None:
         """Return the new container's id, or None when the name is in use."""
         for attempt in (1, 2):
-            with self._engine.errors("creating the container"):
+            with self._engine.translate_errors("creating the container"):
                 try:
-                    return self._created(self._document())
+                    return self._create_from_document(self._build_document())
                 except ImageNotFound:
                     if attempt == 2:
                         raise
                 except APIError as error:
-                    if error.status_code == 409 and "already in use" in words(error):
+                    if error.status_code == 409 and "already in use" in describe_api_error(error):
                         return None
                     if attempt == 2:
                         raise
-                    if no_network(error):
-                        self._networks.forget(self._network_of)
+                    if is_missing_network_error(error):
+                        self._networks.forget(self._network_deployment_id)
                         continue  # by now it exists, or it has vanished
-                    if error.status_code != 404 or "no such image" not in words(error).casefold():
+                    if (
+                        error.status_code != 404
+                        or "no such image" not in describe_api_error(error).casefold()
+                    ):
                         raise
             self._obtain_image()
         raise ExecutorError(Cause.IMAGE_MISSING, "the image vanished after it was obtained", transient=True)
 
-    def _network(self) -> str:
+    def _resolve_network(self) -> str:
         """Return the engine's name of the container's first network."""
         request = self._request
         mode = request.workload.network_mode
-        if provision.host_network(request) or mode == NO_NETWORK:
+        if provision.uses_host_network(request) or mode == NO_NETWORK:
             return mode
         if not mode.startswith(SHARED_NETWORK):
             self._attached = self._endpoint()
             return self._attached.network
         name = mode.removeprefix(SHARED_NETWORK)
         other = f"{request.allocation_id.rpartition('.')[0]}.{name}"
-        marks = [f"{LABEL}.node={request.node_did}", f"{LABEL}.deployment={request.deployment_id}"]
-        running = self._engine.client().containers(filters={"label": marks, "status": "running"})
+        label_filters = [f"{LABEL}.node={request.node_did}", f"{LABEL}.deployment={request.deployment_id}"]
+        running = self._engine.client().containers(filters={"label": label_filters, "status": "running"})
         siblings = [
-            one
-            for one in running
-            if to_public_allocation_id(one["Labels"].get(f"{LABEL}.allocation", "")) == other
+            container
+            for container in running
+            if to_public_allocation_id(container["Labels"].get(f"{LABEL}.allocation", "")) == other
         ]
         if not siblings:
             raise ExecutorError(Cause.GONE, f"it has the network of {name}, which does not run")
-        return f"{provision.OF_CONTAINER}{siblings[0]['Id']}"
+        return f"{provision.CONTAINER_NETWORK_PREFIX}{siblings[0]['Id']}"
 
-    def _created(self, document: NewContainer) -> str:
+    def _create_from_document(self, document: NewContainer) -> str:
         """Create the container and return its id."""
-        client, platform = self._engine.client(), chosen(self._engine, self._request.workload)
-        made = str(client.create_container_from_config(document, self._name, platform)["Id"])  # type: ignore[no-untyped-call]
-        if self._is_astray():
-            self._discard(made)
-            return self._created(self._document())
-        return made
+        client, platform = self._engine.client(), choose_image_platform(self._engine, self._request.workload)
+        container_id = str(client.create_container_from_config(document, self._name, platform)["Id"])  # type: ignore[no-untyped-call]
+        if self._is_network_reassigned():
+            self._discard(container_id)
+            return self._create_from_document(self._build_document())
+        return container_id
 
-    def _is_astray(self) -> bool:
+    def _is_network_reassigned(self) -> bool:
         """Say whether the usual network may belong to another deployment by now, because this one has ended."""
         usual = any(not place.network.key for place in self._request.workload.attachments)
-        return bool(self._attached) and usual and self._networks.name(self._network_of) not in self._ends()
+        return (
+            bool(self._attached)
+            and usual
+            and self._networks.name(self._network_deployment_id) not in self._build_endpoint_settings()
+        )
 
-    def _document(self) -> NewContainer:
+    def _build_document(self) -> NewContainer:
         request = self._request
-        network = self._network()
-        toolkit = engine_gives(self._engine, request.gpus)
-        surroundings = provision.Surroundings(
+        network = self._resolve_network()
+        toolkit = can_engine_provide_driver(self._engine, request.gpus)
+        surroundings = provision.HostSettings(
             network=network,
             bind_address=self._bind_address,
             pids_max=NUMBERS.container_pids_max,
             log_max_bytes=NUMBERS.log_max_bytes,
-            host_config=gpu_options_on(self._engine, request.gpus, self._driver),
+            host_config=choose_gpu_options(self._engine, request.gpus, self._driver),
             log_driver=self._engine.traits.log_driver,
             ram_total_bytes=psutil.virtual_memory().total,
             endpoint=self._attached,
@@ -287,17 +301,23 @@ class Launch:
         entrypoint = None
         if request.scripts:
             # The wrapper replaces the image's entrypoint, so it needs the complete command line.
-            entrypoint = provision.wrapped(provision.command_line(request.workload, self._image()))
-        document = provision.container(request, surroundings, entrypoint=entrypoint, check=self._check)
-        of_nvidia = [gpu for gpu in request.gpus if normalize_gpu_vendor(str(gpu.get("vendor"))) == "NVIDIA"]
-        # NVIDIA's runtime gives all GPUs to an image that asks for them, whoever holds them.
-        asks = self._engine.runtimes[:1] == ("nvidia",) and DEVICES not in request.allowances
-        if of_nvidia or asks:
-            searched = self._searched() if of_nvidia and not toolkit else None
-            document["Env"] = nvidia.environment(
-                document["Env"], of_nvidia, searched=searched, sees_all=self._driver.is_wsl
+            entrypoint = provision.wrap_with_provisioning(
+                provision.resolve_command_line(request.workload, self._fetch_image_config())
             )
-        cuda = check_cuda(request, self._image().get("Env") or ()) if request.gpus else CudaFit()
+        document = provision.build_container_document(
+            request, surroundings, entrypoint=entrypoint, check=self._check
+        )
+        nvidia_gpus = [
+            gpu for gpu in request.gpus if normalize_gpu_vendor(str(gpu.get("vendor"))) == "NVIDIA"
+        ]
+        # NVIDIA's runtime gives all GPUs to an image that asks for them, whoever holds them.
+        must_hide_gpus = self._engine.runtimes[:1] == ("nvidia",) and DEVICES not in request.allowances
+        if nvidia_gpus or must_hide_gpus:
+            library_path = self._read_library_path() if nvidia_gpus and not toolkit else None
+            document["Env"] = nvidia.build_gpu_environment(
+                document["Env"], nvidia_gpus, library_path=library_path, sees_all=self._driver.is_wsl
+            )
+        cuda = check_cuda(request, self._fetch_image_config().get("Env") or ()) if request.gpus else CudaFit()
         document["Env"] += cuda.environment
         proxies = [f"{name}={value}" for name, value in get_container_proxies(self._engine, request).items()]
         document["Env"] += proxies
@@ -306,23 +326,23 @@ class Launch:
         # An engine that refused the ulimits of another container may well set lower ones.
         lacks = (self._engine.lacks - {"Ulimits"}) | self._refused
         if request.workload.keep_container:
-            document["Labels"][provision.KEPT] = fingerprint(
+            document["Labels"][provision.KEPT] = fingerprint_container(
                 request, "" if self._attached else network, self._bind_address, surroundings.host_config
             )
             binds = document["HostConfig"].get("Binds", ())
             document["Labels"][provision.KEPT_EXTRAS] = digest_extras([*proxies, *binds])
-        if told := [
-            *notes(lacks),
-            *provision.notes(request, surroundings),
+        if warnings := [
+            *describe_missing_limits(lacks),
+            *provision.describe_adjusted_options(request, surroundings),
             *cuda.notes,
             *[FILES_LOST] * self._files_lost,
         ]:
-            document["Labels"][NOTES] = "\n".join(told)
-        document = without(document, lacks)
+            document["Labels"][NOTES] = "\n".join(warnings)
+        document = drop_unsupported_limits(document, lacks)
         limit = int(document["HostConfig"].get("NanoCpus") or 0)
-        if 0 < limit < updates.STARTING_NANO_CPUS and updates.may_follow(self._engine, request):
+        if 0 < limit < updates.STARTING_NANO_CPUS and updates.can_limit_after_start(self._engine, request):
             document["HostConfig"]["NanoCpus"], self._nano_cpus = updates.STARTING_NANO_CPUS, limit
-        self._asked = document
+        self._create_document = document
         return document
 
     def _list_own_sources(self) -> list[str]:
@@ -333,74 +353,86 @@ class Launch:
         sources = (mount.source for mount in self._request.mounts if mount.source.is_relative_to(self._home))
         return [str(source) for source in sources if source.is_dir() or source.is_file()]
 
-    def _image(self) -> Config:
+    def _fetch_image_config(self) -> Config:
         """Return the configuration of the image."""
         image = self._request.image_id or self._request.workload.image
-        found = inspected(self._engine, image, chosen(self._engine, self._request.workload))
-        return found.get("Config") or {}
+        image_document = inspect_image_for_platform(
+            self._engine, image, choose_image_platform(self._engine, self._request.workload)
+        )
+        return image_document.get("Config") or {}
 
-    def _searched(self) -> str:
+    def _read_library_path(self) -> str:
         """Return the folders in which the programs of the image look for libraries."""
-        known = dict(str(entry).partition("=")[::2] for entry in self._image().get("Env") or ())
-        return known.get(nvidia.SEARCHED, "")
+        variables = dict(
+            str(entry).partition("=")[::2] for entry in self._fetch_image_config().get("Env") or ()
+        )
+        return variables.get(nvidia.LIBRARY_PATH_VARIABLE, "")
 
-    def _limit(self, container: str) -> None:
+    def _apply_cpu_limit(self, container: str) -> None:
         """Give the started container its own limit of processor time."""
         if self._nano_cpus:
-            updates.update(self._engine, container, {"NanoCpus": self._nano_cpus})
+            updates.update_container_limits(self._engine, container, {"NanoCpus": self._nano_cpus})
 
     def _start(self, container: str, *, resumed: bool) -> None:
-        with self._engine.errors("starting the container"):
+        with self._engine.translate_errors("starting the container"):
             try:
                 # A deployment that had ended has new networks.
                 if self._attached and (resumed or self._attached.others):
                     self._connect(container)
-                self._let_run(container)
+                self._start_behind_firewall(container)
             except APIError as error:
-                text = words(error)
-                if no_network(error):
-                    self._networks.forget(self._network_of)
-                    self._document()  # makes the networks again, and finds addresses in them
+                text = describe_api_error(error)
+                if is_missing_network_error(error):
+                    self._networks.forget(self._network_deployment_id)
+                    self._build_document()  # makes the networks again, and finds addresses in them
                     self._connect(container, anew=True)
-                    self._let_run(container)
+                    self._start_behind_firewall(container)
                     return
                 if any(mark in text for mark in PORT_TAKEN):
                     request = self._request
-                    who = "" if request.for_other_site else in_use(port.public for port in request.ports)
-                    detail = f"a port is already in use on this machine: {who or text}"
+                    port_users = (
+                        ""
+                        if request.for_other_site
+                        else describe_busy_ports(port.public for port in request.ports)
+                    )
+                    detail = f"a port is already in use on this machine: {port_users or text}"
                     raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
-                if left_over(text):
+                if is_leftover_error(text):
                     raise LeftOverError(Cause.START_FAILED, text, transient=True) from error
                 raise ExecutorError(Cause.START_FAILED, text) from error
 
-    def _let_run(self, container: str) -> None:
+    def _start_behind_firewall(self, container: str) -> None:
         if self._attached:
             self._await_firewall(self._attached)
         self._engine.client().start(container)
 
     def _connect(self, container: str, *, anew: bool = False) -> None:
-        connecting.connect(self._engine.client(), container, self._ends(), anew=anew)
-        if self._is_astray():
+        network_connections.connect_to_networks(
+            self._engine.client(), container, self._build_endpoint_settings(), anew=anew
+        )
+        if self._is_network_reassigned():
             raise ExecutorError(Cause.STOPPED, "the deployment has ended during the start")
 
-    def _ends(self) -> dict[str, EndpointSettings]:
+    def _build_endpoint_settings(self) -> dict[str, EndpointSettings]:
         """Return the container's ends by the names of their networks."""
         assert self._attached is not None
-        first = self._asked["NetworkingConfig"]["EndpointsConfig"][self._attached.network]
+        first = self._create_document["NetworkingConfig"]["EndpointsConfig"][self._attached.network]
         links: EndpointSettings = {"Links": first.get("Links", [])}
         return {self._attached.network: first} | {
-            one.network: one.document | links for one in self._attached.others
+            endpoint.network: endpoint.document | links for endpoint in self._attached.others
         }
 
-    def _existing(self) -> str | None:
+    def _find_unstarted_container(self) -> str | None:
         """Return the id of the container with this name if it was never started, else None.
 
         Copying the scripts and starting the container may be repeated. So it does not matter if an earlier worker died
         in between, or if another one does the same right now.
         """
-        document = self._resumptions.present(self._engine.client().inspect_container(self._name))
-        marks = document["Config"].get("Labels") or {}
-        if marks.get(f"{LABEL}.node") != self._request.node_did:
+        document = self._resumptions.apply_current_attempt(
+            self._engine.client().inspect_container(self._name)
+        )
+        labels = document["Config"].get("Labels") or {}
+        if labels.get(f"{LABEL}.node") != self._request.node_did:
             detail = f"the container name {self._name} belongs to an external container"
             raise ExecutorError(Cause.START_FAILED, detail)
         return str(document["Id"]) if document["State"].get("Status") == "created" else None
@@ -414,12 +446,14 @@ class Launch:
             return
 
 
-def no_network(error: APIError) -> bool:
+def is_missing_network_error(error: APIError) -> bool:
     """Say whether the engine misses the container's network, or has two of its name."""
-    text = words(error)
-    return is_ambiguous(error) or (error.status_code == 404 and "network" in text and "not found" in text)
+    text = describe_api_error(error)
+    return is_ambiguous_network_error(error) or (
+        error.status_code == 404 and "network" in text and "not found" in text
+    )
 
 
-def left_over(text: str) -> bool:
+def is_leftover_error(text: str) -> bool:
     """Say whether the engine's message means that its runtime still knows the container from an earlier start."""
     return any(mark in text for mark in EXISTS) and any(mark in text for mark in LEFT_OVER)

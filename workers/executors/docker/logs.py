@@ -21,7 +21,7 @@ from deployments.access.logs.text import SECOND_NS, STREAM_NUMBERS, LogPiece, bu
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.documents import Container
-from workers.executors.docker.streams import framed, gathered
+from workers.executors.docker.streams import iter_frame_batches, stream_response_batches
 
 CHUNK_BYTES = 65_536
 WIDEN = 4
@@ -31,7 +31,7 @@ Entries = list[tuple[int, bytes]]
 _STAMP = re.compile(rb"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]{8,18}(?:Z|[+-][0-9:]{5}) ")
 
 
-def read(
+def read_engine_log(
     engine: Engine,
     container: str,
     query: LogQuery,
@@ -45,13 +45,13 @@ def read(
     everything = query.tail is None and query.since is None and query.until is None and not query.follow
     if begins is not None:
         query = replace(query, since=max(begins, query.since or begins))
-    wanted = numbers_of(query)
+    wanted = resolve_stream_numbers(query)
     tail, skip = query.tail, 0
     if tail is not None and len(wanted) == 1:
-        tail, skip = _widened(engine, container, wanted, tail, query.since)
-    params = _params(wanted, tail, query)
-    source = _followed if query.follow else _opened
-    times = Times()
+        tail, skip = _widen_tail(engine, container, wanted, tail, query.since)
+    params = _build_params(wanted, tail, query)
+    source = _follow_entries if query.follow else _stream_entries
+    times = TimestampParser()
     size = 0
     for entries in source(engine, container, params, stopped):
         if everything:
@@ -59,26 +59,26 @@ def read(
         if skip:
             entries, skip = entries[skip:], max(skip - len(entries), 0)
         if entries:
-            yield times.pieces(entries, apart=query.timestamps)
+            yield times.build_pieces(entries, per_line=query.timestamps)
     if stopped():
         return
-    document = _demand(engine, container)
-    if everything and is_full(document, size):
+    document = _require_container(engine, container)
+    if everything and is_log_full(document, size):
         # `is_gap_notice` recognises such a notice by the words " not kept: ".
         yield [build_log_notice("perhaps older lines not kept: the engine's log is full")]
 
 
-def is_full(document: Container, size: int) -> bool:
+def is_log_full(document: Container, size: int) -> bool:
     """Say whether `size` bytes fill the files that the engine keeps for a log, so that older lines may be deleted.
 
     None is deleted yet when the engine is filling the last file for the first time.
     """
     config = ((document.get("HostConfig") or {}).get("LogConfig") or {}).get("Config") or {}
-    most, files = str(config.get("max-size", "")), str(config.get("max-file", ""))
-    return most.isdecimal() and files.isdecimal() and size >= int(most) * (int(files) - 1) > 0
+    max_size, files = str(config.get("max-size", "")), str(config.get("max-file", ""))
+    return max_size.isdecimal() and files.isdecimal() and size >= int(max_size) * (int(files) - 1) > 0
 
 
-def numbers_of(query: LogQuery) -> tuple[int, ...]:
+def resolve_stream_numbers(query: LogQuery) -> tuple[int, ...]:
     """Return the numbers of the requested streams. ExecutorError for a stream that does not exist."""
     if query.stream not in STREAM_NUMBERS:
         raise ExecutorError(
@@ -87,10 +87,10 @@ def numbers_of(query: LogQuery) -> tuple[int, ...]:
     return STREAM_NUMBERS[query.stream]
 
 
-def _demand(engine: Engine, container: str) -> Container:
+def _require_container(engine: Engine, container: str) -> Container:
     """Return the container's document. ExecutorError `gone` when its removal may have cut off the log."""
     document: Container = {"State": {"Dead": True}}
-    with engine.errors("looking for the container", Cause.ENGINE_UNREACHABLE), suppress(NotFound):
+    with engine.translate_errors("looking for the container", Cause.ENGINE_UNREACHABLE), suppress(NotFound):
         document = engine.client().inspect_container(container)
     state = document["State"]
     if state.get("Dead") or state.get("Status") in ("removing", "dead"):
@@ -98,7 +98,7 @@ def _demand(engine: Engine, container: str) -> Container:
     return document
 
 
-def _params(wanted: tuple[int, ...], tail: int | None, query: LogQuery) -> dict[str, str]:
+def _build_params(wanted: tuple[int, ...], tail: int | None, query: LogQuery) -> dict[str, str]:
     params = {
         "stdout": str(int(1 in wanted)),
         "stderr": str(int(2 in wanted)),
@@ -112,23 +112,25 @@ def _params(wanted: tuple[int, ...], tail: int | None, query: LogQuery) -> dict[
     return params
 
 
-def _widened(
+def _widen_tail(
     engine: Engine, container: str, wanted: tuple[int, ...], tail: int, since: datetime | None
 ) -> tuple[int | None, int]:
     """Return how many last lines of both streams contain `tail` lines of the wanted stream, and how many to skip.
 
     The engine counts the tail over both streams, and drops the unwanted stream only afterwards. Each line is a frame.
     """
-    asked: int | None = tail
-    while asked:
-        params = _params((1, 2), asked, LogQuery(since=since))
+    requested_tail: int | None = tail
+    while requested_tail:
+        params = _build_params((1, 2), requested_tail, LogQuery(since=since))
         seen = [
-            number in wanted for batch in _opened(engine, container, params, _never) for number, _ in batch
+            number in wanted
+            for batch in _stream_entries(engine, container, params, _never)
+            for number, _ in batch
         ]
-        if sum(seen) >= tail or len(seen) < asked:
-            return asked, max(sum(seen) - tail, 0)
-        asked *= WIDEN
-    return asked, 0
+        if sum(seen) >= tail or len(seen) < requested_tail:
+            return requested_tail, max(sum(seen) - tail, 0)
+        requested_tail *= WIDEN
+    return requested_tail, 0
 
 
 def _never() -> bool:
@@ -136,32 +138,32 @@ def _never() -> bool:
 
 
 @dataclass(slots=True)
-class Times:
+class TimestampParser:
     """Reads the engine's times, and parses each second only once."""
 
     second: bytes = b""
     at_ns: int = 0
 
-    def pieces(self, entries: Entries, *, apart: bool) -> list[LogPiece]:
+    def build_pieces(self, entries: Entries, *, per_line: bool) -> list[LogPiece]:
         """Turn entries that begin with their time into pieces.
 
-        With `apart` each line becomes a piece, else all lines of a tenth of a second.
+        With `per_line` each line becomes a piece, else all lines of a tenth of a second.
         """
-        found: list[LogPiece] = []
+        pieces: list[LogPiece] = []
         lines: list[bytes] = []
-        of, tenth, at_ns = 0, b"", 0
+        stream, tenth, at_ns = 0, b"", 0
         for number, entry in entries:
             stamp, _, payload = entry.partition(b" ")
-            if apart or number != of or stamp[:TENTHS] != tenth:
+            if per_line or number != stream or stamp[:TENTHS] != tenth:
                 if lines:
-                    found.append((at_ns, of, b"".join(lines)))
+                    pieces.append((at_ns, stream, b"".join(lines)))
                     lines = []
-                of, tenth, at_ns = number, stamp[:TENTHS], self.read(stamp)
+                stream, tenth, at_ns = number, stamp[:TENTHS], self.parse_timestamp(stamp)
             lines.append(payload)
-        found.append((at_ns, of, b"".join(lines)))
-        return found
+        pieces.append((at_ns, stream, b"".join(lines)))
+        return pieces
 
-    def read(self, stamp: bytes) -> int:
+    def parse_timestamp(self, stamp: bytes) -> int:
         """Return an RFC 3339 time as nanoseconds since the epoch, or 0 when `stamp` is no such time."""
         try:
             if stamp[:WHOLE_SECONDS] != self.second or not stamp.endswith(b"Z"):
@@ -175,7 +177,7 @@ class Times:
             return 0
 
 
-def _followed(
+def _follow_entries(
     engine: Engine, container: str, params: dict[str, str], stopped: Callable[[], bool]
 ) -> Iterator[Entries]:
     """Follow the log, then read what the engine left out.
@@ -184,20 +186,22 @@ def _followed(
     with its time, and after the end the entries since the last time are read again.
     """
     last, seen = b"", 0
-    for entries in _opened(engine, container, params, stopped):
-        before, last = last, _stamp(entries[-1])
-        same = next((n for n, entry in enumerate(reversed(entries)) if _stamp(entry) != last), len(entries))
+    for entries in _stream_entries(engine, container, params, stopped):
+        before, last = last, _get_timestamp(entries[-1])
+        same = next(
+            (n for n, entry in enumerate(reversed(entries)) if _get_timestamp(entry) != last), len(entries)
+        )
         seen = same + (seen if same == len(entries) and before == last else 0)
         yield entries
     if not stopped():
-        yield from _rest(engine, container, params, stopped, last, seen)
+        yield from _read_missed_entries(engine, container, params, stopped, last, seen)
 
 
-def _stamp(entry: tuple[int, bytes]) -> bytes:
+def _get_timestamp(entry: tuple[int, bytes]) -> bytes:
     return entry[1][: entry[1].find(b" ")]
 
 
-def _rest(
+def _read_missed_entries(
     engine: Engine,
     container: str,
     params: dict[str, str],
@@ -207,8 +211,8 @@ def _rest(
 ) -> Iterator[Entries]:
     rest = params | {"follow": "0"}
     if last:
-        rest |= {"tail": "all", "since": _unix_time(last)}
-    for entries in _opened(engine, container, rest, stopped):
+        rest |= {"tail": "all", "since": _format_unix_time(last)}
+    for entries in _stream_entries(engine, container, rest, stopped):
         left: Entries = []
         for number, entry in entries:
             stamp = entry[: entry.find(b" ")]
@@ -222,38 +226,38 @@ def _rest(
             yield left
 
 
-def _unix_time(stamp: bytes) -> str:
+def _format_unix_time(stamp: bytes) -> str:
     """Return the engine's RFC 3339 time (nanoseconds, UTC) as seconds and nanoseconds since the epoch."""
     whole, _, fraction = stamp.decode().rstrip("Z").partition(".")
     moment = datetime.fromisoformat(whole).replace(tzinfo=UTC)
     return f"{int(moment.timestamp())}.{fraction or 0}"
 
 
-def entries_of(chunks: Iterable[bytes]) -> Iterator[Entries]:
+def parse_log_entries(chunks: Iterable[bytes]) -> Iterator[Entries]:
     """Yield the entries of a log with times. The log of a terminal has no frames, so it begins with a time."""
     rest = filter(None, chunks)
     first = next(rest, b"")
-    yield from (_unframed if first[:1].isdigit() else framed)(chain([first], rest))
+    yield from (_parse_tty_entries if first[:1].isdigit() else iter_frame_batches)(chain([first], rest))
 
 
-def _unframed(chunks: Iterable[bytes]) -> Iterator[Entries]:
+def _parse_tty_entries(chunks: Iterable[bytes]) -> Iterator[Entries]:
     """Yield the lines of a terminal as stdout. Each part of a long line begins a chunk, and has a time of its own."""
-    begun = b""
+    partial_line = b""
     for chunk in chunks:
-        found = [begun] if begun and _STAMP.match(chunk) else []
-        *lines, begun = (chunk if found else begun + chunk).split(b"\n")
-        if found := [*found, *(line + b"\n" for line in lines)]:
-            yield [(1, line) for line in found]
-    if begun:
-        yield [(1, begun)]
+        complete_lines = [partial_line] if partial_line and _STAMP.match(chunk) else []
+        *lines, partial_line = (chunk if complete_lines else partial_line + chunk).split(b"\n")
+        if complete_lines := [*complete_lines, *(line + b"\n" for line in lines)]:
+            yield [(1, line) for line in complete_lines]
+    if partial_line:
+        yield [(1, partial_line)]
 
 
-def _opened(
+def _stream_entries(
     engine: Engine, container: str, params: dict[str, str], stopped: Callable[[], bool]
 ) -> Iterator[Entries]:
-    with engine.errors("reading the log"):
+    with engine.translate_errors("reading the log"):
         try:
-            response = engine.open(
+            response = engine.open_stream(
                 "GET",
                 f"/containers/{container}/logs",
                 params=params,
@@ -262,5 +266,7 @@ def _opened(
         except NotFound as error:
             raise ExecutorError(Cause.GONE, "the container is gone, and its log with it") from error
         # Each line of the log is a chunk of the response.
-        for arrived in gathered(response, entries_of(response.iter_content(CHUNK_BYTES)), stopped):
+        for arrived in stream_response_batches(
+            response, parse_log_entries(response.iter_content(CHUNK_BYTES)), stopped
+        ):
             yield [entry for entries in arrived for entry in entries]

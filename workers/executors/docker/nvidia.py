@@ -19,9 +19,9 @@ from node.machine.rules.gpus import NVIDIA_HOOK, GpuDocument, normalize_pci_addr
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.rules.documents import HostConfig
 
-VISIBLE: Final = "NVIDIA_VISIBLE_DEVICES"
-NUMBERED: Final = "CUDA_VISIBLE_DEVICES"
-SEARCHED: Final = "LD_LIBRARY_PATH"
+NVIDIA_DEVICES_VARIABLE: Final = "NVIDIA_VISIBLE_DEVICES"
+CUDA_DEVICES_VARIABLE: Final = "CUDA_VISIBLE_DEVICES"
+LIBRARY_PATH_VARIABLE: Final = "LD_LIBRARY_PATH"
 NONE: Final = "void"
 # Where images that are made for GPUs look for the driver.
 LIBRARIES: Final = "/usr/local/nvidia/lib64"
@@ -40,7 +40,7 @@ HELP: Final = "install nvidia-container-toolkit on the node"
 
 
 @dataclass(frozen=True, slots=True)
-class Driver:
+class NvidiaDriver:
     """Where the machine's NVIDIA driver has its files."""
 
     devices: Path = Path("/dev")
@@ -50,7 +50,7 @@ class Driver:
     wsl_folder: Path = Path(WSL_FOLDER)
 
     @classmethod
-    def from_root(cls, root: Path) -> Driver:
+    def from_root(cls, root: Path) -> NvidiaDriver:
         """Return the driver whose files have their usual paths below `root`."""
         return cls(
             devices=root / "dev",
@@ -63,52 +63,52 @@ class Driver:
     @property
     def is_wsl(self) -> bool:
         """Whether Windows has the cards. One device file then leads to all of them."""
-        return self._has(WSL_DEVICE)
+        return self._has_device(WSL_DEVICE)
 
-    def files(self, gpus: Sequence[GpuDocument]) -> HostConfig:
+    def build_passthrough_options(self, gpus: Sequence[GpuDocument]) -> HostConfig:
         """Return the members of HostConfig that hand these GPUs over. ExecutorError says what is missing."""
         if self.is_wsl:
-            return self._hand_over(
+            return self._build_host_config(
                 [WSL_DEVICE], [(WSL_FOLDER, self.wsl_folder), (LIBRARIES, self.wsl_folder / "lib")]
             )
-        names = [*(f"nvidia{self._minor(gpu)}" for gpu in gpus), *SHARED]
-        self._load()
-        missing = next((name for name in (*names[: len(gpus)], *NEEDED) if not self._has(name)), "")
+        names = [*(f"nvidia{self._read_device_minor(gpu)}" for gpu in gpus), *SHARED]
+        self._ensure_device_files()
+        missing = next((name for name in (*names[: len(gpus)], *NEEDED) if not self._has_device(name)), "")
         if missing:
             detail = f"the NVIDIA driver has no {self.devices / missing}; `nvidia-modprobe -u -c 0` makes it"
             raise ExecutorError(Cause.START_FAILED, detail)
-        mounts = [(f"{LIBRARIES}/{name}", path) for name, path in self._libraries()]
+        mounts = [(f"{LIBRARIES}/{name}", path) for name, path in self._list_libraries()]
         if not mounts:
             raise ExecutorError(Cause.START_FAILED, f"the libraries of the NVIDIA driver are missing; {HELP}")
-        return self._hand_over(names, mounts)
+        return self._build_host_config(names, mounts)
 
-    def _hand_over(self, names: Sequence[str], mounts: list[tuple[str, Path]]) -> HostConfig:
+    def _build_host_config(self, names: Sequence[str], mounts: list[tuple[str, Path]]) -> HostConfig:
         if program := shutil.which(PROGRAM):
             mounts.append((f"/usr/bin/{PROGRAM}", Path(program)))
         return {
-            "Devices": self._devices(names),
+            "Devices": self._build_device_mappings(names),
             "Mounts": [
                 {"Type": "bind", "Source": str(path.resolve()), "Target": target, "ReadOnly": True}
                 for target, path in mounts
             ],
         }
 
-    def named(self, gpus: Sequence[GpuDocument]) -> HostConfig:
+    def build_device_options(self, gpus: Sequence[GpuDocument]) -> HostConfig:
         """Return the members of HostConfig that name the device files which the toolkit hands over, as far as known.
 
         The engine does not know what the toolkit's hook has allowed. Whenever the rules for devices are written again,
         as by `systemctl daemon-reload`, a container keeps only the devices that are named.
         """
-        self._load()
+        self._ensure_device_files()
         names = []
         for gpu in gpus:
             # A slice has no device file here, so the engine gets that of its card.
             card = {**gpu, "uuid": ""} if str(gpu.get("uuid")).startswith("MIG-") else gpu
             with suppress(ExecutorError):
-                names.append(f"nvidia{self._minor(card)}")
-        return {"Devices": self._devices([*names, *SHARED])}
+                names.append(f"nvidia{self._read_device_minor(card)}")
+        return {"Devices": self._build_device_mappings([*names, *SHARED])}
 
-    def _devices(self, names: Sequence[str]) -> list[dict[str, str]]:
+    def _build_device_mappings(self, names: Sequence[str]) -> list[dict[str, str]]:
         return [
             {
                 "PathOnHost": str(self.devices / name),
@@ -116,19 +116,19 @@ class Driver:
                 "CgroupPermissions": "rw",
             }
             for name in dict.fromkeys(names)
-            if self._has(name)
+            if self._has_device(name)
         ]
 
-    def _has(self, name: str) -> bool:
+    def _has_device(self, name: str) -> bool:
         return (self.devices / name).exists()
 
-    def _load(self) -> None:
+    def _ensure_device_files(self) -> None:
         """Make the device files that the driver makes only when a program first computes."""
         program = shutil.which("nvidia-modprobe")
-        if program and not all(map(self._has, NEEDED)):
+        if program and not all(map(self._has_device, NEEDED)):
             subprocess.run([program, "-u", "-c", "0"], capture_output=True, timeout=30, check=False)
 
-    def _minor(self, gpu: GpuDocument) -> str:
+    def _read_device_minor(self, gpu: GpuDocument) -> str:
         """Return the number in the name of the GPU's device file."""
         uuid, address = str(gpu.get("uuid") or ""), str(gpu.get("pci_address") or "")
         if uuid.startswith("MIG-"):
@@ -144,21 +144,21 @@ class Driver:
                 return facts["Device Minor"]
         raise ExecutorError(Cause.START_FAILED, f"the NVIDIA driver does not know the GPU {uuid or address}")
 
-    def _libraries(self) -> Iterator[tuple[str, Path]]:
+    def _list_libraries(self) -> Iterator[tuple[str, Path]]:
         """Yield the name and the file of each library, as the machine's own programs find them."""
         program = shutil.which(self.loader[0], path="/usr/sbin:/sbin:/usr/bin:/bin") or self.loader[0]
         try:
-            said = subprocess.run(
+            output = subprocess.run(
                 [program, *self.loader[1:]], capture_output=True, text=True, timeout=30, check=False
             ).stdout
         except OSError:
             return
         seen = set()
-        for line in said.splitlines():
-            found = _CACHED.match(line)
-            if found and PARTS.fullmatch(found[1]) and found[1] not in seen:
-                seen.add(found[1])
-                yield found[1], Path(found[2])
+        for line in output.splitlines():
+            match = _CACHED.match(line)
+            if match and PARTS.fullmatch(match[1]) and match[1] not in seen:
+                seen.add(match[1])
+                yield match[1], Path(match[2])
 
 
 def has_toolkit(runtimes: Sequence[str]) -> bool:
@@ -166,7 +166,7 @@ def has_toolkit(runtimes: Sequence[str]) -> bool:
     return "nvidia" in runtimes or shutil.which(NVIDIA_HOOK) is not None
 
 
-def on_jetson(runtimes: Sequence[str]) -> HostConfig:
+def build_jetson_options(runtimes: Sequence[str]) -> HostConfig:
     """Return the members of HostConfig that give a Jetson's GPU. Its toolkit works only as the engine's runtime."""
     if "nvidia" not in runtimes:
         detail = "a Jetson's GPU needs the runtime nvidia; run `nvidia-ctk runtime configure` on the node"
@@ -176,7 +176,7 @@ def on_jetson(runtimes: Sequence[str]) -> HostConfig:
     return {"Runtime": "nvidia"}
 
 
-def requested(gpus: Sequence[GpuDocument]) -> HostConfig:
+def build_toolkit_request(gpus: Sequence[GpuDocument]) -> HostConfig:
     """Return the members of HostConfig that ask the toolkit for these GPUs."""
     return {
         "DeviceRequests": [
@@ -185,26 +185,32 @@ def requested(gpus: Sequence[GpuDocument]) -> HostConfig:
     }
 
 
-def environment(
-    given: Sequence[str], gpus: Sequence[GpuDocument], *, searched: str | None = None, sees_all: bool = False
+def build_gpu_environment(
+    entries: Sequence[str],
+    gpus: Sequence[GpuDocument],
+    *,
+    library_path: str | None = None,
+    sees_all: bool = False,
 ) -> list[str]:
     """Return the environment of a container that holds these GPUs, or none.
 
     CUDA numbers the GPUs that a container sees from 0, and some programs understand only numbers there. Whoever wants a
-    part of their GPUs may choose other ones. `searched`: where the image looks for libraries, if it gets those of the
+    part of their GPUs may choose other ones. `library_path`: where the image looks for libraries, if it gets those of the
     driver. `sees_all`: the cards cannot be separated, so only these variables keep CUDA to the right ones.
     """
-    own = dict(entry.partition("=")[::2] for entry in given)
-    ours = {VISIBLE: ",".join(list_device_ids(gpus)) or NONE}
+    workload_variables = dict(entry.partition("=")[::2] for entry in entries)
+    gpu_variables = {NVIDIA_DEVICES_VARIABLE: ",".join(list_device_ids(gpus)) or NONE}
     if gpus and sees_all:
-        ours[NUMBERED] = ours[VISIBLE]
+        gpu_variables[CUDA_DEVICES_VARIABLE] = gpu_variables[NVIDIA_DEVICES_VARIABLE]
     elif gpus:
-        ours[NUMBERED] = own.get(NUMBERED) or ",".join(map(str, range(len(gpus))))
-    if searched is not None:
-        places = (LIBRARIES, own.get(SEARCHED, searched))
-        ours[SEARCHED] = ":".join(place for place in places if place)
-    kept = [entry for entry in given if entry.partition("=")[0] not in ours]
-    return kept + [f"{name}={value}" for name, value in ours.items()]
+        gpu_variables[CUDA_DEVICES_VARIABLE] = workload_variables.get(CUDA_DEVICES_VARIABLE) or ",".join(
+            map(str, range(len(gpus)))
+        )
+    if library_path is not None:
+        places = (LIBRARIES, workload_variables.get(LIBRARY_PATH_VARIABLE, library_path))
+        gpu_variables[LIBRARY_PATH_VARIABLE] = ":".join(place for place in places if place)
+    kept = [entry for entry in entries if entry.partition("=")[0] not in gpu_variables]
+    return kept + [f"{name}={value}" for name, value in gpu_variables.items()]
 
 
 def list_device_ids(gpus: Sequence[GpuDocument]) -> list[str]:

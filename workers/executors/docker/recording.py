@@ -2,7 +2,7 @@
 
 The engine processes each line of its own log several times until a reader gets it, which is many times slower than the
 container. This process therefore attaches to the container before its start, as `docker run` does, and one thread
-writes the output into the files of `shim.Log`. The engine keeps its log as well. If this process is killed, readers
+writes the output into the files of `shim.RotatingLog`. The engine keeps its log as well. If this process is killed, readers
 take the rest from there, after skipping as many bytes as are recorded here.
 """
 
@@ -31,10 +31,10 @@ from node.workers.locks import is_file_locked
 from workers.executors.base import ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.hijack import hijacked
+from workers.executors.docker.hijack import open_hijacked_stream
 from workers.executors.docker.streams import HEADER_BYTES
 from workers.executors.process import logs as files
-from workers.executors.process.shim import Log
+from workers.executors.process.shim import RotatingLog
 from workers.streams.log import files as logfiles
 from workers.streams.log.files import NAMES
 
@@ -60,14 +60,14 @@ class Recording:
         return (self.folder / LOCK).exists()
 
     @property
-    def whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Say whether the recording is complete."""
         return (self.folder / WHOLE).exists()
 
     @property
-    def grows(self) -> bool:
+    def is_growing(self) -> bool:
         """Say whether a living process still writes to the recording."""
-        if self.whole:
+        if self.is_complete:
             return False
         try:
             return is_file_locked(self.folder / LOCK)
@@ -78,14 +78,14 @@ class Recording:
         shutil.rmtree(self.folder, ignore_errors=True)
 
 
-class Writer:
+class RecordingWriter:
     """Reads the engine's frames from one attached container, and appends their payloads to its two logs."""
 
     def __init__(
         self,
         folder: Path,
         connection: socket.socket,
-        begun: bytes,
+        buffered: bytes,
         ended: Callable[[], bool],
         covers: SecretMasks = NO_MASKS,
     ) -> None:
@@ -95,13 +95,15 @@ class Writer:
         self._lock = os.open(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         fcntl.flock(self._lock, fcntl.LOCK_EX)
         limit = 2 * NUMBERS.log_max_bytes
-        self._logs = {number: Log(str(folder / f"{name}.log"), limit) for number, name in NAMES.items()}
+        self._logs = {
+            number: RotatingLog(str(folder / f"{name}.log"), limit) for number, name in NAMES.items()
+        }
         self._ended = ended
-        self._hiding = StreamReplacer(covers.pairs) if covers.pairs else None
-        self._wrote = 0
+        self._redactor = StreamReplacer(covers.pairs) if covers.pairs else None
+        self._last_stream = 0
         self._rest = bytearray()
         self.connection = connection
-        self.take(begun)
+        self.write_frames(buffered)
 
     def read(self) -> bool:
         """Read and record the available output; False at its end."""
@@ -111,13 +113,13 @@ class Writer:
                 data += self.connection.recv(READ_BYTES)
         except OSError:
             return False
-        self.take(data)
+        self.write_frames(data)
         return bool(data)
 
-    def take(self, data: bytes) -> None:
+    def write_frames(self, data: bytes) -> None:
         """Write the complete frames. Consecutive frames of one stream are written together."""
         self._rest += data
-        start, of = 0, 0
+        start, stream = 0, 0
         parts: list[bytes] = []
         view = memoryview(self._rest)
         while len(view) - start >= HEADER_BYTES:
@@ -125,29 +127,29 @@ class Writer:
             end = body + int.from_bytes(view[body - 4 : body], "big")
             if len(view) < end:
                 break
-            if view[start] != of and parts:
-                self._write(of, b"".join(parts))
+            if view[start] != stream and parts:
+                self._write(stream, b"".join(parts))
                 parts = []
-            of = view[start]
+            stream = view[start]
             parts.append(bytes(view[body:end]))
             start = end
         view.release()
         if parts:
-            self._write(of, b"".join(parts))
+            self._write(stream, b"".join(parts))
         del self._rest[:start]
 
     def _write(self, number: int, payload: bytes) -> None:
-        if self._hiding is None:
+        if self._redactor is None:
             self._store(number, payload)
             return
         # A few bytes may have to wait for the next frame. Their time is then that of their writing.
-        for _, _, hidden in self._hiding.feed((0, number, payload)):
+        for _, _, hidden in self._redactor.feed((0, number, payload)):
             self._store(number, hidden)
 
     def _store(self, number: int, payload: bytes) -> None:
         if log := self._logs.get(number):
-            log.write(payload, time.time_ns(), switched=number != self._wrote)
-            self._wrote = number
+            log.write(payload, time.time_ns(), switched=number != self._last_stream)
+            self._last_stream = number
 
     def close(self) -> None:
         """End the recording. It is complete only if the container has ended, and not just the connection to it.
@@ -156,11 +158,11 @@ class Writer:
         printed something, for a reason that is not known. Readers of an incomplete one use the engine's log as well.
         """
         self.connection.close()
-        for _, number, payload in self._hiding.flush() if self._hiding else ():
+        for _, number, payload in self._redactor.flush() if self._redactor else ():
             self._store(number, payload)
         for log in self._logs.values():
             log.close()
-        if self._wrote and self._ended():
+        if self._last_stream and self._ended():
             with suppress(OSError):
                 (self.recording.folder / WHOLE).touch()
         os.close(self._lock)
@@ -174,7 +176,7 @@ class Recorder:
         self._selector: selectors.BaseSelector | None = None
         self._pid = 0
 
-    def add(self, writer: Writer) -> None:
+    def add(self, writer: RecordingWriter) -> None:
         """Record the output of one more container."""
         with self._start:
             if self._selector is None or self._pid != os.getpid():
@@ -186,7 +188,7 @@ class Recorder:
     def _run(self, selector: selectors.BaseSelector) -> None:
         while True:
             for key, _ in selector.select(timeout=1.0):
-                writer: Writer = key.data
+                writer: RecordingWriter = key.data
                 if writer.read():
                     continue
                 selector.unregister(writer.connection)
@@ -197,7 +199,9 @@ class Recorder:
 RECORDER = Recorder()
 
 
-def attach(engine: Engine, container: str, folder: Path, covers: SecretMasks = NO_MASKS) -> Writer | None:
+def start_recording(
+    engine: Engine, container: str, folder: Path, covers: SecretMasks = NO_MASKS
+) -> RecordingWriter | None:
     """Begin to record the output of the container; None when the engine does not permit it."""
 
     def ended() -> bool:
@@ -214,11 +218,11 @@ def attach(engine: Engine, container: str, folder: Path, covers: SecretMasks = N
 
     path = f"/containers/{quote(container)}/attach?stream=1&stdout=1&stderr=1"
     try:
-        connection, begun = hijacked(engine, path, {})
+        connection, buffered = open_hijacked_stream(engine, path, {})
     except ExecutorError:
         return None
     try:
-        writer = Writer(folder, connection, begun, ended, covers)
+        writer = RecordingWriter(folder, connection, buffered, ended, covers)
         RECORDER.add(writer)
     except OSError:
         connection.close()
@@ -227,66 +231,72 @@ def attach(engine: Engine, container: str, folder: Path, covers: SecretMasks = N
     return writer
 
 
-def read(
+def read_recording(
     engine: Engine,
     container: str,
     recording: Recording,
     query: LogQuery,
     *,
-    runs: Callable[[], bool],
+    is_running: Callable[[], bool],
     stopped: Callable[[], bool],
 ) -> Iterator[list[LogPiece]]:
     """Yield what the query asks for; with `follow` until the container ends or `stopped()` is true.
 
     ExecutorError `gone` when the container was removed meanwhile.
     """
-    logs.numbers_of(query)
-    grows = recording.grows
-    while grows and not query.follow and not runs() and not stopped():
+    logs.resolve_stream_numbers(query)
+    grows = recording.is_growing
+    while grows and not query.follow and not is_running() and not stopped():
         time.sleep(PAUSE_S)  # the container has ended, and its last output is still being recorded
-        grows = recording.grows
-    if not grows and not recording.whole:
-        yield from _joined(engine, container, recording, query, stopped)
+        grows = recording.is_growing
+    if not grows and not recording.is_complete:
+        yield from _read_incomplete_recording(engine, container, recording, query, stopped)
         return
-    yield from files.read(recording.folder, query, ended=lambda: not recording.grows, stopped=stopped)
-    if query.follow and not stopped() and not recording.whole:
-        yield from _unrecorded(engine, container, recording, query, stopped)
+    yield from files.read_shim_logs(
+        recording.folder, query, ended=lambda: not recording.is_growing, stopped=stopped
+    )
+    if query.follow and not stopped() and not recording.is_complete:
+        yield from _read_unrecorded(engine, container, recording, query, stopped)
 
 
-def _joined(
+def _read_incomplete_recording(
     engine: Engine, container: str, recording: Recording, query: LogQuery, stopped: Callable[[], bool]
 ) -> Iterator[list[LogPiece]]:
     """Yield an incomplete recording, and then the rest from the engine's log."""
     if query.tail is not None:
         everything = replace(query, tail=None)
-        batches = _joined(engine, container, recording, replace(everything, follow=False), stopped)
+        batches = _read_incomplete_recording(
+            engine, container, recording, replace(everything, follow=False), stopped
+        )
         lines = sum(piece[2].count(b"\n") for batch in batches for piece in batch)
-        batches = _joined(engine, container, recording, everything, stopped)
+        batches = _read_incomplete_recording(engine, container, recording, everything, stopped)
         left = lines - query.tail
         for batch in batches:
-            yield from logfiles.batched(logfiles.without_first(iter(batch), left))
+            yield from logfiles.batch_log_pieces(logfiles.skip_first_lines(iter(batch), left))
             left -= sum(piece[2].count(b"\n") for piece in batch)
         return
-    yield from logfiles.read(recording.folder, query.stream, since_ns=query.since_ns, until_ns=query.until_ns)
-    yield from _unrecorded(engine, container, recording, query, stopped)
+    yield from logfiles.read_log_files(
+        recording.folder, query.stream, since_ns=query.since_ns, until_ns=query.until_ns
+    )
+    yield from _read_unrecorded(engine, container, recording, query, stopped)
 
 
-def _unrecorded(
+def _read_unrecorded(
     engine: Engine, container: str, recording: Recording, query: LogQuery, stopped: Callable[[], bool]
 ) -> Iterator[list[LogPiece]]:
     """Yield what the engine's log has beyond a recording that no longer grows."""
-    written, last_ns = logfiles.written(recording.folder)
-    left = {number: written[number] for number in logs.numbers_of(query)}
-    for batch in logs.read(
+    written, last_ns = logfiles.measure_written_logs(recording.folder)
+    left = {number: written[number] for number in logs.resolve_stream_numbers(query)}
+    for batch in logs.read_engine_log(
         engine, container, replace(query, since=None, tail=None), stopped, recording.begins
     ):
         rest: list[LogPiece] = []
         for at_ns, number, payload in batch:
-            known = min(left[number], len(payload))
-            left[number] -= known
+            recorded_bytes = min(left[number], len(payload))
+            left[number] -= recorded_bytes
             # Times must never fall between the recording and the engine's log, so that a reader can continue from any.
             at_ns = max(at_ns, last_ns)
-            if known < len(payload) and at_ns >= (query.since_ns or 0):
-                rest.append((at_ns, number, payload[known:]))
+            if recorded_bytes < len(payload) and at_ns >= (query.since_ns or 0):
+                rest.append((at_ns, number, payload[recorded_bytes:]))
         if rest:
             yield rest

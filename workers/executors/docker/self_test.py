@@ -19,12 +19,12 @@ from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import NO_NETWORK
 from node.machine.rules.gpus import Gpu, GpuDocument
-from workers.executors.base import DOCTOR_NODE, LABEL, ExecutorError, State
+from workers.executors.base import DOCTOR_NODE, LABEL, ExecutionState, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.order import ExecutionRequest
 from workers.images.base import REFERENCE
-from workers.storage.volume.folders import mounts
+from workers.storage.volume.folders import prepare_volume_mounts
 
 VOLUME = "/data"
 FOLDER_PREFIX = "dms-doctor-trial-"
@@ -85,7 +85,7 @@ def run_trial_container(
                 ram_bytes=64 << 20,
                 disk_bytes=1 << 20,
                 gpus=tuple(gpus),
-                mounts=mounts(volumes, home=folder, owner_did=DOCTOR_NODE, allowances=()),
+                mounts=prepare_volume_mounts(volumes, home=folder, owner_did=DOCTOR_NODE, allowances=()),
                 work_dir=folder,
                 of_other_site=True,
                 for_other_site=True,
@@ -102,12 +102,12 @@ def run_trial_container(
 def _run_to_end(executor: DockerExecutor, request: ExecutionRequest, timeout_s: float) -> str:
     execution = executor.start(request)
     deadline = time.monotonic() + timeout_s
-    while execution.state in (State.STARTING, State.RUNNING):
+    while execution.state in (ExecutionState.STARTING, ExecutionState.RUNNING):
         if time.monotonic() > deadline:
             raise TrialError(f"the container did not end within {timeout_s:g} s")
         time.sleep(POLL_S)
         execution = executor.inspect(request.execution_id)
-    output = b"".join(executor.logs(request.execution_id, stream="both")).decode(errors="replace")
+    output = b"".join(executor.read_logs(request.execution_id, stream="both")).decode(errors="replace")
     if execution.exit_code != 0:
         reason = "; ".join(output.strip().splitlines()[-3:]) or execution.detail
         raise TrialError(f"the container ended with code {execution.exit_code}: {reason}")
@@ -132,7 +132,7 @@ def _temporary_home(home: Path) -> Iterator[Path]:
 
 
 def _remove_abandoned_containers(engine: Engine) -> None:
-    with engine.errors("listing containers"):
+    with engine.translate_errors("listing containers"):
         client = engine.client()
         for container in client.containers(all=True, filters={"label": f"{LABEL}.node={DOCTOR_NODE}"}):
             if container["Created"] < time.time() - ABANDONED_AFTER_S:

@@ -19,8 +19,8 @@ from workers.executors.docker.rules.documents import EngineEvent
 T = TypeVar("T")
 POLL_S = 0.2
 HEADER_BYTES = 8
-WAITING = 512  # items that a thread has read and nobody has taken
-BROKEN = (requests.RequestException, urllib3.exceptions.HTTPError, OSError)
+QUEUE_MAX = 512  # items that a thread has read and nobody has taken
+CONNECTION_ERRORS = (requests.RequestException, urllib3.exceptions.HTTPError, OSError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,16 +30,16 @@ class _End:
     error: Exception | None = None
 
 
-def pumped(
-    response: requests.Response, items: Iterable[T], stopped: Callable[[], bool], *, look_s: float = POLL_S
+def stream_response_items(
+    response: requests.Response, items: Iterable[T], stopped: Callable[[], bool], *, poll_s: float = POLL_S
 ) -> Iterator[T]:
     """Yield the `items` that a thread reads from the body, until it ends or `stopped()` is true; then close it."""
-    for arrived in gathered(response, items, stopped, look_s=look_s):
+    for arrived in stream_response_batches(response, items, stopped, poll_s=poll_s):
         yield from arrived
 
 
-def gathered(
-    response: requests.Response, items: Iterable[T], stopped: Callable[[], bool], *, look_s: float = POLL_S
+def stream_response_batches(
+    response: requests.Response, items: Iterable[T], stopped: Callable[[], bool], *, poll_s: float = POLL_S
 ) -> Iterator[list[T]]:
     """Yield the same as lists. Each has the items that have arrived since the last one was asked for."""
 
@@ -49,22 +49,22 @@ def gathered(
             response.raw.shutdown()
 
     try:
-        yield from pumping(items, stopped, end, look_s=look_s)
+        yield from read_batches_in_thread(items, stopped, end, poll_s=poll_s)
     finally:
         response.close()
 
 
-def pumping(
-    items: Iterable[T], stopped: Callable[[], bool], end: Callable[[], None], *, look_s: float = POLL_S
+def read_batches_in_thread(
+    items: Iterable[T], stopped: Callable[[], bool], end: Callable[[], None], *, poll_s: float = POLL_S
 ) -> Iterator[list[T]]:
     """Yield the `items` that a thread reads, until they end or `stopped()` is true. `end` then ends a read that waits.
 
     Items that have arrived together come together: a step for each line would make a long log slow.
 
-    The caller's thread never blocks longer than `look_s`. Only this thread calls `stopped`, so `stopped` may use what
+    The caller's thread never blocks longer than `poll_s`. Only this thread calls `stopped`, so `stopped` may use what
     belongs to the thread, such as a database connection. A broken connection raises one of BROKEN.
     """
-    inbox: queue.Queue[T | _End] = queue.Queue(maxsize=WAITING)
+    inbox: queue.Queue[T | _End] = queue.Queue(maxsize=QUEUE_MAX)
     abandoned = threading.Event()
 
     def put(item: T | _End) -> bool:
@@ -81,23 +81,23 @@ def pumping(
             for item in items:
                 if not put(item):
                     return
-        except BROKEN as error:
+        except CONNECTION_ERRORS as error:
             put(_End(error))
         else:
             put(_End())
 
     thread = threading.Thread(target=pump, name="docker-stream", daemon=True)
     thread.start()
-    next_look = 0.0
+    next_poll = 0.0
     try:
         while True:
-            if time.monotonic() >= next_look:
+            if time.monotonic() >= next_poll:
                 if stopped():
                     return
-                next_look = time.monotonic() + look_s
-            arrived = _arrived(inbox, look_s)
-            if found := [item for item in arrived if not isinstance(item, _End)]:
-                yield found
+                next_poll = time.monotonic() + poll_s
+            arrived = _drain_queue(inbox, poll_s)
+            if batch := [item for item in arrived if not isinstance(item, _End)]:
+                yield batch
             if arrived and isinstance(last := arrived[-1], _End):
                 if last.error is not None:
                     raise last.error
@@ -108,17 +108,17 @@ def pumping(
         thread.join()
 
 
-def _arrived(inbox: queue.Queue[T | _End], most_s: float) -> list[T | _End]:
-    """Return what waits in the inbox. If that is nothing, wait for one item, but not longer than `most_s`."""
-    found: list[T | _End] = []
+def _drain_queue(inbox: queue.Queue[T | _End], timeout_s: float) -> list[T | _End]:
+    """Return what waits in the inbox. If that is nothing, wait for one item, but not longer than `timeout_s`."""
+    batch: list[T | _End] = []
     with suppress(queue.Empty):
-        found.append(inbox.get(timeout=most_s))
-        while len(found) < WAITING:
-            found.append(inbox.get_nowait())
-    return found
+        batch.append(inbox.get(timeout=timeout_s))
+        while len(batch) < QUEUE_MAX:
+            batch.append(inbox.get_nowait())
+    return batch
 
 
-def json_lines(response: requests.Response) -> Iterator[EngineEvent]:
+def iter_json_lines(response: requests.Response) -> Iterator[EngineEvent]:
     """Yield the JSON objects of the body as they arrive, one for each line. An incomplete last line is dropped."""
     for line in response.iter_lines():
         if line.strip():
@@ -130,13 +130,13 @@ def json_lines(response: requests.Response) -> Iterator[EngineEvent]:
                 yield cast("EngineEvent", document)
 
 
-def frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
+def iter_frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
     """Yield each (stream, payload) pair of the engine's log framing, which `framed` describes."""
-    for batch in framed(chunks):
+    for batch in iter_frame_batches(chunks):
         yield from batch
 
 
-def framed(chunks: Iterable[bytes]) -> Iterator[list[tuple[int, bytes]]]:
+def iter_frame_batches(chunks: Iterable[bytes]) -> Iterator[list[tuple[int, bytes]]]:
     """Yield for each chunk the frames that it completes.
 
     A frame of the engine has 1 byte for the stream, 3 zero bytes, 4 bytes for the length, and the payload. `chunks` may
@@ -146,17 +146,17 @@ def framed(chunks: Iterable[bytes]) -> Iterator[list[tuple[int, bytes]]]:
     for chunk in chunks:
         buffer += chunk
         start = 0
-        found: list[tuple[int, bytes]] = []
+        batch: list[tuple[int, bytes]] = []
         while len(buffer) - start >= HEADER_BYTES:
             body = start + HEADER_BYTES
             end = body + int.from_bytes(buffer[body - 4 : body], "big")
             if len(buffer) < end:
                 break
             if end > body:
-                found.append((buffer[start], bytes(buffer[body:end])))
+                batch.append((buffer[start], bytes(buffer[body:end])))
             start = end
         del buffer[:start]
-        if found:
-            yield found
+        if batch:
+            yield batch
     if len(buffer) > HEADER_BYTES:
         yield [(buffer[0], bytes(buffer[HEADER_BYTES:]))]

@@ -21,10 +21,10 @@ from workers.executors import rules as shell
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.hijack import hijacked
+from workers.executors.docker.hijack import open_hijacked_stream
 from workers.executors.docker.hooks.exec_lock import ExecLock
 from workers.executors.docker.rules.documents import Container, ContainerState
-from workers.executors.docker.streams import frames
+from workers.executors.docker.streams import iter_frames
 from workers.executors.ssh_scripts import build_hang_up_argv
 
 CHUNK_BYTES = 65_536
@@ -40,9 +40,9 @@ SSH_PREFIX = "ssh-"
 MISSING = ("not found", "no such file")
 NOT_FOUND_CODE, NOT_STARTED_CODE = 127, 126
 # Before that version the size is set after the start, which is too late for a command that asks for it at once.
-SIZED = 'stty rows "$1" cols "$2" 2>/dev/null; shift 2; exec "$@"'
+RESIZE_SCRIPT = 'stty rows "$1" cols "$2" 2>/dev/null; shift 2; exec "$@"'
 # Sends the signal $2 to every process whose environment holds the mark $1.
-INSIDE = r"""
+SIGNAL_SCRIPT = r"""
 for folder in /proc/[0-9]*; do
   tr '\0' '\n' 2>/dev/null < "$folder/environ" | grep -qxF "$1" && kill -s "$2" "${folder#/proc/}" 2>/dev/null
 done
@@ -76,9 +76,9 @@ class DockerTerminal:
         self._mark = (SSH_PREFIX if command.ssh else "") + secrets.token_hex(12)
         self.handle = f"{self._mark}:{self._user}"
         present = [str(item).partition("=")[0] for item in config.get("Env") or ()]
-        self._environment = shell.additions(command, present, self._mark)
+        self._environment = shell.build_terminal_variables(command, present, self._mark)
         self._window = (command.rows, command.columns)
-        self._not_run = ""
+        self._start_error = ""
         self._closed = False
         self._start()
 
@@ -86,9 +86,9 @@ class DockerTerminal:
         """Start the first of the remaining command lines."""
         command = self._command
         body: dict[str, object] = {"Detach": False, "Tty": command.tty}
-        if command.tty and takes_size(self._engine):
+        if command.tty and supports_console_size(self._engine):
             body["ConsoleSize"] = list(self._window)
-        with self._lock.starting(), self._engine.errors("preparing the command"):
+        with self._lock.hold_for_exec(), self._engine.translate_errors("preparing the command"):
             self._exec = self._engine.client().exec_create(
                 self._container,
                 self._lines.pop(0),
@@ -97,12 +97,12 @@ class DockerTerminal:
                 environment=self._environment,
                 user=self._user,
             )["Id"]
-            self._connection, begun = hijacked(self._engine, f"/exec/{self._exec}/start", body)
-        chunks = chunks_of(self._connection, begun)
+            self._connection, buffered = open_hijacked_stream(self._engine, f"/exec/{self._exec}/start", body)
+        chunks = iter_socket_chunks(self._connection, buffered)
         self._pieces: Iterator[tuple[str, bytes]] = (
             (("stdout", chunk) for chunk in chunks)
             if command.tty
-            else ((STREAMS.get(number, "stdout"), payload) for number, payload in frames(chunks))
+            else ((STREAMS.get(number, "stdout"), payload) for number, payload in iter_frames(chunks))
         )
         self._first = True
         if command.tty:
@@ -124,7 +124,7 @@ class DockerTerminal:
                 self._connection.close()
                 self._start()
                 return self.read()
-            self._not_run = piece[1].decode(errors="replace")
+            self._start_error = piece[1].decode(errors="replace")
             piece = ("stderr", piece[1])
         self._first = False
         return piece
@@ -148,26 +148,31 @@ class DockerTerminal:
     def resize(self, rows: int, columns: int) -> None:
         """Set the size of the terminal. Harmless when the command has ended."""
         self._window = (rows, columns)
-        with suppress(APIError), self._engine.errors("resizing the terminal", kept=(APIError,)):
+        with (
+            suppress(APIError),
+            self._engine.translate_errors("resizing the terminal", passthrough=(APIError,)),
+        ):
             self._engine.client().exec_resize(self._exec, height=rows, width=columns)
 
     def signal(self, name: str) -> None:
         """Send a signal to every process in the command's session."""
-        number = sessions.signal_of(name)
-        if not self._on_host(lambda leader: sessions.send(leader, number)):
-            self._inside(name)
+        number = sessions.parse_signal_name(name)
+        if not self._try_on_host(lambda leader: sessions.signal_session(leader, number)):
+            self._signal_inside(name)
 
     def wait(self) -> int:
         """Return the exit code. ExecutorError when the connection is lost but the command still runs."""
         deadline = time.monotonic() + END_S
         while True:
-            state = self._inspected()
+            state = self._inspect_exec()
             if state is None:
                 return LOST_CODE
             if not state.get("Running") and state.get("ExitCode") is not None:
-                if self._not_run:
+                if self._start_error:
                     return (
-                        NOT_FOUND_CODE if any(word in self._not_run for word in MISSING) else NOT_STARTED_CODE
+                        NOT_FOUND_CODE
+                        if any(word in self._start_error for word in MISSING)
+                        else NOT_STARTED_CODE
                     )
                 return int(state["ExitCode"])
             if time.monotonic() > deadline:
@@ -180,41 +185,43 @@ class DockerTerminal:
             return
         self._closed = True
         try:
-            self._end()
+            self._terminate_session()
         finally:
             with suppress(OSError):
                 self._connection.shutdown(socket.SHUT_RDWR)
             self._connection.close()
 
-    def _end(self) -> None:
-        state = self._inspected()
+    def _terminate_session(self) -> None:
+        state = self._inspect_exec()
         if state is None or not state.get("Running"):
             return
         if self._command.ssh:
-            if not self._on_host(lambda leader: sessions.hang_up(leader, tty=self._command.tty)):
-                with self._lock.starting():
+            if not self._try_on_host(lambda leader: sessions.hang_up(leader, tty=self._command.tty)):
+                with self._lock.hold_for_exec():
                     _hang_up_inside(self._engine, self._container, self._mark, self._user)
             return
-        if self._on_host(sessions.end):
+        if self._try_on_host(sessions.terminate_session):
             return
-        self._inside("HUP")
+        self._signal_inside("HUP")
         deadline = time.monotonic() + sessions.HANG_UP_S
-        while (state := self._inspected()) and state.get("Running") and time.monotonic() < deadline:
+        while (state := self._inspect_exec()) and state.get("Running") and time.monotonic() < deadline:
             time.sleep(PAUSE_S)
-        self._inside("KILL")
+        self._signal_inside("KILL")
 
-    def _inspected(self) -> ContainerState | None:
-        with self._engine.errors("inspecting the command", Cause.ENGINE_UNREACHABLE, kept=(NotFound,)):
+    def _inspect_exec(self) -> ContainerState | None:
+        with self._engine.translate_errors(
+            "inspecting the command", Cause.ENGINE_UNREACHABLE, passthrough=(NotFound,)
+        ):
             try:
                 state = cast("ContainerState", self._engine.client().exec_inspect(self._exec))
             except NotFound:
                 return None
         return state
 
-    def _on_host(self, act: Callable[[int], object]) -> bool:
+    def _try_on_host(self, act: Callable[[int], object]) -> bool:
         """Call `act` with the pid of the command; False when it is not visible or may not be signalled."""
-        leader = int((self._inspected() or {}).get("Pid") or 0)
-        if leader <= 1 or not is_in(leader, self._container):
+        leader = int((self._inspect_exec() or {}).get("Pid") or 0)
+        if leader <= 1 or not is_pid_in_container(leader, self._container):
             return False
         try:
             act(leader)
@@ -222,20 +229,24 @@ class DockerTerminal:
             return False
         return True
 
-    def _inside(self, name: str) -> None:
-        with self._lock.starting():
+    def _signal_inside(self, name: str) -> None:
+        with self._lock.hold_for_exec():
             signal_marked(self._engine, self._container, f"{shell.MARK}={self._mark}", name, self._user)
 
 
-def opened(engine: Engine, document: Container, command: ExecCommand, lock: ExecLock) -> DockerTerminal:
+def open_docker_terminal(
+    engine: Engine, document: Container, command: ExecCommand, lock: ExecLock
+) -> DockerTerminal:
     """Run `command` in the container of `document`. ExecutorError with the engine's message when that fails."""
-    lines = [shell.argv_of(command)]
-    if command.tty and not takes_size(engine):
-        lines.insert(0, ["/bin/sh", "-c", SIZED, "sh", str(command.rows), str(command.columns), *lines[0]])
+    lines = [shell.build_terminal_argv(command)]
+    if command.tty and not supports_console_size(engine):
+        lines.insert(
+            0, ["/bin/sh", "-c", RESIZE_SCRIPT, "sh", str(command.rows), str(command.columns), *lines[0]]
+        )
     return DockerTerminal(engine, str(document["Id"]), command, lines, document, lock)
 
 
-def ended(engine: Engine, document: Container, handle: str) -> None:
+def kill_orphaned_terminal(engine: Engine, document: Container, handle: str) -> None:
     """Kill the processes of a terminal whose process here has died. An ssh session is only hung up."""
     mark, _, user = handle.partition(":")
     if mark.startswith(SSH_PREFIX):
@@ -246,7 +257,7 @@ def ended(engine: Engine, document: Container, handle: str) -> None:
 
 def signal_marked(engine: Engine, container: str, mark: str, name: str, user: str) -> None:
     """Signal every process in the container whose environment holds `mark`, through a script inside the container."""
-    _run_inside(engine, container, ["/bin/sh", "-c", INSIDE, "sh", mark, name], user)
+    _run_inside(engine, container, ["/bin/sh", "-c", SIGNAL_SCRIPT, "sh", mark, name], user)
 
 
 def _hang_up_inside(engine: Engine, container: str, mark: str, user: str) -> None:
@@ -254,27 +265,30 @@ def _hang_up_inside(engine: Engine, container: str, mark: str, user: str) -> Non
 
 
 def _run_inside(engine: Engine, container: str, argv: list[str], user: str) -> None:
-    with engine.errors("ending the command", Cause.ENGINE_UNREACHABLE, kept=(APIError,)), suppress(APIError):
-        made = engine.client().exec_create(container, argv, user=user, stdout=False, stderr=False)
-        engine.client().exec_start(made["Id"])
+    with (
+        engine.translate_errors("ending the command", Cause.ENGINE_UNREACHABLE, passthrough=(APIError,)),
+        suppress(APIError),
+    ):
+        created_exec = engine.client().exec_create(container, argv, user=user, stdout=False, stderr=False)
+        engine.client().exec_start(created_exec["Id"])
 
 
-def takes_size(engine: Engine) -> bool:
+def supports_console_size(engine: Engine) -> bool:
     """Say whether the engine can set the size of a terminal before the command runs."""
     version = str(engine.client().api_version)
     return tuple(int(part) for part in version.split(".")[:2]) >= CONSOLE_SIZE_API
 
 
-def chunks_of(connection: socket.socket, begun: bytes) -> Iterator[bytes]:
+def iter_socket_chunks(connection: socket.socket, buffered: bytes) -> Iterator[bytes]:
     """Yield what was already read, and then the rest until the connection ends."""
-    if begun:
-        yield begun
+    if buffered:
+        yield buffered
     with suppress(OSError):
         while chunk := connection.recv(CHUNK_BYTES):
             yield chunk
 
 
-def is_in(pid: int, container: str) -> bool:
+def is_pid_in_container(pid: int, container: str) -> bool:
     """Say whether this host's process `pid` belongs to the container, which it does not with a remote engine."""
     try:
         return container in Path(f"/proc/{pid}/cgroup").read_text()

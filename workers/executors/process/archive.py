@@ -9,22 +9,22 @@ from itertools import chain
 
 from deployments.spec.formats.results import ABSENT
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.process.state import Folder
+from workers.executors.process.state import ExecutionFolder
 from workers.storage.browse import packer
-from workers.storage.browse.tree import FOLDER, Fault, Tree
+from workers.storage.browse.tree import FOLDER, FileOperationError, Tree
 
 WORK = "/work"
 
 
-def packed(folder: Folder, path: str) -> tuple[str, Generator[bytes]]:
+def open_sandbox_archive(folder: ExecutionFolder, path: str) -> tuple[str, Generator[bytes]]:
     """Return the absolute path, and a tar archive with this file or folder; see `workers.executors.base.Executor`."""
     place = posixpath.normpath(posixpath.join(WORK, path))
-    chunks = _chunks(folder, place)
+    chunks = _stream_archive(folder, place)
     first = next(chunks)  # raises if there is nothing
     return place, (chunk for chunk in chain([first], chunks))
 
 
-def _chunks(folder: Folder, place: str) -> Iterator[bytes]:
+def _stream_archive(folder: ExecutionFolder, place: str) -> Iterator[bytes]:
     missing = f"{ABSENT}{place}, or it is outside of {WORK}"
     if not f"{place}/".startswith(f"{WORK}/"):
         raise ExecutorError(Cause.GONE, missing)
@@ -32,8 +32,8 @@ def _chunks(folder: Folder, place: str) -> Iterator[bytes]:
     try:
         # From the folder above, links that begin with /work lead where they do in the sandbox.
         with Tree(os.open(folder.path, FOLDER), only=WORK[1:]) as tree:
-            yield from packer.packed(tree, place, unread.append)[1]
-    except Fault as fault:
+            yield from packer.pack_tree_path(tree, place, unread.append)[1]
+    except FileOperationError as fault:
         raise ExecutorError(Cause.GONE, missing if fault.code == "not_found" else str(fault)) from None
     except OSError as error:
         raise ExecutorError(Cause.GONE, f"{place} cannot be read: {error.strerror}") from None

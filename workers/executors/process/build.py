@@ -17,19 +17,19 @@ from deployments.spec.formats.paths import normalize_from_root
 from node.volume.person_keys import split_keeper_id
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import ExecutionRequest
-from workers.executors.process.cgroups import Group
+from workers.executors.process.cgroups import SandboxCgroup
 from workers.executors.process.entry import STAGE
 from workers.executors.process.sandbox import (
     INNER_ID,
     SHARED_SETTINGS,
     SYSTEM_FOLDERS,
-    Inside,
-    bind,
-    command_line,
-    system,
+    SandboxSpec,
+    build_bind,
+    build_sandbox_command,
+    list_system_binds,
 )
-from workers.executors.process.state import Folder
-from workers.executors.rules import PATH, is_below, no_command, places_of
+from workers.executors.process.state import ExecutionFolder
+from workers.executors.rules import PATH, build_missing_command_error, is_below, list_program_paths
 
 # Each owner gets an unprivileged id, far from the ids that distributions assign.
 FIRST_ID: Final = 0x7000_0000
@@ -39,7 +39,7 @@ _HOSTNAME: Final = re.compile(r"[^A-Za-z0-9-]")
 _CLOSED: Final = (*SYSTEM_FOLDERS, "/etc", "/proc", "/dev", "/sys", "/var/tmp")
 
 
-def check(request: ExecutionRequest) -> None:
+def validate_sandbox_request(request: ExecutionRequest) -> None:
     """Refuse options that a sandboxed process cannot have. ExecutorError names all of them at once."""
     forbidden = list_execution_violations(
         request.workload.document(), (), request.allowances, path=f"allocations.{request.allocation_id}"
@@ -47,28 +47,30 @@ def check(request: ExecutionRequest) -> None:
     if forbidden:
         detail = "; ".join(f"{reason.path}: {reason.message}" for reason in forbidden)
         raise ExecutorError(Cause.CONFINEMENT, f"{detail}. {forbidden[0].hint}")
-    faults = []
+    problems = []
     if request.ports:
-        faults.append("a sandboxed process has no network, so it cannot have ports: use the docker executor")
+        problems.append(
+            "a sandboxed process has no network, so it cannot have ports: use the docker executor"
+        )
     if request.gpus:
-        faults.append("a sandboxed process cannot have GPUs: use the docker executor")
+        problems.append("a sandboxed process cannot have GPUs: use the docker executor")
     if request.workload.image:
-        faults.append(
+        problems.append(
             "a sandboxed process uses the node's own programs, not an image: use the docker executor"
         )
     if request.workload.user not in ("", "nobody", str(INNER_ID)):
-        faults.append("a sandboxed process runs as nobody: leave `user` out")
-    if not command_of(request.workload):
-        faults.append("no command: give `cmd` as a list, such as [sh, -c, 'echo hello']")
+        problems.append("a sandboxed process runs as nobody: leave `user` out")
+    if not build_workload_command(request.workload):
+        problems.append("no command: give `cmd` as a list, such as [sh, -c, 'echo hello']")
     if request.ram_bytes <= 0 or request.cpu_centicores <= 0:
-        faults.append("a sandboxed process needs limits for memory and CPU")
-    faults += _mount_faults([normalize_from_root(mount.destination) for mount in request.mounts])
-    environment_of(request.workload)
-    if faults:
-        raise ExecutorError(Cause.START_FAILED, "; ".join(faults))
+        problems.append("a sandboxed process needs limits for memory and CPU")
+    problems += _describe_mount_problems([normalize_from_root(mount.destination) for mount in request.mounts])
+    build_workload_environment(request.workload)
+    if problems:
+        raise ExecutorError(Cause.START_FAILED, "; ".join(problems))
 
 
-def _mount_faults(destinations: Sequence[str]) -> Iterator[str]:
+def _describe_mount_problems(destinations: Sequence[str]) -> Iterator[str]:
     """Yield why folders cannot be mount points. While mounts are made, a link in a volume can lead to the host."""
     for index, folder in enumerate(destinations):
         hides_system = any(is_below(system_folder, [folder]) for system_folder in SYSTEM_FOLDERS)
@@ -78,35 +80,46 @@ def _mount_faults(destinations: Sequence[str]) -> Iterator[str]:
             yield f"{folder!r} lies in another mount, which a sandbox does not allow: mount them side by side"
 
 
-def _system_path() -> str:
+def _build_system_path() -> str:
     """Return the PATH of the programs that build the sandbox. A volume could hide any folder but the system's."""
     folders = map(os.path.realpath, (*os.get_exec_path(), *PATH.split(":")))
     return ":".join(dict.fromkeys(folder for folder in folders if is_below(folder, SYSTEM_FOLDERS)))
 
 
-def demand_command(request: ExecutionRequest) -> None:
+def require_command(request: ExecutionRequest) -> None:
     """Raise ExecutorError if the machine has no such program, and neither a mount nor a script can bring it."""
-    program, given = command_of(request.workload)[0], ["/proc", *(one.destination for one in request.mounts)]
-    places = places_of(program, environment_of(request.workload)["PATH"], _directory(request.workload))
-    if request.scripts or any(is_below(place, given) for place in places):
+    program, mounted = (
+        build_workload_command(request.workload)[0],
+        ["/proc", *(mount.destination for mount in request.mounts)],
+    )
+    places = list_program_paths(
+        program,
+        build_workload_environment(request.workload)["PATH"],
+        _resolve_working_directory(request.workload),
+    )
+    if request.scripts or any(is_below(place, mounted) for place in places):
         return
     # The answer must not tell which files the machine has outside the sandbox.
-    seen = [os.path.normpath(one) for one in places if is_below(one, (*SYSTEM_FOLDERS, *SHARED_SETTINGS))]
-    if not any(map(os.path.lexists, seen)):
-        raise no_command(program)
+    visible = [
+        os.path.normpath(candidate)
+        for candidate in places
+        if is_below(candidate, (*SYSTEM_FOLDERS, *SHARED_SETTINGS))
+    ]
+    if not any(map(os.path.lexists, visible)):
+        raise build_missing_command_error(program)
 
 
-def _directory(workload: Workload) -> str:
-    asked = workload.working_directory
-    return asked if asked.startswith("/") else os.path.normpath(f"/work/{asked}")
+def _resolve_working_directory(workload: Workload) -> str:
+    requested = workload.working_directory
+    return requested if requested.startswith("/") else os.path.normpath(f"/work/{requested}")
 
 
-def command_of(workload: Workload) -> list[str]:
+def build_workload_command(workload: Workload) -> list[str]:
     """Return the command: `entrypoint`, then `cmd`."""
     return [*workload.entrypoint, *workload.cmd]
 
 
-def environment_of(workload: Workload) -> dict[str, str]:
+def build_workload_environment(workload: Workload) -> dict[str, str]:
     """Return the environment of the workload: that of the ensemble, and defaults for PATH, HOME and USER."""
     pairs = dict(entry.partition("=")[::2] for entry in workload.environment)
     for name in pairs:
@@ -116,7 +129,7 @@ def environment_of(workload: Workload) -> dict[str, str]:
     return {"PATH": PATH, "HOME": "/work", "USER": "nobody", **pairs}
 
 
-def outer_ids(owner_did: str) -> tuple[int, int] | None:
+def compute_host_ids(owner_did: str) -> tuple[int, int] | None:
     """Return the user and group id that a worker as root gives to an owner's processes; None for other workers."""
     if os.geteuid() != 0:
         return None
@@ -129,17 +142,23 @@ def outer_ids(owner_did: str) -> tuple[int, int] | None:
     return INNER_ID, INNER_ID
 
 
-def prepare(
-    folder: Folder, request: ExecutionRequest, group: Group | None, backend: str, numbers: Numbers
+def prepare_sandbox(
+    folder: ExecutionFolder,
+    request: ExecutionRequest,
+    group: SandboxCgroup | None,
+    backend: str,
+    numbers: Numbers,
 ) -> dict[str, object]:
     """Create the folders of an execution, and return the document that its shim needs."""
-    ids = outer_ids(split_keeper_id(request.owner_did)[0])  # a volume may pass to another person of a site
+    ids = compute_host_ids(
+        split_keeper_id(request.owner_did)[0]
+    )  # a volume may pass to another person of a site
     host = _HOSTNAME.sub("-", request.dns_name or "sandbox")[:63]
     folder.path.chmod(0o700)
     for name in ("etc", "scripts", "work", "root"):
         (folder.path / name).mkdir(exist_ok=True)
         (folder.path / name).chmod(0o755)  # the workload runs as another user
-    _settings(folder.path / "etc", host, request.hosts)
+    _write_etc(folder.path / "etc", host, request.hosts)
     for index, (name, content) in enumerate(request.scripts):
         script = folder.path / "scripts" / f"{index:04}-{name.replace('/', '_')}"
         script.write_bytes(content)
@@ -158,19 +177,19 @@ def prepare(
     stage = (
         [("", "root"), *((source, str(index)) for index, (source, _, _) in enumerate(wanted))] if ids else []
     )
-    binds, links = system()
+    binds, links = list_system_binds()
     for index, (source, destination, read_only) in enumerate(wanted):
         shown = f"{STAGE}/{index}" if ids else source
-        binds.append(bind(source, destination, shown=shown, read_only=read_only))
+        binds.append(build_bind(source, destination, shown=shown, read_only=read_only))
         if index == 0:
-            binds += [bind(name, name) for name in SHARED_SETTINGS if Path(name).exists()]
-    inside = Inside(
+            binds += [build_bind(name, name) for name in SHARED_SETTINGS if Path(name).exists()]
+    spec = SandboxSpec(
         hostname=host,
         binds=binds,
         links=links,
-        command=command_of(request.workload),
-        environment=environment_of(request.workload),
-        directory=_directory(request.workload),
+        command=build_workload_command(request.workload),
+        environment=build_workload_environment(request.workload),
+        directory=_resolve_working_directory(request.workload),
         root=f"{STAGE}/root" if ids else str(folder.path / "root"),
         max_processes=0 if group else numbers.sandbox_pids_max,
     )
@@ -181,13 +200,13 @@ def prepare(
             "deployment": request.deployment_id,
             "node": request.node_did,
         },
-        "argv": command_line(backend, inside),
-        "environment": {"PATH": _system_path(), "LC_ALL": "C"},
+        "argv": build_sandbox_command(backend, spec),
+        "environment": {"PATH": _build_system_path(), "LC_ALL": "C"},
         "ids": ids,
         "stage": stage,
         "oom_score": NUMBERS.workload_oom_score,
         **_describe_group(group),
-        "cpus": [] if group and group.cpu_limited else _cpus(request.cpu_centicores),
+        "cpus": [] if group and group.cpu_limited else _choose_cpus(request.cpu_centicores),
         "limits": {
             "ram_bytes": request.ram_bytes,
             "disk_bytes": request.disk_bytes,
@@ -201,7 +220,7 @@ def prepare(
     }
 
 
-def _describe_group(group: Group | None) -> dict[str, object]:
+def _describe_group(group: SandboxCgroup | None) -> dict[str, object]:
     if group is None:
         return {
             "join": [],
@@ -211,16 +230,20 @@ def _describe_group(group: Group | None) -> dict[str, object]:
                 "the sandbox has no control group: it may exceed its memory briefly, and use whole cores"
             ],
         }
-    return {"join": group.join, "groups": group.files, "group_folders": [str(path) for path in group.folders]}
+    return {
+        "join": group.procs_files,
+        "groups": group.files,
+        "group_folders": [str(path) for path in group.folders],
+    }
 
 
-def _cpus(cpu_centicores: int) -> list[int]:
+def _choose_cpus(cpu_centicores: int) -> list[int]:
     """Return as many of this worker's CPUs as were granted. They bound the sandbox where no group limits CPU time."""
     own = sorted(os.sched_getaffinity(0))
     return own[: max(1, math.ceil(cpu_centicores / 100))]
 
 
-def _settings(etc: Path, host: str, hosts: Mapping[str, str]) -> None:
+def _write_etc(etc: Path, host: str, hosts: Mapping[str, str]) -> None:
     """Write the sandbox's own /etc, with empty places on which the host's shared settings are mounted."""
     lines = ["127.0.0.1 localhost", "::1 localhost", f"127.0.1.1 {host}"]
     lines += [f"{address} {name} {name}.internal" for name, address in hosts.items()]

@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.product import DMS
-from workers.executors.process.shim import kill_all, processes
-from workers.executors.usage import mounts
+from workers.executors.process.shim import kill_all, read_cgroup_pids
+from workers.executors.usage import read_cgroup_mounts
 
 CPU_PERIOD_US: Final = 100_000
 CONTROLLERS: Final = ("memory", "pids", "cpu")
@@ -40,12 +40,12 @@ DELEGATE: Final = (
 ONLY_ROOT: Final = "use Docker instead: with control groups of version 1, only root can limit a sandbox"
 
 
-class GroupsLacking(Exception):
+class CgroupsUnavailableError(Exception):
     """This machine cannot limit memory or processes. The message says why."""
 
 
 @dataclass(frozen=True, slots=True)
-class Group:
+class SandboxCgroup:
     """The control groups of one sandbox: the folders of its controllers, and the files that its shim reads."""
 
     folders: tuple[Path, ...]
@@ -55,7 +55,7 @@ class Group:
     cpu_limited: bool
 
     @property
-    def join(self) -> list[str]:
+    def procs_files(self) -> list[str]:
         """Return the files to which a process writes its pid to join the groups."""
         return [str(folder / "cgroup.procs") for folder in self.folders]
 
@@ -69,22 +69,22 @@ class Group:
         }
 
 
-def remedy() -> str:
+def describe_cgroup_fix() -> str:
     """Return what helps where the groups of a sandbox cannot be created."""
     if os.geteuid() == 0:
         return "let the site write to /sys/fs/cgroup, with the controllers memory and pids; a container forbids that"
-    return ONLY_ROOT if _is_legacy(mounts().legacy) else DELEGATE
+    return ONLY_ROOT if _is_legacy(read_cgroup_mounts().legacy) else DELEGATE
 
 
 def _is_legacy(places: Mapping[str, Path]) -> bool:
     return all(name in places for name in NEEDED)
 
 
-def remove(folders: list[str] | tuple[Path, ...]) -> None:
+def remove_cgroups(folders: list[str] | tuple[Path, ...]) -> None:
     """Kill what is left in the groups and remove them. The last sandbox also removes the node's group."""
     deadline = time.monotonic() + REMOVAL_S
     for folder in map(Path, folders):
-        kill_all(partial(processes, str(folder / "cgroup.procs")))
+        kill_all(partial(read_cgroup_pids, str(folder / "cgroup.procs")))
         while True:
             try:
                 folder.rmdir()
@@ -101,7 +101,7 @@ def remove(folders: list[str] | tuple[Path, ...]) -> None:
             folder.parent.rmdir()
 
 
-class Groups:
+class CgroupManager:
     """Creates the control groups of one node's sandboxes."""
 
     def __init__(self, node_hash: str) -> None:
@@ -115,8 +115,8 @@ class Groups:
         pids: int,
         cpu_centicores: int,
         reserved_centicores: int = 0,
-    ) -> Group:
-        """Create the groups of an execution with their limits. GroupsLacking when that is impossible.
+    ) -> SandboxCgroup:
+        """Create the groups of an execution with their limits. CgroupsUnavailableError when that is impossible.
 
         Sandboxes share busy cores by `reserved_centicores`.
         """
@@ -127,32 +127,35 @@ class Groups:
                 # Another process has just removed the node's group together with its last sandbox.
                 group = self._create(execution, ram_bytes, pids, cpu_centicores)
             if reserved_centicores:
-                _weigh(group, reserved_centicores)
+                _set_cpu_weight(group, reserved_centicores)
             return group
         except OSError as error:
             self._discard(execution)
             detail = f"the control group cannot be created: {error.filename}: {error.strerror}"
-            raise GroupsLacking(detail) from None
+            raise CgroupsUnavailableError(detail) from None
 
     def _discard(self, execution: str) -> None:
         """Remove the empty groups that a failed `create` has left."""
-        where = mounts()
-        for place in (*where.legacy.values(), *(_places(where.unified) if where.unified else ())):
+        cgroup_mounts = read_cgroup_mounts()
+        for place in (
+            *cgroup_mounts.legacy.values(),
+            *(_list_ancestor_groups(cgroup_mounts.unified) if cgroup_mounts.unified else ()),
+        ):
             for folder in (place / self.name / execution, place / self.name):
                 with contextlib.suppress(OSError):  # it does not exist, or another sandbox uses it
                     folder.rmdir()
 
-    def _create(self, execution: str, ram_bytes: int, pids: int, cpu_centicores: int) -> Group:
-        where = mounts()
-        if _is_legacy(where.legacy):
-            return self._create_legacy(where.legacy, execution, ram_bytes, pids, cpu_centicores)
-        if where.unified:
-            return self._create_unified(where.unified, execution, ram_bytes, pids, cpu_centicores)
-        raise GroupsLacking("the kernel offers no control groups for memory and processes")
+    def _create(self, execution: str, ram_bytes: int, pids: int, cpu_centicores: int) -> SandboxCgroup:
+        cgroup_mounts = read_cgroup_mounts()
+        if _is_legacy(cgroup_mounts.legacy):
+            return self._create_legacy(cgroup_mounts.legacy, execution, ram_bytes, pids, cpu_centicores)
+        if cgroup_mounts.unified:
+            return self._create_unified(cgroup_mounts.unified, execution, ram_bytes, pids, cpu_centicores)
+        raise CgroupsUnavailableError("the kernel offers no control groups for memory and processes")
 
     def _create_legacy(
         self, places: Mapping[str, Path], execution: str, ram_bytes: int, pids: int, cpu_centicores: int
-    ) -> Group:
+    ) -> SandboxCgroup:
         folders = {name: places[name] / self.name / execution for name in CONTROLLERS if name in places}
         for folder in folders.values():
             folder.mkdir(parents=True, exist_ok=True)
@@ -170,8 +173,8 @@ class Groups:
         _write(folders["pids"] / "pids.max", pids)
         if "cpu" in folders:
             _write(folders["cpu"] / "cpu.cfs_period_us", CPU_PERIOD_US)
-            _write(folders["cpu"] / "cpu.cfs_quota_us", _quota(cpu_centicores))
-        return Group(
+            _write(folders["cpu"] / "cpu.cfs_quota_us", _compute_cpu_quota(cpu_centicores))
+        return SandboxCgroup(
             folders=tuple(dict.fromkeys(folders.values())),
             memory=folders["memory"],
             pids=folders["pids"],
@@ -181,8 +184,8 @@ class Groups:
 
     def _create_unified(
         self, mount: Path, execution: str, ram_bytes: int, pids: int, cpu_centicores: int
-    ) -> Group:
-        parent = self._unified_parent(mount)
+    ) -> SandboxCgroup:
+        parent = self._ensure_unified_parent(mount)
         folder = parent / execution
         folder.mkdir(exist_ok=True)
         _write(folder / "memory.max", ram_bytes)
@@ -193,23 +196,23 @@ class Groups:
         _write(folder / "pids.max", pids)
         limited = (folder / "cpu.max").exists()
         if limited:
-            _write(folder / "cpu.max", f"{_quota(cpu_centicores)} {CPU_PERIOD_US}")
-        return Group(folders=(folder,), memory=folder, pids=folder, unified=True, cpu_limited=limited)
+            _write(folder / "cpu.max", f"{_compute_cpu_quota(cpu_centicores)} {CPU_PERIOD_US}")
+        return SandboxCgroup(folders=(folder,), memory=folder, pids=folder, unified=True, cpu_limited=limited)
 
-    def _unified_parent(self, mount: Path) -> Path:
+    def _ensure_unified_parent(self, mount: Path) -> Path:
         """Return the node's group, in the highest place where it can be created and can set limits."""
-        places = _places(mount)
+        places = _list_ancestor_groups(mount)
         own = places[-1]
         refused = "no part of it is delegated to this user"
         for place in places:
             try:
-                make_room(place, own)
+                enable_child_limits(place, own)
                 for weight in (place / SITE / "cpu.weight", place / SITE / "io.weight"):
                     if weight.exists():
                         _write(weight, SITE_WEIGHT)
                 folder = place / self.name
                 folder.mkdir(exist_ok=True)
-                _enable(folder)
+                _enable_controllers(folder)
             except OSError as error:
                 with contextlib.suppress(OSError):
                     (place / self.name).rmdir()
@@ -217,24 +220,24 @@ class Groups:
                     refused = f"{error.filename}: {error.strerror}"
                 continue
             return folder
-        raise GroupsLacking(f"cgroup version 2 cannot be used: {refused}")
+        raise CgroupsUnavailableError(f"cgroup version 2 cannot be used: {refused}")
 
 
-def _places(mount: Path) -> list[Path]:
+def _list_ancestor_groups(mount: Path) -> list[Path]:
     """Return the groups of version 2 from the top down to this process's own."""
-    own = mount / _own_group().lstrip("/")
+    own = mount / _read_own_group().lstrip("/")
     return [place for place in (*reversed(own.parents), own) if place.is_relative_to(mount)]
 
 
-def make_room(place: Path, own: Path, needed: Sequence[str] = NEEDED) -> None:
+def enable_child_limits(place: Path, own: Path, needed: Sequence[str] = NEEDED) -> None:
     """Enable limits for the children of `place`. If it is this process's own group, move its processes down first."""
     try:
-        _enable(place, needed)
+        _enable_controllers(place, needed)
     except OSError as error:
         if error.errno != errno.EBUSY or place != own:
             raise
         _move_down(own)
-        _enable(place, needed)
+        _enable_controllers(place, needed)
 
 
 def _move_down(own: Path) -> None:
@@ -252,7 +255,7 @@ def _move_down(own: Path) -> None:
                     raise
 
 
-def _enable(folder: Path, needed: Sequence[str] = NEEDED) -> None:
+def _enable_controllers(folder: Path, needed: Sequence[str] = NEEDED) -> None:
     """Enable the limits for memory and processes in a group's children, and those for CPU and disk if available."""
     enabled = (folder / "cgroup.subtree_control").read_text().split()
     for controller in needed:
@@ -264,7 +267,7 @@ def _enable(folder: Path, needed: Sequence[str] = NEEDED) -> None:
             _write(folder / "cgroup.subtree_control", f"+{controller}")
 
 
-def _weigh(group: Group, centicores: int) -> None:
+def _set_cpu_weight(group: SandboxCgroup, centicores: int) -> None:
     for folder in group.folders:
         for name, value in (
             ("cpu.shares", centicores * 1024 // 100),
@@ -274,7 +277,7 @@ def _weigh(group: Group, centicores: int) -> None:
                 _write(folder / name, max(value, WEIGHT_MIN))
 
 
-def _quota(cpu_centicores: int) -> int:
+def _compute_cpu_quota(cpu_centicores: int) -> int:
     return max(1_000, cpu_centicores * CPU_PERIOD_US // 100)
 
 
@@ -286,7 +289,7 @@ def _write(path: Path, value: int | str) -> None:
         raise OSError(error.errno, error.strerror, str(path)) from None
 
 
-def _own_group() -> str:
+def _read_own_group() -> str:
     for line in Path("/proc/self/cgroup").read_text().splitlines():
         if line.startswith("0::"):
             return line[3:]

@@ -39,13 +39,13 @@ def enter(request: dict[str, Any], handles: list[int]) -> NoReturn:
         for path in request["join"]:
             with open(path, "w") as file:  # noqa: PTH123
                 file.write("0")
-        _limit(request)
+        _apply_limits(request)
         libc = ctypes.CDLL(None, use_errno=True)
         # The worker's umask denies access to other users, and the workload runs as one.
         os.umask(0o022)
         if request["stage"]:
             step = "collecting the folders"
-            _collect(libc, request["stage"])
+            _bind_staged_folders(libc, request["stage"])
         step = "giving up rights"
         if request["ids"]:
             uid, gid = request["ids"]
@@ -68,7 +68,7 @@ def enter(request: dict[str, Any], handles: list[int]) -> NoReturn:
     os._exit(125)
 
 
-def _limit(request: dict[str, Any]) -> None:
+def _apply_limits(request: dict[str, Any]) -> None:
     # The kernel ends the workload before the site. A site with a higher score may not lower it.
     with suppress(OSError), open("/proc/self/oom_score_adj", "w") as file:  # noqa: PTH123
         file.write(str(request["oom_score"]))
@@ -81,7 +81,7 @@ def _limit(request: dict[str, Any]) -> None:
         os.sched_setaffinity(0, cpus)
 
 
-def _collect(libc: ctypes.CDLL, stage: list[list[str]]) -> None:
+def _bind_staged_folders(libc: ctypes.CDLL, stage: list[list[str]]) -> None:
     """Bind each [source, name] to STAGE/name, on a tmpfs that hides /tmp in a mount namespace of its own.
 
     An empty source makes an empty folder.

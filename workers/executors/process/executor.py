@@ -23,23 +23,31 @@ from deployments.spec.ensemble.model import AllocationType
 from deployments.spec.ensemble.workload.model import Workload
 from node.workers.stopping import raise_if_stopping
 from workers.executors import syscalls
-from workers.executors.base import Availability, Cause, Execution, ExecutorError, State, Stats
-from workers.executors.defaults import Defaults
+from workers.executors.base import (
+    Availability,
+    Cause,
+    Execution,
+    ExecutionState,
+    ExecutionStats,
+    ExecutorError,
+)
+from workers.executors.defaults import BaseExecutor
 from workers.executors.order import ExecutionRequest
 from workers.executors.process import archive, build, cgroups, logs, shim, usage
-from workers.executors.process.probe import Probe
-from workers.executors.process.state import Folder, execution_of, node_hash, shim_alive
+from workers.executors.process.probe import SandboxProbe
+from workers.executors.process.state import ExecutionFolder, hash_node_did, is_shim_alive, parse_execution
 from workers.executors.process.terminal import ProcessTerminal
-from workers.executors.usage import Disks
-from workers.storage.browse.here import Files
-from workers.storage.browse.here import request as files_request
+from workers.executors.usage import DiskUsageCache
+from workers.storage.browse.local_process import FileProcess, build_program_argument
 
 PROBES = "probe"  # the folder of test sandboxes, beside those of the nodes
 _PAUSE_S = 0.02  # between two looks at a status file; a pidfd reports the end itself
-_ASK_S = 0.5  # between two questions whether a start was cancelled, because each queries the database
+_CANCEL_CHECK_S = (
+    0.5  # between two questions whether a start was cancelled, because each queries the database
+)
 
 
-class ProcessExecutor(Defaults):
+class ProcessExecutor(BaseExecutor):
     """Runs commands in sandboxes on this machine.
 
     `home` is DMS_HOME. `backend` is bwrap or unshare, by default the first that works.
@@ -53,22 +61,22 @@ class ProcessExecutor(Defaults):
     ) -> None:
         self.node_did = node_did
         self.base = home / "work" / "process"
-        self.root = self.base / node_hash(node_did)
+        self.root = self.base / hash_node_did(node_did)
         self.numbers = numbers
-        self.groups = cgroups.Groups(node_hash(node_did))
-        self.disks = Disks()
-        self.probe = Probe(
-            backend, self._try, kept_s=numbers.sandbox_probe_s, needs_cgroups=self.needs_cgroups
+        self.groups = cgroups.CgroupManager(hash_node_did(node_did))
+        self.disks = DiskUsageCache()
+        self.probe = SandboxProbe(
+            backend, self._try_backend, kept_s=numbers.sandbox_probe_s, needs_cgroups=self.needs_cgroups
         )
 
-    def availability(self) -> Availability:
+    def check_availability(self) -> Availability:
         """Say whether this machine can make sandboxes, by making one from time to time."""
-        return self.probe.availability()
+        return self.probe.check_availability()
 
     def prepare(self, request: ExecutionRequest) -> None:
         """Check the options, the machine and the command. A sandbox needs nothing slow."""
         self._admit(request)
-        build.demand_command(request)
+        build.require_command(request)
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Start the attempt in a sandbox, or adopt it. Returns once the command runs or has ended."""
@@ -76,12 +84,12 @@ class ProcessExecutor(Defaults):
         request.progress("sandbox")
         try:
             return self._start(request, self.probe.backend, with_cgroups=not available.unlimited)
-        except cgroups.GroupsLacking as error:
-            raise ExecutorError(Cause.CONFINEMENT, f"{error}. {cgroups.remedy()}") from None
+        except cgroups.CgroupsUnavailableError as error:
+            raise ExecutorError(Cause.CONFINEMENT, f"{error}. {cgroups.describe_cgroup_fix()}") from None
 
     def _admit(self, request: ExecutionRequest) -> Availability:
-        build.check(request)
-        available = self.availability()
+        build.validate_sandbox_request(request)
+        available = self.check_availability()
         if not available.available:
             detail = f"no sandbox can be made here: {available.detail}. {available.hint}"
             raise ExecutorError(Cause.CONFINEMENT, detail)
@@ -90,31 +98,33 @@ class ProcessExecutor(Defaults):
         return available
 
     def _start(self, request: ExecutionRequest, backend: str, *, with_cgroups: bool) -> Execution:
-        folder = Folder.of(self.root, request.execution_id)
+        folder = ExecutionFolder.from_id(self.root, request.execution_id)
         try:
             folder.path.mkdir(parents=True, exist_ok=True)
-            with folder.locked():
+            with folder.hold_lock():
                 if not folder.status:
                     self._launch(folder, request, backend, with_cgroups=with_cgroups)
         except OSError as error:
             detail = f"the sandbox's folders cannot be made: {error}"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True) from None
-        began = asked = time.monotonic()
-        while (execution := self.inspect(request.execution_id)).state is State.STARTING:
+        started_at = checked_at = time.monotonic()
+        while (execution := self.inspect(request.execution_id)).state is ExecutionState.STARTING:
             now = time.monotonic()
-            if now - began > self.numbers.allocation_start_timeout_s:
+            if now - started_at > self.numbers.allocation_start_timeout_s:
                 self.kill(request.execution_id, Cause.START_FAILED, "provisioning took too long")
-            elif now - asked > _ASK_S:
-                asked = now
+            elif now - checked_at > _CANCEL_CHECK_S:
+                checked_at = now
                 if request.cancelled():
                     self.kill(request.execution_id, Cause.STOPPED, "cancelled during the start")
             time.sleep(_PAUSE_S)
         failed = execution.cause in (Cause.START_FAILED, Cause.CONFINEMENT)
-        if execution.state is State.EXITED and failed and execution.cause:
+        if execution.state is ExecutionState.EXITED and failed and execution.cause:
             raise ExecutorError(execution.cause, execution.detail)
         return execution
 
-    def _launch(self, folder: Folder, request: ExecutionRequest, backend: str, *, with_cgroups: bool) -> None:
+    def _launch(
+        self, folder: ExecutionFolder, request: ExecutionRequest, backend: str, *, with_cgroups: bool
+    ) -> None:
         reserved_centicores = request.cpu_centicores
         # From here on, its amounts are the most that it may use.
         request = replace(
@@ -133,7 +143,7 @@ class ProcessExecutor(Defaults):
                 reserved_centicores=reserved_centicores,
             )
         try:
-            folder.write("request.json", build.prepare(folder, request, group, backend, self.numbers))
+            folder.write("request.json", build.prepare_sandbox(folder, request, group, backend, self.numbers))
             started = subprocess.run(
                 [sys.executable, "-I", "-S", shim.__file__, str(folder.path)],
                 stdin=subprocess.DEVNULL,
@@ -148,31 +158,33 @@ class ProcessExecutor(Defaults):
             raise ExecutorError(Cause.START_FAILED, detail, transient=True) from None
         finally:
             if group and not folder.status:
-                cgroups.remove(group.folders)
+                cgroups.remove_cgroups(group.folders)
         if not folder.status:
             detail = f"the sandbox's supervisor did not start: {started.stderr}"
             raise ExecutorError(Cause.START_FAILED, detail)
 
     def inspect(self, execution_id: str) -> Execution:
         """Return what is known about the execution. If its shim has died, end the sandbox first."""
-        folder = Folder.of(self.root, execution_id)
+        folder = ExecutionFolder.from_id(self.root, execution_id)
         request, status = folder.request, folder.status
         if not request:
-            return Execution(execution_id, "", "", State.GONE)
-        if status.get("state") != "exited" and not shim_alive(status):
-            status = self._settle(folder, request, status)
-        return execution_of(request, status)
+            return Execution(execution_id, "", "", ExecutionState.GONE)
+        if status.get("state") != "exited" and not is_shim_alive(status):
+            status = self._record_shim_death(folder, request, status)
+        return parse_execution(request, status)
 
-    def _settle(self, folder: Folder, request: dict[str, Any], status: dict[str, Any]) -> dict[str, Any]:
+    def _record_shim_death(
+        self, folder: ExecutionFolder, request: dict[str, Any], status: dict[str, Any]
+    ) -> dict[str, Any]:
         """Write the end of an execution whose shim has died, unless the execution is just being started."""
-        with folder.locked(wait=False) as locked:
+        with folder.hold_lock(wait=False) as locked:
             status = folder.status
-            if not locked or status.get("state") == "exited" or (status and shim_alive(status)):
+            if not locked or status.get("state") == "exited" or (status and is_shim_alive(status)):
                 return status
             with contextlib.suppress(OSError):  # `remove` tries again
-                cgroups.remove(request["group_folders"])
+                cgroups.remove_cgroups(request["group_folders"])
             wanted = shim.read_json(str(folder.path / "wanted.json"))
-            if status.get("boot_id", shim.boot_id()) == shim.boot_id():
+            if status.get("boot_id", shim.read_boot_id()) == shim.read_boot_id():
                 cause, detail = Cause.GONE, "the sandbox's supervisor was killed"
             else:
                 cause, detail = Cause.ENGINE_RESTARTED, "a restart of the machine ended the sandbox"
@@ -185,19 +197,19 @@ class ProcessExecutor(Defaults):
             folder.write("status.json", status | wanted)
             return status | wanted
 
-    def executions(self, node_did: str) -> list[Execution]:
+    def list_executions(self, node_did: str) -> list[Execution]:
         """Return all executions of the node that have not been removed, running or ended."""
-        found = [self.inspect(name) for name in sorted(self._names(node_did))]
-        return [execution for execution in found if execution.state is not State.GONE]
+        executions = [self.inspect(name) for name in sorted(self._list_execution_ids(node_did))]
+        return [execution for execution in executions if execution.state is not ExecutionState.GONE]
 
     def stop(self, execution_id: str, grace_s: float) -> Execution:
         """Send SIGTERM to the command, and kill the sandbox after `grace_s`."""
         execution = self.inspect(execution_id)
-        if execution.state in (State.EXITED, State.GONE):
+        if execution.state in (ExecutionState.EXITED, ExecutionState.GONE):
             return execution
-        folder = Folder.of(self.root, execution_id)
+        folder = ExecutionFolder.from_id(self.root, execution_id)
         folder.store_cause(Cause.STOPPED, "stopped")
-        for pid in self._first_processes(folder):
+        for pid in self._list_init_pids(folder):
             try:
                 os.kill(pid, signal.SIGTERM)
             except ProcessLookupError:
@@ -208,39 +220,39 @@ class ProcessExecutor(Defaults):
 
     def remove(self, execution_id: str) -> None:
         """Kill the execution if it runs, and remove its folder and control groups."""
-        folder = Folder.of(self.root, execution_id)
+        folder = ExecutionFolder.from_id(self.root, execution_id)
         if not folder.exists:
             return
         self.kill(execution_id, Cause.KILLED, "removed")
         try:
-            cgroups.remove(folder.request.get("group_folders", []))
+            cgroups.remove_cgroups(folder.request.get("group_folders", []))
         except OSError as error:
             raise ExecutorError(Cause.START_FAILED, f"control group: {error}", transient=True) from None
         folder.remove()
         self.disks.forget(execution_id)
 
-    def pieces(
+    def read_log_pieces(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
     ) -> Iterator[list[LogPiece]]:
         """Yield the log with its times, and with both streams merged."""
-        return logs.read(
-            Folder.of(self.root, execution_id).path,
+        return logs.read_shim_logs(
+            ExecutionFolder.from_id(self.root, execution_id).path,
             query,
-            ended=lambda: self.inspect(execution_id).state in (State.EXITED, State.GONE),
+            ended=lambda: self.inspect(execution_id).state in (ExecutionState.EXITED, ExecutionState.GONE),
             stopped=stopped,
         )
 
-    def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
+    def open_archive(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Return a file or folder below /work as a tar archive, also of an ended sandbox."""
-        return archive.packed(Folder.of(self.root, execution_id), path)
+        return archive.open_sandbox_archive(ExecutionFolder.from_id(self.root, execution_id), path)
 
     def open_terminal(self, execution_id: str, command: ExecCommand) -> Terminal:
         """Run a command inside the sandbox, with the same user and limits."""
         if command.attach:
             raise ExecutorError(Cause.START_FAILED, "a sandboxed process has no standard input")
-        folder = Folder.of(self.root, execution_id)
-        first = self._first_processes(folder) if folder.request else []
-        if not first or self.inspect(execution_id).state is not State.RUNNING:
+        folder = ExecutionFolder.from_id(self.root, execution_id)
+        first = self._list_init_pids(folder) if folder.request else []
+        if not first or self.inspect(execution_id).state is not ExecutionState.RUNNING:
             raise ExecutorError(Cause.GONE, "the sandbox does not run")
         if command.files:
             where = {
@@ -251,36 +263,40 @@ class ProcessExecutor(Defaults):
             }
             if not folder.request["join"]:
                 where["belongs_in"] = "mountinfo"  # its /work is below the folder of this name
-            return Files(files_request(command, **where))
+            return FileProcess(build_program_argument(command, **where))
         return ProcessTerminal(folder.request, first[0], command)
 
-    def end_terminal(self, execution_id: str, handle: str) -> None:
+    def kill_terminal(self, execution_id: str, handle: str) -> None:
         """Do nothing, because the helper of a terminal ends the command when the worker's side dies."""
 
-    def disk_used_bytes(self, execution_id: str) -> int:
+    def measure_disk_usage(self, execution_id: str) -> int:
         """Return the size of the work folder, including deleted files that are still open."""
-        folder = Folder.of(self.root, execution_id)
+        folder = ExecutionFolder.from_id(self.root, execution_id)
         try:
-            used = shim.disk_used(str(folder.path / "work"), folder.pids()) if folder.exists else 0
-        except shim.TooDeep:
+            used = (
+                shim.measure_sandbox_disk(str(folder.path / "work"), folder.list_pids())
+                if folder.exists
+                else 0
+            )
+        except shim.FolderTooDeepError:
             return 0  # the shim ends it
-        return self.disks.note(execution_id, used) if used else 0
+        return self.disks.record(execution_id, used) if used else 0
 
-    def stats(self, execution_ids: Iterable[str]) -> dict[str, Stats]:
+    def read_stats(self, execution_ids: Iterable[str]) -> dict[str, ExecutionStats]:
         """Return what each sandbox uses. Its network has only a loopback."""
-        return usage.read(self.root, execution_ids, self.disks)
+        return usage.read_sandbox_stats(self.root, execution_ids, self.disks)
 
     def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
         """Kill the whole sandbox at once, after which `inspect` returns `cause`. Harmless when it has ended."""
         execution = self.inspect(execution_id)
-        if execution.state in (State.EXITED, State.GONE):
+        if execution.state in (ExecutionState.EXITED, ExecutionState.GONE):
             return
-        folder = Folder.of(self.root, execution_id)
+        folder = ExecutionFolder.from_id(self.root, execution_id)
         folder.store_cause(cause, detail)
         deadline = time.monotonic() + self.numbers.sandbox_timeout_s
         while time.monotonic() < deadline:
             # Repeat the kill, because a sandbox that is just being made joins its group a moment later.
-            shim.kill_all(folder.pids)
+            shim.kill_all(folder.list_pids)
             if self._wait(folder, 0.2):
                 return
         detail = "the processes of the sandbox do not end after SIGKILL"
@@ -288,23 +304,23 @@ class ProcessExecutor(Defaults):
 
     def watch(self, node_did: str, ended: Callable[[str], None], stop: threading.Event) -> None:
         """Call `ended` once for each execution that ends or has already ended."""
-        told: set[str] = set()
+        reported: set[str] = set()
         watched: dict[str, int] = {}
         fired: set[int] = set()
         try:
             while not stop.is_set():
-                names = self._names(node_did)
-                told &= names
-                for name in names - told:
+                names = self._list_execution_ids(node_did)
+                reported &= names
+                for name in names - reported:
                     if name in watched and watched[name] not in fired:
                         continue
                     state = self.inspect(name).state
-                    if state is State.EXITED:
-                        told.add(name)
+                    if state is ExecutionState.EXITED:
+                        reported.add(name)
                         ended(name)
-                    elif name not in watched and (handle := self._pidfd(name)) is not None:
+                    elif name not in watched and (handle := self._open_pidfd(name)) is not None:
                         watched[name] = handle
-                for name in [name for name in watched if name in told or name not in names]:
+                for name in [name for name in watched if name in reported or name not in names]:
                     os.close(watched.pop(name))
                 poll = select.poll()
                 for handle in watched.values():
@@ -314,26 +330,26 @@ class ProcessExecutor(Defaults):
             for handle in watched.values():
                 os.close(handle)
 
-    def _names(self, node_did: str) -> set[str]:
+    def _list_execution_ids(self, node_did: str) -> set[str]:
         """Return the names of the node's executions."""
-        root = self.base / node_hash(node_did)
+        root = self.base / hash_node_did(node_did)
         if root != self.root or not root.is_dir():
             return set()
         return {path.name for path in root.iterdir() if path.is_dir()}
 
-    def _pidfd(self, execution_id: str) -> int | None:
-        status = Folder.of(self.root, execution_id).status
+    def _open_pidfd(self, execution_id: str) -> int | None:
+        status = ExecutionFolder.from_id(self.root, execution_id).status
         try:
             return syscalls.pidfd_open(int(status["pid"])) if status else None
         except ProcessLookupError:
             return None
 
-    def _wait(self, folder: Folder, within_s: float) -> bool:
+    def _wait(self, folder: ExecutionFolder, within_s: float) -> bool:
         """Wait until the shim has written the end; False when that takes longer than `within_s`."""
-        handle = self._pidfd(folder.path.name)
+        handle = self._open_pidfd(folder.path.name)
         try:
             deadline = time.monotonic() + within_s
-            while folder.status.get("state") != "exited" and shim_alive(folder.status):
+            while folder.status.get("state") != "exited" and is_shim_alive(folder.status):
                 left = deadline - time.monotonic()
                 if left <= 0:
                     return False
@@ -343,33 +359,33 @@ class ProcessExecutor(Defaults):
                 else:
                     poll = select.poll()
                     poll.register(handle, select.POLLIN)
-                    poll.poll(min(left, _ASK_S) * 1000)
+                    poll.poll(min(left, _CANCEL_CHECK_S) * 1000)
             return True
         finally:
             if handle is not None:
                 os.close(handle)
 
-    def _first_processes(self, folder: Folder) -> list[int]:
+    def _list_init_pids(self, folder: ExecutionFolder) -> list[int]:
         """Return the process whose pid inside the sandbox is 1, in a list. It passes SIGTERM on to the command."""
-        found = []
-        for pid in folder.pids():
+        init_pids = []
+        for pid in folder.list_pids():
             try:
                 text = Path(f"/proc/{pid}/status").read_text()
             except OSError:
                 continue
             line = next((line for line in text.splitlines() if line.startswith("NSpid:")), "")
             if len(line.split()) > 2 and line.split()[-1] == "1":
-                found.append(pid)
-        return found
+                init_pids.append(pid)
+        return init_pids
 
-    def _try(self, backend: str, with_cgroups: bool) -> str:
+    def _try_backend(self, backend: str, with_cgroups: bool) -> str:
         """Make a sandbox that runs `true`. Return why that failed, or an empty text when it worked."""
         # An executor of its own, because the test sandbox must not appear among the node's executions.
         prober = ProcessExecutor(self.node_did, self.base, numbers=self.numbers)
         prober.root = self.base / PROBES
         try:
             prober.root.mkdir(parents=True, exist_ok=True)
-            with Folder(prober.root).locked():
+            with ExecutionFolder(prober.root).hold_lock():
                 return prober._run_true(backend, with_cgroups)
         except (ExecutorError, OSError, subprocess.TimeoutExpired) as error:
             return str(error)
@@ -380,7 +396,7 @@ class ProcessExecutor(Defaults):
             with contextlib.suppress(ExecutorError):
                 self.remove(left.name)
         # The executors of a node share its control group.
-        name = f"probe-{node_hash(str(self.root))}"
+        name = f"probe-{hash_node_did(str(self.root))}"
         request = ExecutionRequest(
             execution_id=name,
             allocation_id="probe",
@@ -397,7 +413,7 @@ class ProcessExecutor(Defaults):
         )
         try:
             self._start(request, backend, with_cgroups=with_cgroups)
-            self._wait(Folder.of(self.root, name), self.numbers.sandbox_timeout_s)
+            self._wait(ExecutionFolder.from_id(self.root, name), self.numbers.sandbox_timeout_s)
             execution = self.inspect(name)
             return "" if execution.cause is Cause.COMPLETED else execution.detail or str(execution.state)
         finally:

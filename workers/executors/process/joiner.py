@@ -47,40 +47,44 @@ _CAPABILITIES = 64
 libc = ctypes.CDLL(None, use_errno=True)
 
 
-def call(function: Any, *arguments: Any) -> None:
+def call_libc(function: Any, *arguments: Any) -> None:
     """Call a function of the C library. OSError when it fails."""
     if function(*arguments) != 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
 
 
-def enter(pid: int) -> None:
+def enter_namespaces(pid: int) -> None:
     """Enter the namespaces of the sandbox's first process. Its PID namespace applies only to later children.
 
     The user namespace that owns the others comes first, because it gives the right to enter them. The user namespace of
     the process itself comes last.
     """
     folder = f"/proc/{pid}/ns"
-    handles = {name: os.open(f"{folder}/{name}", os.O_RDONLY) for name in NAMESPACES if _differs(pid, name)}
-    own = os.open(f"{folder}/user", os.O_RDONLY) if _differs(pid, "user") else -1
+    handles = {
+        name: os.open(f"{folder}/{name}", os.O_RDONLY)
+        for name in NAMESPACES
+        if _has_other_namespace(pid, name)
+    }
+    own = os.open(f"{folder}/user", os.O_RDONLY) if _has_other_namespace(pid, "user") else -1
     if "mnt" in handles:
         owner = fcntl.ioctl(handles["mnt"], _NS_GET_USERNS)
         if os.fstat(owner).st_ino != os.stat("/proc/self/ns/user").st_ino:  # noqa: PTH116
-            call(libc.setns, owner, 0)
+            call_libc(libc.setns, owner, 0)
     for name in NAMESPACES:
         if name in handles:
-            call(libc.setns, handles[name], 0)
+            call_libc(libc.setns, handles[name], 0)
     # /proc is that of the sandbox by now, so compare the open descriptors instead of reading /proc/self.
     if own >= 0 and os.fstat(own).st_ino != os.fstat(owner).st_ino:
-        call(libc.setns, own, 0)
+        call_libc(libc.setns, own, 0)
 
 
-def _differs(pid: int, name: str) -> bool:
+def _has_other_namespace(pid: int, name: str) -> bool:
     theirs, ours = (os.stat(f"/proc/{who}/ns/{name}").st_ino for who in (pid, "self"))  # noqa: PTH116
     return theirs != ours
 
 
-def limit(request: dict[str, Any]) -> None:
+def apply_limits(request: dict[str, Any]) -> None:
     """Apply the workload's limits to this process."""
     for path in request["join"]:
         with open(path, "w") as file:  # noqa: PTH123
@@ -94,7 +98,7 @@ def limit(request: dict[str, Any]) -> None:
         os.sched_setaffinity(0, cpus)
 
 
-def terminal(rows: int, columns: int) -> tuple[int, str]:
+def open_pty(rows: int, columns: int) -> tuple[int, str]:
     """Open a new terminal in the sandbox, and return its master descriptor and the name of its other side."""
     master = os.open("/dev/ptmx", os.O_RDWR | os.O_NOCTTY)
     fcntl.ioctl(master, _TIOCSPTLCK, struct.pack("i", 0))
@@ -103,7 +107,7 @@ def terminal(rows: int, columns: int) -> tuple[int, str]:
     return master, f"/dev/pts/{number}"
 
 
-def become(request: dict[str, Any], slave: str) -> NoReturn:
+def exec_command(request: dict[str, Any], slave: str) -> NoReturn:
     """Become the command, in a new session."""
     try:
         os.setsid()
@@ -112,8 +116,8 @@ def become(request: dict[str, Any], slave: str) -> NoReturn:
             fcntl.ioctl(handle, termios.TIOCSCTTY, 0)
             for number in (0, 1, 2):
                 os.dup2(handle, number)
-        call(libc.prctl, _PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
-        call(libc.prctl, _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+        call_libc(libc.prctl, _PR_SET_PDEATHSIG, int(signal.SIGKILL), 0, 0, 0)
+        call_libc(libc.prctl, _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
         for number in range(_CAPABILITIES):
             libc.prctl(_PR_CAPBSET_DROP, number, 0, 0, 0)
         for name in (
@@ -140,9 +144,9 @@ def become(request: dict[str, Any], slave: str) -> NoReturn:
         os._exit(126)
 
 
-def members(proc: int, leader: int) -> list[int]:
+def list_session_pids(proc: int, leader: int) -> list[int]:
     """Return the processes of a session. `proc` is the host's /proc, opened before this process entered the sandbox."""
-    found = []
+    pids = []
     for name in os.listdir(proc):  # noqa: PTH208
         if name.isdigit():
             with contextlib.suppress(OSError):
@@ -152,24 +156,24 @@ def members(proc: int, leader: int) -> list[int]:
                 finally:
                     os.close(handle)
                 if fields[0] not in "ZX" and int(fields[3]) == leader:
-                    found.append(int(name))
-    return found
+                    pids.append(int(name))
+    return pids
 
 
-def send(proc: int, leader: int, number: int) -> None:
+def signal_session(proc: int, leader: int, number: int) -> None:
     """Send a signal to every process of the session."""
-    for pid in members(proc, leader):
+    for pid in list_session_pids(proc, leader):
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
 
 
-def end(proc: int, leader: int) -> None:
+def terminate_session(proc: int, leader: int) -> None:
     """Send SIGHUP to the session, and SIGKILL to what is left after `HANG_UP_S`."""
     began = time.monotonic()
-    send(proc, leader, signal.SIGHUP)
-    while members(proc, leader) and time.monotonic() - began < END_S:
+    signal_session(proc, leader, signal.SIGHUP)
+    while list_session_pids(proc, leader) and time.monotonic() - began < END_S:
         if time.monotonic() - began > HANG_UP_S:
-            send(proc, leader, signal.SIGKILL)
+            signal_session(proc, leader, signal.SIGKILL)
         time.sleep(0.02)
 
 
@@ -180,7 +184,7 @@ def hang_up(leader: int, *, tty: bool) -> None:
             os.kill(leader if tty else -leader, number)
 
 
-def attend(control: socket.socket, proc: int, child: int, request: dict[str, Any]) -> int:
+def supervise_command(control: socket.socket, proc: int, child: int, request: dict[str, Any]) -> int:
     """Wait for the command and return its wait status. Pass signals on, and end the session when the worker is gone."""
     ended = syscalls.pidfd_open(child)
     poll = select.poll()
@@ -196,11 +200,11 @@ def attend(control: socket.socket, proc: int, child: int, request: dict[str, Any
             if request.get("hang_up"):
                 hang_up(child, tty=request["tty"])
             else:
-                end(proc, child)
+                terminate_session(proc, child)
             return os.waitpid(child, 0)[1]
         *lines, rest = (rest + chunk).split(b"\n")
         for line in lines:
-            send(proc, child, int(json.loads(line)["signal"]))
+            signal_session(proc, child, int(json.loads(line)["signal"]))
 
 
 def main(number: int) -> int:
@@ -222,10 +226,10 @@ def main(number: int) -> int:
         with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as file:  # noqa: PTH123
             file.write(str(request["oom_score"]))
         step = "protecting the helper's memory"
-        call(libc.prctl, _PR_SET_DUMPABLE, 0, 0, 0, 0)
+        call_libc(libc.prctl, _PR_SET_DUMPABLE, 0, 0, 0, 0)
         proc = os.open("/proc", os.O_RDONLY | os.O_DIRECTORY)
         step = "joining the control group"
-        limit(request)
+        apply_limits(request)
         step = "entering the sandbox"
         if os.geteuid() == 0:
             os.setgroups([])
@@ -233,25 +237,25 @@ def main(number: int) -> int:
             libc.syscall(keyctl, 1, None)
         # Inside, the folders of the standard library are missing or belong to the workload.
         sys.path.clear()
-        enter(request["pid"])
+        enter_namespaces(request["pid"])
         step = "giving up rights"
         if count := request.get("max_processes"):
             resource.setrlimit(resource.RLIMIT_NPROC, (count, count))
         os.setresgid(INNER_ID, INNER_ID, INNER_ID)
         os.setresuid(INNER_ID, INNER_ID, INNER_ID)
         # A change of ids may have made the process dumpable again.
-        call(libc.prctl, _PR_SET_DUMPABLE, 0, 0, 0, 0)
+        call_libc(libc.prctl, _PR_SET_DUMPABLE, 0, 0, 0, 0)
         step = "opening a terminal"
-        master, slave = terminal(request["rows"], request["columns"]) if request["tty"] else (-1, "")
+        master, slave = open_pty(request["rows"], request["columns"]) if request["tty"] else (-1, "")
         child = os.fork()
         if child == 0:
-            become(request, slave)
+            exec_command(request, slave)
         socket.send_fds(control, [b'{"ready": true}\n'], [master] if request["tty"] else [])
         if request["tty"]:
             os.close(master)
         for handle in (0, 1, 2):
             os.close(handle)
-        status = os.waitstatus_to_exitcode(attend(control, proc, child, request))
+        status = os.waitstatus_to_exitcode(supervise_command(control, proc, child, request))
         return status if status >= 0 else 128 - status
     except Exception as error:  # noqa: BLE001 - the reason of any failure must reach the worker
         with contextlib.suppress(OSError):

@@ -13,11 +13,11 @@ from deployments.access.logs.text import STREAM_NUMBERS, LogPiece, build_lost_no
 from workers.executors.base import Cause, ExecutorError
 from workers.streams.log import files
 
-ENDED_ASKED_EVERY_S = 0.2
+EXIT_CHECK_S = 0.2
 PORTION_BYTES = 1 << 20
 
 
-class Tail:
+class LogTail:
     """Reads one stream from its current end on."""
 
     def __init__(self, path: Path, number: int) -> None:
@@ -27,7 +27,7 @@ class Tail:
         self.passed: int | None = None
         self.gap = 0
 
-    def to_end(self) -> tuple[int, int]:
+    def seek_to_end(self) -> tuple[int, int]:
         """Go to the end of the newest file; return its inode and its length."""
         if not self._open():
             return 0, 0
@@ -35,21 +35,21 @@ class Tail:
         self.position = self.part.size
         return self.part.inode, self.position
 
-    def more(self) -> Iterator[LogPiece]:
+    def read_new_pieces(self) -> Iterator[LogPiece]:
         """Yield what was added since the last call, about `PORTION_BYTES` at a time."""
-        given = 0
-        while given < PORTION_BYTES and self._open():
+        yielded_bytes = 0
+        while yielded_bytes < PORTION_BYTES and self._open():
             assert self.part is not None
-            replaced = self._replaced()
+            replaced = self._is_rotated()
             end = min(self.part.size, self.position + PORTION_BYTES)
             if end > self.position:
-                self.part.more_marks()
+                self.part.load_new_marks()
             if self.gap:
                 yield build_lost_notice(f"{self.gap / 1e6:.1f} MB of {files.NAMES[self.number]}")
                 self.gap = 0
-            for at, data in self.part.slices(self.position, end):
+            for at, data in self.part.read_slices(self.position, end):
                 yield at, self.number, data
-            given += end - self.position
+            yielded_bytes += end - self.position
             self.position = end
             if end < self.part.size:
                 continue
@@ -66,12 +66,12 @@ class Tail:
     def _open(self) -> bool:
         """Open the file that continues where the last one ended. New text may have filled several files since."""
         if self.part is None:
-            found = files.parts_of(self.path)
-            if not found:
+            parts = files.open_log_parts(self.path)
+            if not parts:
                 return False
-            older = len(found) > 1 and self.passed is not None and found[0].before >= self.passed
-            self.part = found[0] if older else found[-1]
-            for other in found:
+            older = len(parts) > 1 and self.passed is not None and parts[0].before >= self.passed
+            self.part = parts[0] if older else parts[-1]
+            for other in parts:
                 if other is not self.part:
                     other.close()
             self.position = 0
@@ -80,7 +80,7 @@ class Tail:
             self.passed = None
         return True
 
-    def _replaced(self) -> bool:
+    def _is_rotated(self) -> bool:
         assert self.part is not None
         try:
             return self.path.stat().st_ino != os.fstat(self.part.handle).st_ino
@@ -88,17 +88,19 @@ class Tail:
             return False
 
 
-def read(
+def read_shim_logs(
     folder: Path, query: LogQuery, *, ended: Callable[[], bool], stopped: Callable[[], bool]
 ) -> Iterator[list[LogPiece]]:
     """Yield what the query asks for from an execution's logs; with `follow` until `ended()` or `stopped()` is true.
 
     ExecutorError `gone` when the folder does not exist, or is removed meanwhile.
     """
-    tails = [Tail(folder / f"{files.NAMES[number]}.log", number) for number in STREAM_NUMBERS[query.stream]]
+    tails = [
+        LogTail(folder / f"{files.NAMES[number]}.log", number) for number in STREAM_NUMBERS[query.stream]
+    ]
     try:
-        ends = dict(tail.to_end() for tail in tails) if query.follow else None
-        yield from files.read(
+        ends = dict(tail.seek_to_end() for tail in tails) if query.follow else None
+        yield from files.read_log_files(
             folder, query.stream, tail=query.tail, since_ns=query.since_ns, until_ns=query.until_ns, ends=ends
         )
         if query.follow:
@@ -111,20 +113,20 @@ def read(
 
 
 def _follow(
-    tails: list[Tail], query: LogQuery, ended: Callable[[], bool], stopped: Callable[[], bool]
+    tails: list[LogTail], query: LogQuery, ended: Callable[[], bool], stopped: Callable[[], bool]
 ) -> Iterator[list[LogPiece]]:
-    asked, over = 0.0, False
+    checked_at, has_ended = 0.0, False
     while not stopped():
         now = time.monotonic()
-        if now - asked >= ENDED_ASKED_EVERY_S:
-            over, asked = ended(), now
-        pieces = [piece for tail in tails for piece in tail.more()]
+        if now - checked_at >= EXIT_CHECK_S:
+            has_ended, checked_at = ended(), now
+        pieces = [piece for tail in tails for piece in tail.read_new_pieces()]
         if len(tails) > 1:
             pieces.sort(key=lambda piece: piece[0])
         if pieces:
             yield pieces
         if sum(len(piece[2]) for piece in pieces) >= files.CHUNK_BYTES:
             continue  # there may be more already
-        if over or (query.until_ns and time.time_ns() > query.until_ns):
+        if has_ended or (query.until_ns and time.time_ns() > query.until_ns):
             return
         time.sleep(NUMBERS.log_follow_pause_s)

@@ -65,7 +65,7 @@ class Bind:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Inside:
+class SandboxSpec:
     """The content of a sandbox, and the command that it runs."""
 
     hostname: str
@@ -92,18 +92,18 @@ class Inside:
         return command
 
 
-def lacking(backend: str) -> list[str]:
+def list_missing_tools(backend: str) -> list[str]:
     """Return the programs that the back-end needs and PATH lacks."""
-    return [tool for tool in TOOLS[backend] if not _find(tool)]
+    return [tool for tool in TOOLS[backend] if not _find_tool(tool)]
 
 
-def _find(tool: str) -> str | None:
+def _find_tool(tool: str) -> str | None:
     """Return the path of a program. pivot_root is in sbin, which users seldom have on PATH."""
     wanted = os.environ.get("PATH", os.defpath)
     return shutil.which(tool, path=f"{wanted}:/usr/sbin:/sbin" if tool == "pivot_root" else wanted)
 
 
-def system() -> tuple[list[Bind], dict[str, str]]:
+def list_system_binds() -> tuple[list[Bind], dict[str, str]]:
     """Return the read-only folders of the host's system, and the links among them (name to target)."""
     binds, links = [], {}
     for name in SYSTEM_FOLDERS:
@@ -111,11 +111,11 @@ def system() -> tuple[list[Bind], dict[str, str]]:
         if path.is_symlink():
             links[name] = str(path.readlink())
         elif path.is_dir():
-            binds.append(bind(name, name))
+            binds.append(build_bind(name, name))
     return binds, links
 
 
-def bind(path: str, destination: str, *, shown: str = "", read_only: bool = True) -> Bind:
+def build_bind(path: str, destination: str, *, shown: str = "", read_only: bool = True) -> Bind:
     """Return the bind of the host path `path`, which the sandbox program reaches as `shown`, with its mount flags."""
     flags = ["ro" if read_only else "rw", "nosuid", "nodev"]
     if os.statvfs(path).f_flag & os.ST_NOEXEC:
@@ -123,41 +123,41 @@ def bind(path: str, destination: str, *, shown: str = "", read_only: bool = True
     return Bind(shown or path, destination, read_only, ",".join(flags))
 
 
-def command_line(backend: str, inside: Inside) -> list[str]:
+def build_sandbox_command(backend: str, spec: SandboxSpec) -> list[str]:
     """Return the command line that makes the sandbox and runs its command."""
-    program = _find(backend)
+    program = _find_tool(backend)
     if program is None:
         raise FileNotFoundError(f"{backend} is not on PATH")
-    return (_bubblewrap if backend == "bwrap" else _util_linux)(program, inside)
+    return (_build_bwrap_command if backend == "bwrap" else _build_unshare_command)(program, spec)
 
 
-def _bubblewrap(program: str, inside: Inside) -> list[str]:
+def _build_bwrap_command(program: str, spec: SandboxSpec) -> list[str]:
     line = [program, "--unshare-user", "--unshare-pid", "--unshare-net", "--unshare-ipc", "--unshare-uts"]
     line += ["--unshare-cgroup-try", "--die-with-parent", "--as-pid-1", "--new-session"]
-    if "--disable-userns" in _bubblewrap_options(program):
+    if "--disable-userns" in _read_bwrap_help(program):
         line.append("--disable-userns")
-    line += ["--uid", str(INNER_ID), "--gid", str(INNER_ID), "--hostname", inside.hostname]
-    for name, target in inside.links.items():
+    line += ["--uid", str(INNER_ID), "--gid", str(INNER_ID), "--hostname", spec.hostname]
+    for name, target in spec.links.items():
         line += ["--symlink", target, name]
     line += ["--proc", "/proc", "--dev", "/dev", "--tmpfs", "/tmp", "--dir", "/run", "--dir", "/var"]
     line += ["--symlink", "/tmp", "/var/tmp"]
-    for item in inside.binds:
-        line += ["--ro-bind" if item.read_only else "--bind", item.source, item.destination]
-    return [*line, "--remount-ro", "/", "--chdir", "/", "--", *inside.first_process]
+    for mount in spec.binds:
+        line += ["--ro-bind" if mount.read_only else "--bind", mount.source, mount.destination]
+    return [*line, "--remount-ro", "/", "--chdir", "/", "--", *spec.first_process]
 
 
-def _util_linux(program: str, inside: Inside) -> list[str]:
+def _build_unshare_command(program: str, spec: SandboxSpec) -> list[str]:
     line = [program, "--user", "--map-root-user", "--mount", "--pid", "--net", "--ipc", "--uts", "--cgroup"]
-    line += ["--fork", "--kill-child", "--", "/bin/sh", "-c", MOUNTS, "dms", inside.root, inside.hostname]
-    for name, target in inside.links.items():
+    line += ["--fork", "--kill-child", "--", "/bin/sh", "-c", MOUNTS, "dms", spec.root, spec.hostname]
+    for name, target in spec.links.items():
         line += ["link", target, name]
     line += ["tmpfs", "/tmp", "folder", "/run", "folder", "/var", "link", "/tmp", "/var/tmp"]
-    for item in inside.binds:
-        line += ["bind", item.source, item.destination, item.flags]
-    return [*line, "--", *inside.first_process]
+    for mount in spec.binds:
+        line += ["bind", mount.source, mount.destination, mount.flags]
+    return [*line, "--", *spec.first_process]
 
 
 @cache
-def _bubblewrap_options(program: str) -> str:
-    answer = subprocess.run([program, "--help"], capture_output=True, text=True, timeout=10, check=False)
-    return answer.stdout + answer.stderr
+def _read_bwrap_help(program: str) -> str:
+    process = subprocess.run([program, "--help"], capture_output=True, text=True, timeout=10, check=False)
+    return process.stdout + process.stderr

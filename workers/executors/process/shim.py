@@ -32,7 +32,7 @@ MEMORY_DETAIL = "needed more memory than its {limit} bytes"
 PIDS_DETAIL = "reached its limit of {limit} processes, and {times} more were refused"
 
 
-def start_ticks(pid: int) -> str:
+def read_start_ticks(pid: int) -> str:
     """Return when the process started, in ticks since boot; empty when it does not exist or is a zombie."""
     try:
         with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:  # noqa: PTH123
@@ -42,7 +42,7 @@ def start_ticks(pid: int) -> str:
     return "" if fields[0] in "ZX" else fields[19]
 
 
-def boot_id() -> str:
+def read_boot_id() -> str:
     """Return the id of this boot. Start ticks of another boot cannot be compared."""
     with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:  # noqa: PTH123
         return file.read().strip()
@@ -79,7 +79,7 @@ def read_count(path: str, key: str) -> int:
     return 0
 
 
-def processes(path: str) -> list[int]:
+def read_cgroup_pids(path: str) -> list[int]:
     """Return the pids in a control group's `cgroup.procs`."""
     try:
         with open(path, encoding="ascii") as file:  # noqa: PTH123
@@ -88,12 +88,15 @@ def processes(path: str) -> list[int]:
         return []
 
 
-def sandbox_pids(groups: dict[str, str], status: dict[str, object]) -> list[int]:
+def list_sandbox_pids(groups: dict[str, str], status: dict[str, object]) -> list[int]:
     """Return the processes of a sandbox: those of its control group, or without one those below its supervisor."""
     if groups.get("procs"):
-        return processes(groups["procs"])
+        return read_cgroup_pids(groups["procs"])
     pid = status.get("pid")
-    if isinstance(pid, int) and (status["boot_id"], status["ticks"]) == (boot_id(), start_ticks(pid)):
+    if isinstance(pid, int) and (status["boot_id"], status["ticks"]) == (
+        read_boot_id(),
+        read_start_ticks(pid),
+    ):
         return procfs.find_sandbox_pids(pid)
     return []
 
@@ -113,14 +116,14 @@ def kill_all(list_pids: Callable[[], list[int]], within_s: float = 5.0) -> bool:
     return True
 
 
-class TooDeep(Exception):
+class FolderTooDeepError(Exception):
     """Folders are nested so deeply that their size is not measured."""
 
 
-def _entries(name: str, above: int | None = None, depth: int = 0) -> Iterator[os.stat_result]:
+def _walk_stats(name: str, above: int | None = None, depth: int = 0) -> Iterator[os.stat_result]:
     """Yield the status of everything below a folder. What is removed or replaced meanwhile is left out."""
     if depth > DEPTH_MAX:
-        raise TooDeep(f"nested folders more than {DEPTH_MAX} deep")
+        raise FolderTooDeepError(f"nested folders more than {DEPTH_MAX} deep")
     try:
         folder = os.open(name, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=above)
     except OSError:
@@ -132,31 +135,31 @@ def _entries(name: str, above: int | None = None, depth: int = 0) -> Iterator[os
             os.chmod(path, os.fstat(folder).st_mode | stat.S_IRUSR | stat.S_IXUSR)  # noqa: PTH101
         for entry in os.listdir(path):  # noqa: PTH208
             try:
-                found = os.stat(entry, dir_fd=folder, follow_symlinks=False)
+                file_stat = os.stat(entry, dir_fd=folder, follow_symlinks=False)
             except OSError:
                 continue
-            yield found
-            if stat.S_ISDIR(found.st_mode):
-                yield from _entries(entry, folder, depth + 1)
+            yield file_stat
+            if stat.S_ISDIR(file_stat.st_mode):
+                yield from _walk_stats(entry, folder, depth + 1)
     except OSError:
         return
     finally:
         os.close(folder)
 
 
-def disk_used(folder: str, pids: Iterable[int] = ()) -> int:
+def measure_sandbox_disk(folder: str, pids: Iterable[int] = ()) -> int:
     """Return the bytes that a folder occupies, including deleted files that are still open.
 
     Each inode counts as at least 4096 bytes. The open files of `pids` count. Links are never followed.
-    Raises TooDeep.
+    Raises FolderTooDeepError.
     """
     total, seen = 0, set()
-    for found in _entries(folder):
-        if found.st_nlink > 1 and not stat.S_ISDIR(found.st_mode):
-            if found.st_ino in seen:
+    for file_stat in _walk_stats(folder):
+        if file_stat.st_nlink > 1 and not stat.S_ISDIR(file_stat.st_mode):
+            if file_stat.st_ino in seen:
                 continue
-            seen.add(found.st_ino)
-        total += max(found.st_blocks * 512, 4096)
+            seen.add(file_stat.st_ino)
+        total += max(file_stat.st_blocks * 512, 4096)
     try:
         device = os.stat(folder).st_dev  # noqa: PTH116
     except OSError:
@@ -168,16 +171,16 @@ def disk_used(folder: str, pids: Iterable[int] = ()) -> int:
             continue
         for number in handles:
             try:
-                found = os.stat(f"/proc/{pid}/fd/{number}")  # noqa: PTH116
+                file_stat = os.stat(f"/proc/{pid}/fd/{number}")  # noqa: PTH116
             except OSError:
                 continue
-            if found.st_nlink == 0 and found.st_dev == device and found.st_ino not in seen:
-                seen.add(found.st_ino)
-                total += found.st_blocks * 512
+            if file_stat.st_nlink == 0 and file_stat.st_dev == device and file_stat.st_ino not in seen:
+                seen.add(file_stat.st_ino)
+                total += file_stat.st_blocks * 512
     return total
 
 
-class Log:
+class RotatingLog:
     """Writes one stream to files of limited size.
 
     At half of the limit, the file becomes `<name>.1` and replaces the older one.
@@ -197,8 +200,8 @@ class Log:
     def _open(self) -> None:
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
         # The marks come first: a reader that finds the log looks for them only once.
-        self.marks = os.open(times_of(self.path), flags, 0o600)
-        marked = os.fstat(self.marks).st_size or os.write(self.marks, pair(self.before, 0))
+        self.marks = os.open(get_times_path(self.path), flags, 0o600)
+        marked = os.fstat(self.marks).st_size or os.write(self.marks, pack_mark(self.before, 0))
         self.file = os.open(self.path, flags, 0o600)
         self.size = os.fstat(self.file).st_size
         self.spent = self.size + marked
@@ -208,9 +211,9 @@ class Log:
         """Append a chunk. If the disk is full the chunk is lost, because the workload must not be blocked."""
         try:
             if self.spent + len(chunk) > self.half:
-                self._turn()
+                self._rotate()
             if switched or at_ns // MARK_NS != self.marked_ns // MARK_NS:
-                self.spent += os.write(self.marks, pair(self.size, at_ns))
+                self.spent += os.write(self.marks, pack_mark(self.size, at_ns))
                 self.marked_ns = at_ns
             written = os.write(self.file, chunk)
             self.size += written
@@ -218,9 +221,9 @@ class Log:
         except OSError:
             return
 
-    def _turn(self) -> None:
+    def _rotate(self) -> None:
         self.before += self.size
-        os.replace(times_of(self.path), times_of(f"{self.path}.1"))  # noqa: PTH105
+        os.replace(get_times_path(self.path), get_times_path(f"{self.path}.1"))  # noqa: PTH105
         os.replace(self.path, f"{self.path}.1")  # noqa: PTH105
         self.close()
         self._open()
@@ -230,13 +233,13 @@ class Log:
         os.close(self.marks)
 
 
-def times_of(path: str) -> str:
+def get_times_path(path: str) -> str:
     """Return the path of a log's marks: `stdout.times` for `stdout.log`, `stdout.times.1` for `stdout.log.1`."""
     head, _, tail = path.rpartition(".log")
     return f"{head}.times{tail}"
 
 
-def pair(first: int, second: int) -> bytes:
+def pack_mark(first: int, second: int) -> bytes:
     """Return one mark as it is stored."""
     return first.to_bytes(8, "little") + second.to_bytes(8, "little")
 
@@ -252,17 +255,17 @@ class Shim:
         self.status: dict[str, object] = {
             "state": "starting",
             "pid": os.getpid(),
-            "ticks": start_ticks(os.getpid()),
-            "boot_id": boot_id(),
+            "ticks": read_start_ticks(os.getpid()),
+            "boot_id": read_boot_id(),
             "started_at": time.time(),
         }
         self.stage = "setting up the sandbox"
         self.refused_forks = 0
         self.cause, self.detail = "", ""
 
-    def pids(self) -> list[int]:
+    def list_pids(self) -> list[int]:
         """Return the processes of the sandbox."""
-        return sandbox_pids(self.groups, self.status)
+        return list_sandbox_pids(self.groups, self.status)
 
     def save(self) -> None:
         """Write the status to the file that the executor reads."""
@@ -271,7 +274,7 @@ class Shim:
     def run(self, child: int, out: int, err: int, report: int) -> None:
         """Write the logs and check the limits until the sandbox has ended, then record its end."""
         logs = {
-            stream: Log(f"{self.folder}/{name}.log", self.limits["log_bytes"])
+            stream: RotatingLog(f"{self.folder}/{name}.log", self.limits["log_bytes"])
             for stream, name in ((out, "stdout"), (err, "stderr"))
         }
         ended = syscalls.pidfd_open(child)
@@ -289,10 +292,10 @@ class Shim:
                     # Read what is left in the pipes, but not longer than two seconds.
                     poll.unregister(ended)
                     last = time.monotonic() + 2.0
-                    kill_all(self.pids)
+                    kill_all(self.list_pids)
                 elif chunk := os.read(handle, READ_BYTES):
                     if handle == report:
-                        self.reported(chunk.decode(errors="replace"))
+                        self.handle_report(chunk.decode(errors="replace"))
                     else:
                         logs[handle].write(chunk, time.time_ns(), switched=handle != wrote)
                         wrote = handle
@@ -301,7 +304,7 @@ class Shim:
                     open_streams.discard(handle)
             if not last and time.monotonic() >= next_check:
                 began = time.monotonic()
-                self.check()
+                self.enforce_limits()
                 now = time.monotonic()
                 next_check = now + max(check_s, 20 * (now - began))
             if not last and time.monotonic() >= next_poll:
@@ -310,9 +313,9 @@ class Shim:
                 next_poll = time.monotonic() + max(POLL_S, 20 * (time.process_time() - began))
         _, wait_status = os.waitpid(child, 0)
         code = os.waitstatus_to_exitcode(wait_status)
-        self.end(code if code >= 0 else 128 - code)
+        self.record_exit(code if code >= 0 else 128 - code)
 
-    def reported(self, text: str) -> None:
+    def handle_report(self, text: str) -> None:
         """Handle the reports of the sandbox's start. Each line names a step, and the last one is `running`."""
         for line in text.splitlines():
             if line == "running":
@@ -322,10 +325,10 @@ class Shim:
             else:
                 self.stage = line
 
-    def check(self) -> None:
+    def enforce_limits(self) -> None:
         """Kill the sandbox when it exceeds its disk, or keeps forking at the limit of processes."""
         refused = read_count(self.groups["pids_events"], "max")
-        if excess := self.beyond_disk(self.limits["disk_bytes"]):
+        if excess := self.describe_disk_excess(self.limits["disk_bytes"]):
             self.kill("disk_limit", excess)
         elif refused - self.refused_forks > self.limits["refused_forks"]:
             self.kill("pids_limit", PIDS_DETAIL.format(limit=self.limits["pids"], times=refused))
@@ -333,28 +336,28 @@ class Shim:
 
     def poll_limits(self) -> None:
         """Kill a sandbox without a control group when it exceeds its memory or reaches its limit of processes."""
-        pids = self.pids()
+        pids = self.list_pids()
         if procfs.measure_memory(pids) > self.limits["ram_bytes"]:
             self.kill("oom_killed", MEMORY_DETAIL.format(limit=self.limits["ram_bytes"]))
         elif len(pids) >= self.limits["pids"]:
             self.kill("pids_limit", f"reached its limit of {self.limits['pids']} processes")
 
-    def beyond_disk(self, allowed: int) -> str:
+    def describe_disk_excess(self, allowed: int) -> str:
         """Say how the sandbox uses more than so many bytes of its disk; empty if it does not, or has no limit."""
         if not (limit := self.limits["disk_bytes"]):
             return ""
         try:
-            used = disk_used(f"{self.folder}/work", self.pids())
-        except TooDeep as fault:
-            return str(fault)
+            used = measure_sandbox_disk(f"{self.folder}/work", self.list_pids())
+        except FolderTooDeepError as error:
+            return str(error)
         return f"wrote {used} bytes, {limit} were granted" if used > allowed else ""
 
     def kill(self, cause: str, detail: str) -> None:
         """Kill the sandbox and store the cause."""
         self.cause, self.detail = cause, detail
-        kill_all(self.pids)
+        kill_all(self.list_pids)
 
-    def end(self, code: int) -> None:
+    def record_exit(self, code: int) -> None:
         """Find the cause of the end and write the last status."""
         wanted = read_json(f"{self.folder}/wanted.json")
         out_of_memory = read_count(self.groups["oom_events"], "oom_kill")
@@ -369,13 +372,13 @@ class Shim:
             pass
         elif out_of_memory:
             cause, detail = "oom_killed", MEMORY_DETAIL.format(limit=self.limits["ram_bytes"])
-        elif limit and (code == 128 + signal.SIGXFSZ or self.beyond_disk(limit - 1)):
+        elif limit and (code == 128 + signal.SIGXFSZ or self.describe_disk_excess(limit - 1)):
             cause, detail = "disk_limit", f"filled its disk of {limit} bytes"
         elif refused:
             cause = "pids_limit"
             detail = f"exit code {code}; " + PIDS_DETAIL.format(limit=self.limits["pids"], times=refused)
         elif self.stage:
-            cause, detail = "start_failed", f"{self.stage} (exit code {code}): {self.last_words()}"
+            cause, detail = "start_failed", f"{self.stage} (exit code {code}): {self.read_last_error_line()}"
         elif code == 128 + signal.SIGKILL:
             cause, detail = "killed", "killed by signal 9"
         else:
@@ -384,7 +387,7 @@ class Shim:
         self.status["ended_at"] = time.time()
         self.save()
 
-    def last_words(self) -> str:
+    def read_last_error_line(self) -> str:
         """Return the last line of the error log."""
         with open(f"{self.folder}/stderr.log", "rb") as file:  # noqa: PTH123
             lines = file.read(READ_BYTES).decode(errors="replace").strip().splitlines()
@@ -396,9 +399,9 @@ def detach(folder: str) -> None:
 
     The calling process returns once the sandbox has been started.
     """
-    ready, told = os.pipe()
+    ready, ready_writer = os.pipe()
     if os.fork():
-        os.close(told)
+        os.close(ready_writer)
         os.read(ready, 1)
         return
     os.setsid()
@@ -423,8 +426,8 @@ def detach(folder: str) -> None:
     for _, write in pipes:
         os.close(write)
     shim.save()
-    os.write(told, b"1")
-    os.close(told)
+    os.write(ready_writer, b"1")
+    os.close(ready_writer)
     shim.run(child, *(read for read, _ in pipes))
 
 

@@ -20,26 +20,32 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from workers.executors.base import Cause, Execution, ExecutorError, State
-from workers.executors.process.shim import boot_id, read_json, sandbox_pids, start_ticks, write_json
+from workers.executors.base import Cause, Execution, ExecutionState, ExecutorError
+from workers.executors.process.shim import (
+    list_sandbox_pids,
+    read_boot_id,
+    read_json,
+    read_start_ticks,
+    write_json,
+)
 from workers.storage.files.removal import remove_folder
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 
 
-def node_hash(node_did: str) -> str:
+def hash_node_did(node_did: str) -> str:
     """Return the name of a node's folder and control group."""
     return hashlib.sha256(node_did.encode()).hexdigest()[:16]
 
 
 @dataclass(frozen=True, slots=True)
-class Folder:
+class ExecutionFolder:
     """The folder of one execution."""
 
     path: Path
 
     @classmethod
-    def of(cls, root: Path, execution_id: str) -> Folder:
+    def from_id(cls, root: Path, execution_id: str) -> ExecutionFolder:
         """Return the folder of an execution. ExecutorError when its id is not a plain name."""
         if not NAME.fullmatch(execution_id):
             detail = f"the execution id {execution_id!r} may only hold letters, digits, '.', '_' and '-'"
@@ -65,9 +71,9 @@ class Folder:
         """Write one of the documents atomically."""
         write_json(str(self.path / name), document)
 
-    def pids(self) -> list[int]:
+    def list_pids(self) -> list[int]:
         """Return the processes of the sandbox."""
-        return sandbox_pids(self.request.get("groups", {}), self.status)
+        return list_sandbox_pids(self.request.get("groups", {}), self.status)
 
     def store_cause(self, cause: Cause, detail: str) -> None:
         """Store why the node ends the execution. Only the first cause is stored."""
@@ -82,7 +88,7 @@ class Folder:
         os.link(self.path / "wanted.json.new", self.path / "wanted.json")
 
     @contextmanager
-    def locked(self, *, wait: bool = True) -> Iterator[bool]:
+    def hold_lock(self, *, wait: bool = True) -> Iterator[bool]:
         """Hold the execution's lock. Without `wait`, yield False when another process holds it."""
         handle = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
@@ -98,19 +104,19 @@ class Folder:
         remove_folder(self.path)
 
 
-def shim_alive(status: dict[str, Any]) -> bool:
+def is_shim_alive(status: dict[str, Any]) -> bool:
     """Say whether the process that wrote `status` still runs, by its boot, pid and start time."""
     return (
         bool(status)
-        and status.get("boot_id") == boot_id()
-        and status.get("ticks") == start_ticks(int(status["pid"]))
+        and status.get("boot_id") == read_boot_id()
+        and status.get("ticks") == read_start_ticks(int(status["pid"]))
     )
 
 
-def execution_of(request: dict[str, Any], status: dict[str, Any]) -> Execution:
+def parse_execution(request: dict[str, Any], status: dict[str, Any]) -> Execution:
     """Return the `Execution` that the documents of a folder describe."""
     ids = request.get("ids_of", {})
-    state = State(status.get("state", "starting"))
+    state = ExecutionState(status.get("state", "starting"))
     return Execution(
         execution_id=ids.get("execution", ""),
         allocation_id=ids.get("allocation", ""),
@@ -120,10 +126,10 @@ def execution_of(request: dict[str, Any], status: dict[str, Any]) -> Execution:
         exit_code=status.get("exit_code"),
         detail=status.get("detail", ""),
         notes=tuple(request.get("notes", ())),
-        started_at=_moment(status.get("started_at")),
-        ended_at=_moment(status.get("ended_at")),
+        started_at=_to_datetime(status.get("started_at")),
+        ended_at=_to_datetime(status.get("ended_at")),
     )
 
 
-def _moment(seconds: float | None) -> datetime | None:
+def _to_datetime(seconds: float | None) -> datetime | None:
     return None if seconds is None else datetime.fromtimestamp(seconds, UTC)

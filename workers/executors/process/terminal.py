@@ -33,7 +33,7 @@ END_S = joiner.END_S + 2.0
 DRAIN_MS = 100  # how long output is read after the command's end, as its children may hold the streams open
 
 
-def environment_inside(argv: Sequence[str]) -> tuple[dict[str, str], str]:
+def parse_sandbox_environment(argv: Sequence[str]) -> tuple[dict[str, str], str]:
     """Return the workload's environment and working directory, which it reads from the sandbox's command line."""
     words = list(argv)
     try:
@@ -48,7 +48,7 @@ def environment_inside(argv: Sequence[str]) -> tuple[dict[str, str], str]:
 class ProcessTerminal:
     """One command in a sandbox; implements `deployments.access.worker_interfaces.Terminal`."""
 
-    def __init__(self, request: Mapping[str, Any], first: int, command: ExecCommand) -> None:
+    def __init__(self, request: Mapping[str, Any], init_pid: int, command: ExecCommand) -> None:
         if command.user not in ("", "nobody", str(INNER_ID)):
             detail = "a sandboxed process runs as nobody: leave the user out"
             raise ExecutorError(Cause.START_FAILED, detail)
@@ -75,23 +75,23 @@ class ProcessTerminal:
         self._streams: dict[int, str] = {}
         self._input: int | None = None
         try:
-            self._begin(request, first, command)
+            self._start_command(request, init_pid, command)
         except ExecutorError:
             self.close()
             raise
 
-    def _begin(self, request: Mapping[str, Any], first: int, command: ExecCommand) -> None:
-        environment, directory = environment_inside(request["argv"])
+    def _start_command(self, request: Mapping[str, Any], init_pid: int, command: ExecCommand) -> None:
+        environment, directory = parse_sandbox_environment(request["argv"])
         document = {
-            "pid": first,
+            "pid": init_pid,
             "join": request["join"],
             "max_processes": 0 if request["join"] else request["limits"]["pids"],
             "cpus": request["cpus"],
             "oom_score": NUMBERS.workload_oom_score,
             # A sandbox of an earlier release has one limit for both.
             "file_bytes": request["limits"].get("file_bytes", request["limits"]["disk_bytes"]),
-            "argv": shell.argv_of(command),
-            "environment": environment | shell.additions(command, environment, self.handle),
+            "argv": shell.build_terminal_argv(command),
+            "environment": environment | shell.build_terminal_variables(command, environment, self.handle),
             "directory": directory,
             "tty": command.tty,
             "hang_up": self._hang_up,
@@ -101,13 +101,13 @@ class ProcessTerminal:
         self._control.settimeout(READY_S)
         try:
             self._control.sendall(json.dumps(document).encode() + b"\n")
-            answer, handles = _answer(self._control)
+            response, handles = _read_response(self._control)
         except OSError as error:
             raise ExecutorError(Cause.START_FAILED, f"entering the sandbox: {error}") from error
         self._control.settimeout(None)
-        if not answer.get("ready"):
-            why = answer.get("error", "the helper ended")
-            raise ExecutorError(Cause.START_FAILED, f"entering the sandbox: {why}")
+        if not response.get("ready"):
+            reason = response.get("error", "the helper ended")
+            raise ExecutorError(Cause.START_FAILED, f"entering the sandbox: {reason}")
         process = self._process
         if command.tty:
             self._streams = {handles[0]: "stdout"}
@@ -199,7 +199,7 @@ class ProcessTerminal:
 
     def signal(self, name: str) -> None:
         """Send a signal to every process in the command's session."""
-        number = sessions.signal_of(name)
+        number = sessions.parse_signal_name(name)
         with suppress(OSError):
             self._control.sendall(json.dumps({"signal": int(number)}).encode() + b"\n")
 
@@ -237,7 +237,7 @@ class ProcessTerminal:
         self._control.close()
 
 
-def _answer(control: socket.socket) -> tuple[dict[str, Any], list[int]]:
+def _read_response(control: socket.socket) -> tuple[dict[str, Any], list[int]]:
     """Return the helper's answer, and the descriptors that came with it."""
     received, handles = b"", array.array("i")
     while not received.endswith(b"\n"):
@@ -246,5 +246,5 @@ def _answer(control: socket.socket) -> tuple[dict[str, Any], list[int]]:
         if not chunk:
             break
         received += chunk
-    answer = json.loads(received) if received else {}
-    return (answer if isinstance(answer, dict) else {}), list(handles)
+    response = json.loads(received) if received else {}
+    return (response if isinstance(response, dict) else {}), list(handles)

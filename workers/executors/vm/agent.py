@@ -21,15 +21,15 @@ from node.workers.locks import hold_file_lock
 from workers.executors import sessions
 from workers.executors.base import Cause, ExecutorError
 
-ANSWER_S: Final = 10
+RESPONSE_TIMEOUT_S: Final = 10
 PAUSES_S: Final = (0.05, 0.1, 0.2, 0.4, 0.8)
 KILLED: Final = 128
 # How Python says that an answer has another form than QEMU's agent gives it: the guest can write anything.
-OTHER_FORM: Final = (LookupError, TypeError, ValueError, AttributeError)
+MALFORMED_ERRORS: Final = (LookupError, TypeError, ValueError, AttributeError)
 NO_INPUT: Final = b"dms: a command in a virtual machine gets no input\r\n"
 
 
-class Agent:
+class GuestAgent:
     """The guest agent of one virtual machine.
 
     `run` runs `ask-agent` with some arguments beside QEMU, and returns its output. `locks`: a folder for lock files.
@@ -39,16 +39,16 @@ class Agent:
         self._run = run
         self._lock = locks / f"agent-{hashlib.sha256(name.encode()).hexdigest()[:2]}.lock"
 
-    def ask(self, verb: str, **arguments: Any) -> Any:
+    def send_command(self, command: str, **arguments: Any) -> Any:
         """Return the agent's answer. Raise ExecutorError if it refuses, or if the guest has no agent."""
-        request = json.dumps({"execute": verb} | ({"arguments": arguments} if arguments else {}))
+        request = json.dumps({"execute": command} | ({"arguments": arguments} if arguments else {}))
         with hold_file_lock(self._lock):
-            said = self._run([str(ANSWER_S), str(secrets.randbelow(1 << 31)), request])
+            output = self._run([str(RESPONSE_TIMEOUT_S), str(secrets.randbelow(1 << 31)), request])
         try:
-            answer = json.loads(said)
-            if "return" in answer:
-                return answer["return"]
-            detail = str(answer["error"]["desc"])[:500]
+            response = json.loads(output)
+            if "return" in response:
+                return response["return"]
+            detail = str(response["error"]["desc"])[:500]
         except (ValueError, KeyError, TypeError, RecursionError):
             detail = (
                 "its guest agent does not answer: the image needs qemu-guest-agent, and time to boot; "
@@ -59,12 +59,12 @@ class Agent:
 
     def kill(self, pid: int) -> None:
         """Kill a command if it still runs. After its end or a reboot, another process may have its number."""
-        state = self.ask("guest-exec-status", pid=pid)
+        state = self.send_command("guest-exec-status", pid=pid)
         if isinstance(state, dict) and state.get("exited") is False:
-            self.ask("guest-exec", path="kill", arg=["-9", str(pid)])
+            self.send_command("guest-exec", path="kill", arg=["-9", str(pid)])
 
 
-def not_understood() -> ExecutorError:
+def build_bad_response_error() -> ExecutorError:
     """Return the error for an answer in another form."""
     return ExecutorError(Cause.START_FAILED, "the answer of the guest agent is not understood")
 
@@ -72,7 +72,7 @@ def not_understood() -> ExecutorError:
 class AgentCommand:
     """A command in a guest; implements `deployments.access.worker_interfaces.Terminal`."""
 
-    def __init__(self, agent: Agent, command: ExecCommand) -> None:
+    def __init__(self, agent: GuestAgent, command: ExecCommand) -> None:
         self._agent, argv = agent, command.argv
         if command.ssh:
             detail = (
@@ -83,27 +83,29 @@ class AgentCommand:
             raise ExecutorError(
                 Cause.START_FAILED, "a command in a virtual machine runs as root: leave the user out"
             )
-        started = agent.ask("guest-exec", path=argv[0], arg=list(argv[1:]), **{"capture-output": True})
+        started = agent.send_command(
+            "guest-exec", path=argv[0], arg=list(argv[1:]), **{"capture-output": True}
+        )
         try:
             self._pid = int(started["pid"])
-        except OTHER_FORM:
-            raise not_understood() from None
+        except MALFORMED_ERRORS:
+            raise build_bad_response_error() from None
         self.handle = str(self._pid)
         self._output = self._read()
         self._code: int | None = None
-        self._noted = self._closed = False
+        self._input_dropped = self._closed = False
 
     def read(self) -> tuple[str, bytes] | None:
         """Return the next output, which comes when the command has ended; None after the last."""
         try:
             return next(self._output, None)
-        except OTHER_FORM:
-            raise not_understood() from None
+        except MALFORMED_ERRORS:
+            raise build_bad_response_error() from None
 
     def _read(self) -> Iterator[tuple[str, bytes]]:
         number = 0
         while not self._closed:
-            state = self._agent.ask("guest-exec-status", pid=self._pid)
+            state = self._agent.send_command("guest-exec-status", pid=self._pid)
             if state["exited"]:
                 self._code = KILLED + state["signal"] if "signal" in state else int(state.get("exitcode", 0))
                 break
@@ -111,7 +113,7 @@ class AgentCommand:
             number += 1
         else:
             return
-        if self._noted:
+        if self._input_dropped:
             yield "stderr", NO_INPUT
         for stream, name in (("stdout", "out"), ("stderr", "err")):
             if data := base64.b64decode(state.get(f"{name}-data") or ""):
@@ -121,7 +123,7 @@ class AgentCommand:
 
     def write(self, data: bytes) -> None:
         """Note that there was input, which the agent cannot pass on after the start."""
-        self._noted = True
+        self._input_dropped = True
 
     def close_input(self) -> None:
         """Do nothing: the command has no input."""
@@ -131,9 +133,9 @@ class AgentCommand:
 
     def signal(self, name: str) -> None:
         """Send a signal to the command, if the guest has a program `kill`."""
-        number = str(int(sessions.signal_of(name)))
+        number = str(int(sessions.parse_signal_name(name)))
         with suppress(ExecutorError):
-            self._agent.ask("guest-exec", path="kill", arg=[f"-{number}", self.handle])
+            self._agent.send_command("guest-exec", path="kill", arg=[f"-{number}", self.handle])
 
     def wait(self) -> int:
         """Return the exit code, or 128 and the signal."""

@@ -8,10 +8,10 @@ from contextlib import suppress
 from urllib.parse import quote
 
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.hijack import hijacked
+from workers.executors.docker.hijack import open_hijacked_stream
 from workers.executors.docker.rules.documents import Container
-from workers.executors.docker.streams import frames
-from workers.executors.docker.terminal import chunks_of
+from workers.executors.docker.streams import iter_frames
+from workers.executors.docker.terminal import iter_socket_chunks
 
 LEAVE = b"\x1d"  # Ctrl-], as in telnet
 INTERRUPT = b"\x03"
@@ -20,7 +20,7 @@ GREETING = (
 )
 
 
-class Console:
+class SerialConsole:
     """A session at the console; implements `deployments.access.worker_interfaces.Terminal`.
 
     Several sessions see the same output and may all type. The guest does not notice when one ends.
@@ -30,8 +30,8 @@ class Console:
 
     def __init__(self, engine: Engine, document: Container) -> None:
         path = f"/containers/{quote(str(document['Id']))}/attach?stream=1&stdin=1&stdout=1"
-        self._connection, begun = hijacked(engine, path, {})
-        self._pieces = frames(chunks_of(self._connection, begun))
+        self._connection, buffered = open_hijacked_stream(engine, path, {})
+        self._pieces = iter_frames(iter_socket_chunks(self._connection, buffered))
         self._greeted = False
         self._closing = threading.Lock()
 

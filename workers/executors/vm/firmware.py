@@ -19,7 +19,7 @@ SECURE: Final = frozenset({"requires-smm", "secure-boot", "enrolled-keys"})
 
 
 @dataclass(frozen=True, slots=True)
-class Uefi:
+class UefiFirmware:
     """A firmware: its program, the empty store of variables of which each guest gets a copy, and their format."""
 
     code: Path
@@ -33,26 +33,26 @@ class Uefi:
 
 
 @cache
-def uefi() -> Uefi | None:
+def find_uefi_firmware() -> UefiFirmware | None:
     """Return the machine's firmware; None if it has none. The image of the emulator is made once, so this is, too."""
-    return found_in(FOLDERS)
+    return search_firmware_folders(FOLDERS)
 
 
-def found_in(folders: Sequence[Path]) -> Uefi | None:
+def search_firmware_folders(folders: Sequence[Path]) -> UefiFirmware | None:
     """Return the first firmware that fits. The names of the descriptions give their order."""
     files = sorted((file for folder in folders for file in folder.glob("*.json")), key=lambda file: file.name)
-    return next(filter(None, map(_described, files)), None)
+    return next(filter(None, map(_parse_descriptor, files)), None)
 
 
-def _described(file: Path) -> Uefi | None:
+def _parse_descriptor(file: Path) -> UefiFirmware | None:
     try:
         document = json.loads(file.read_text())
         code, variables = (document["mapping"][part] for part in ("executable", "nvram-template"))
-        found = Uefi(Path(code["filename"]), Path(variables["filename"]), code["format"])
+        firmware = UefiFirmware(Path(code["filename"]), Path(variables["filename"]), code["format"])
         fits = (
             "uefi" in document["interface-types"]
             and SECURE.isdisjoint(document["features"])
-            and variables["format"] == found.format
+            and variables["format"] == firmware.format
             and any(
                 target["architecture"] == platform.machine() and "pc-q35-*" in target["machines"]
                 for target in document["targets"]
@@ -60,4 +60,4 @@ def _described(file: Path) -> Uefi | None:
         )
     except (OSError, ValueError, KeyError, TypeError):
         return None
-    return found if fits and found.code.is_file() and found.variables.is_file() else None
+    return firmware if fits and firmware.code.is_file() and firmware.variables.is_file() else None

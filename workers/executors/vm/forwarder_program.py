@@ -22,7 +22,7 @@ PROMPT, PROMPT_S = b"(qemu) ", 2.0
 FORWARDS_MAX = 512
 
 
-def packets(group: int) -> Iterator[bytes]:
+def receive_packets(group: int) -> Iterator[bytes]:
     """Yield the packets that the kernel copies to a group."""
     link = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETFILTER)
     head = struct.pack("!BBH", socket.AF_INET, 0, group)
@@ -30,10 +30,10 @@ def packets(group: int) -> Iterator[bytes]:
     link.send(struct.pack("IHHII", 16 + len(head + bind + whole), CONFIG, 1, 1, 0) + head + bind + whole)
     while True:
         with suppress(OSError):  # a flood has overrun the socket
-            yield from _payloads(link.recv(1 << 17))
+            yield from _parse_payloads(link.recv(1 << 17))
 
 
-def _payloads(data: bytes) -> Iterator[bytes]:
+def _parse_payloads(data: bytes) -> Iterator[bytes]:
     while data:
         size, kind = struct.unpack_from("IH", data)
         rest, data = data[20:size] if kind == PACKET else b"", data[size + -size % 4 :]
@@ -44,28 +44,28 @@ def _payloads(data: bytes) -> Iterator[bytes]:
             rest = rest[length + -length % 4 :]
 
 
-def order(monitor: str, line: str) -> None:
+def send_monitor_command(monitor: str, line: str) -> None:
     """Give QEMU's monitor an order, and wait until it is carried out. OSError if QEMU does not listen yet."""
     with ExitStack() as stack:
         # Only QEMU's own user may look into its container.
         os.setegid(NOBODY)
         os.seteuid(NOBODY)
         try:
-            stack.callback(os.close, answers := os.open(f"{monitor}.out", os.O_RDONLY | os.O_NONBLOCK))
-            stack.callback(os.close, orders := os.open(f"{monitor}.in", os.O_WRONLY | os.O_NONBLOCK))
+            stack.callback(os.close, response_pipe := os.open(f"{monitor}.out", os.O_RDONLY | os.O_NONBLOCK))
+            stack.callback(os.close, command_pipe := os.open(f"{monitor}.in", os.O_WRONLY | os.O_NONBLOCK))
         finally:
             os.seteuid(0)
         with suppress(BlockingIOError):
-            os.read(answers, 1 << 20)
-        os.write(orders, f"{line}\n".encode())
+            os.read(response_pipe, 1 << 20)
+        os.write(command_pipe, f"{line}\n".encode())
         tail = b""
-        while not tail.endswith(PROMPT) and select.select([answers], [], [], PROMPT_S)[0]:
-            if not (said := os.read(answers, 1 << 16)):
+        while not tail.endswith(PROMPT) and select.select([response_pipe], [], [], PROMPT_S)[0]:
+            if not (chunk := os.read(response_pipe, 1 << 16)):
                 raise BrokenPipeError
-            tail = (tail + said)[-len(PROMPT) :]
+            tail = (tail + chunk)[-len(PROMPT) :]
 
 
-def with_checksum(packet: bytes) -> bytes:
+def fix_checksum(packet: bytes) -> bytes:
     """Return a packet with a checksum that holds. A neighbour on the same machine has left that to its link."""
     begin = (packet[0] & 15) * 4
     at = begin + (16 if packet[9] == socket.IPPROTO_TCP else 6)
@@ -78,17 +78,17 @@ def with_checksum(packet: bytes) -> bytes:
 
 def main(group: int, monitor: str) -> None:
     """Have the port of each packet forwarded, and deliver the packet again."""
-    again = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
+    raw_socket = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
     forwards: list[str] = []
-    for packet in packets(group):
+    for packet in receive_packets(group):
         with suppress(OSError, struct.error):
             (port,) = struct.unpack_from("!H", packet, (packet[0] & 15) * 4 + 2)
             if port and (forward := f"{PROTOCOLS[packet[9]]}::{port}") not in forwards:
-                order(monitor, f"hostfwd_add {forward}-:{port}")
+                send_monitor_command(monitor, f"hostfwd_add {forward}-:{port}")
                 forwards.append(forward)
-            again.sendto(with_checksum(packet), (socket.inet_ntoa(packet[16:20]), 0))
+            raw_socket.sendto(fix_checksum(packet), (socket.inet_ntoa(packet[16:20]), 0))
             if len(forwards) > FORWARDS_MAX:
-                order(monitor, f"hostfwd_remove {forwards.pop(0)}")
+                send_monitor_command(monitor, f"hostfwd_remove {forwards.pop(0)}")
 
 
 if __name__ == "__main__":

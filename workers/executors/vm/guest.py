@@ -17,8 +17,8 @@ from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.virtual_machine import RAM_OVERHEAD_BYTES, compute_boot_disk_bytes
 from node.allowance.rules import build_device_allowance
 from workers.executors.order import ExecutionRequest
-from workers.executors.vm.firmware import uefi
-from workers.executors.vm.image import FOLDER, REFERENCE, START, emulator
+from workers.executors.vm.firmware import find_uefi_firmware
+from workers.executors.vm.image import FOLDER, REFERENCE, START, get_emulator_name
 
 MIB: Final = 1 << 20
 NOBODY: Final = "65534:65534"
@@ -38,19 +38,21 @@ def keeps_disks(request: ExecutionRequest) -> bool:
     return any(mount.destination == FOLDER for mount in request.mounts)
 
 
-def in_container(request: ExecutionRequest, *, kvm_group: int | None = None) -> ExecutionRequest:
+def build_vm_container_request(
+    request: ExecutionRequest, *, kvm_group: int | None = None
+) -> ExecutionRequest:
     """Return the request for the container with the guest.
 
     `kvm_group` is the group that may use the processor's own virtualisation; None where the processor is emulated.
     """
-    disks = list(disks_of(request))
-    seed = dict(seed_of(request))
-    environment = seed | firmware_of(request)
+    disks = list(list_guest_disks(request))
+    seed = dict(build_cloud_init_seed(request))
+    environment = seed | build_firmware_variables(request)
     command = [
         START,
         *(word for disk in disks for word in disk),
         "--",
-        *qemu(request, kvm=kvm_group is not None, seeded=bool(seed)),
+        *build_qemu_command(request, kvm=kvm_group is not None, seeded=bool(seed)),
     ]
     workload = Workload(
         image=REFERENCE,
@@ -71,7 +73,7 @@ def in_container(request: ExecutionRequest, *, kvm_group: int | None = None) -> 
     return replace(request, executor="vm", workload=workload, allowances=allowances, default_rights=False)
 
 
-def disks_of(request: ExecutionRequest) -> Iterator[tuple[str, str, str]]:
+def list_guest_disks(request: ExecutionRequest) -> Iterator[tuple[str, str, str]]:
     """Yield the guest's disks in the order in which it sees them: file, image and size in bytes."""
     if image := request.workload.image:
         yield "disk.qcow2", image, str(compute_boot_disk_bytes(request.disk_bytes, request.workload.disks))
@@ -79,10 +81,12 @@ def disks_of(request: ExecutionRequest) -> Iterator[tuple[str, str, str]]:
         yield f"disk{number}.qcow2", disk.image, str(disk.size)
 
 
-def qemu(request: ExecutionRequest, *, kvm: bool, seeded: bool, folder: str = FOLDER) -> list[str]:
+def build_qemu_command(
+    request: ExecutionRequest, *, kvm: bool, seeded: bool, folder: str = FOLDER
+) -> list[str]:
     """Return the command line of QEMU. `folder`: where it can write."""
     workload = request.workload
-    line = [emulator(), "-nodefaults", "-no-user-config", "-display", "none", "-M", "q35"]
+    line = [get_emulator_name(), "-nodefaults", "-no-user-config", "-display", "none", "-M", "q35"]
     if kvm:
         line += ["-accel", "kvm"]  # if that fails, QEMU takes the next one
     # Without a limit, translated code takes up to a gigabyte. With 128 MiB, the emulator outgrows RAM_OVERHEAD_BYTES
@@ -96,9 +100,9 @@ def qemu(request: ExecutionRequest, *, kvm: bool, seeded: bool, folder: str = FO
     line += ["-device", "virtio-rng-pci", "-device", "virtio-balloon-pci,free-page-reporting=on"]
     line += ["-device", "virtio-serial-pci", "-chardev", f"pipe,id=agent,path={folder}/agent"]
     line += ["-device", "virtserialport,chardev=agent,name=org.qemu.guest_agent.0"]
-    line += ["-netdev", ",".join(["user", "id=net", *_forwards(request)])]
+    line += ["-netdev", ",".join(["user", "id=net", *_list_port_forwards(request)])]
     line += ["-device", "virtio-net-pci,netdev=net,romfile="]
-    for disk, _, _ in disks_of(request):
+    for disk, _, _ in list_guest_disks(request):
         line += ["-drive", f"if=virtio,file={folder}/{disk},format=qcow2,discard=unmap,detect-zeroes=unmap"]
     if seeded:
         line += ["-drive", f"if=virtio,readonly=on,format=vvfat,file=fat:{folder}/seed,label=CIDATA"]
@@ -115,39 +119,39 @@ def qemu(request: ExecutionRequest, *, kvm: bool, seeded: bool, folder: str = FO
     return line
 
 
-def firmware_of(request: ExecutionRequest) -> dict[str, str]:
+def build_firmware_variables(request: ExecutionRequest) -> dict[str, str]:
     """Return the variables by which `start-guest` chooses the firmware. A kernel needs none of the disk's."""
-    workload, found = request.workload, uefi()
+    workload, firmware = request.workload, find_uefi_firmware()
     wanted = "uefi" if workload.uefi else "bios" if workload.kernel_image else "auto"
-    return {"FIRMWARE": wanted} | (found.environment if found else {})
+    return {"FIRMWARE": wanted} | (firmware.environment if firmware else {})
 
 
-def _forwards(request: ExecutionRequest) -> Iterator[str]:
+def _list_port_forwards(request: ExecutionRequest) -> Iterator[str]:
     """Yield an option for each port of the guest that others reach at the container."""
     published = {(port.protocol, port.private) for port in request.ports}
     for protocol, port in sorted(published | {("tcp", port) for port in request.workload.expose}):
         yield f"hostfwd={protocol}::{port}-:{port}"
 
 
-def seed_of(request: ExecutionRequest) -> Iterator[tuple[str, str]]:
+def build_cloud_init_seed(request: ExecutionRequest) -> Iterator[tuple[str, str]]:
     """Yield the variables from which the guest's seed is made: what cloud-init reads at the first boot."""
     workload = request.workload
     if not (workload.ssh_keys or workload.user_data or workload.mmds_message):
         return
     # With another id, cloud-init would take a kept disk for a new machine and replace its SSH host keys.
-    asked = json.dumps([request.dns_name, workload.ssh_keys or None, workload.user_data or None])
+    identity = json.dumps([request.dns_name, workload.ssh_keys or None, workload.user_data or None])
     facts = {
-        "instance-id": hashlib.sha256(asked.encode()).hexdigest()[:16],
+        "instance-id": hashlib.sha256(identity.encode()).hexdigest()[:16],
         "local-hostname": request.dns_name,
         "public-keys": workload.ssh_keys,
     }
     if workload.mmds_message:
-        facts["mmds"] = _structured(workload.mmds_message)
+        facts["mmds"] = _parse_json_or_text(workload.mmds_message)
     yield "META_DATA", json.dumps(facts)  # JSON is YAML
     yield "USER_DATA", workload.user_data or "#cloud-config\n{}\n"
 
 
-def _structured(text: str) -> Any:
+def _parse_json_or_text(text: str) -> Any:
     """Return what a text in JSON says; other texts stay as they are."""
     try:
         return json.loads(text)

@@ -11,9 +11,14 @@ from typing import Final
 from docker import APIClient
 from docker.errors import DockerException
 
-from workers.executors.vm.firmware import uefi
-from workers.images.base import brought, demand_same_machine
-from workers.images.base_files import Layer, busybox_layer, libraries, output_of
+from workers.executors.vm.firmware import find_uefi_firmware
+from workers.images.base import import_layer_as_image, require_same_platform
+from workers.images.base_files import (
+    BaseImageLayer,
+    build_busybox_layer,
+    list_shared_libraries,
+    read_program_output,
+)
 
 REFERENCE: Final = "dms.local/vm:1"
 START: Final = "/bin/start-guest"
@@ -122,17 +127,17 @@ exit 0
 """
 
 
-def emulator() -> str:
+def get_emulator_name() -> str:
     """Return the name of the program that runs guests of this machine's architecture."""
     return f"qemu-system-{platform.machine()}"
 
 
-def lacking() -> tuple[str, str]:
+def describe_missing_vm_support() -> tuple[str, str]:
     """Return what this machine lacks for virtual machines, and what helps; two empty texts if it lacks nothing."""
     if platform.machine() != "x86_64":
         return f"virtual machines need an x86_64 processor, and this is {platform.machine()}", ""
     for program, package in (
-        (emulator(), "qemu-system-x86"),
+        (get_emulator_name(), "qemu-system-x86"),
         ("qemu-img", "qemu-utils"),
         ("busybox", "busybox-static"),
     ):
@@ -142,46 +147,54 @@ def lacking() -> tuple[str, str]:
 
 
 @cache
-def version() -> str:
+def read_qemu_version() -> str:
     """Return the version of QEMU, such as 7.2.22."""
-    words = output_of(emulator(), "--version").partition(" version ")[2].split()
+    words = read_program_output(get_emulator_name(), "--version").partition(" version ")[2].split()
     return words[0].strip("(),") if words else ""
 
 
-def ensure(client: APIClient, *, timeout_s: float) -> None:
+def ensure_vm_image(client: APIClient, *, timeout_s: float) -> None:
     """Make sure that the engine has the image with the machine's current QEMU. The caller must hold a lock."""
-    demand_same_machine(client, REFERENCE)
-    brought(client, REFERENCE, _layer(), timeout_s=timeout_s, changes=[f"VOLUME {FOLDER}"])
+    require_same_platform(client, REFERENCE)
+    import_layer_as_image(
+        client, REFERENCE, _build_layer(), timeout_s=timeout_s, changes=[f"VOLUME {FOLDER}"]
+    )
 
 
-def _layer() -> Layer:
-    layer = busybox_layer()
+def _build_layer() -> BaseImageLayer:
+    layer = build_busybox_layer()
     if layer is None:
         raise DockerException(
             f"{REFERENCE} cannot be built: the busybox here lacks programs; install busybox-static"
         )
     # QEMU looks for its other files relative to its own place.
-    programs = [_place(Path(found)) for name in (emulator(), "qemu-img") if (found := shutil.which(name))]
+    programs = [
+        _resolve_program_path(Path(path))
+        for name in (get_emulator_name(), "qemu-img")
+        if (path := shutil.which(name))
+    ]
     for program in programs:
         layer.copy(program)
     # Some distributions have parts of QEMU in files of their own, which must lie where it looks for them.
     modules = [file for place in MODULES for file in Path("/").glob(f"{place}/accel-tcg-*.so")]
-    for file in (*modules, *libraries([*programs, *modules])):
+    for file in (*modules, *list_shared_libraries([*programs, *modules])):
         layer.copy(file)
-    folders = [Path(line).resolve() for line in output_of(emulator(), "-L", "help").splitlines()]
+    folders = [
+        Path(line).resolve() for line in read_program_output(get_emulator_name(), "-L", "help").splitlines()
+    ]
     for name in ROMS:
         for folder in folders:
             if (folder / name).exists():
                 layer.copy(folder / name)
-    if firmware := uefi():
+    if firmware := find_uefi_firmware():
         layer.copy(firmware.code)
         layer.copy(firmware.variables)
     layer.add(START.lstrip("/"), START_GUEST.encode(), 0o755)
     layer.add(ASK.lstrip("/"), ASK_AGENT.encode(), 0o755)
-    layer.folder(FOLDER.lstrip("/"), 0o1777)
+    layer.add_folder(FOLDER.lstrip("/"), 0o1777)
     return layer
 
 
-def _place(program: Path) -> Path:
+def _resolve_program_path(program: Path) -> Path:
     """Return where the program lies, even if its folder is a link, such as /bin."""
     return program.parent.resolve() / program.name

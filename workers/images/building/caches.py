@@ -24,33 +24,33 @@ from deployments.spec.formats.bundle import CACHES_VOLUME
 from workers.executors.base import ExecutorError
 from workers.executors.docker import folders as rooted
 from workers.storage.files.removal import remove_folder
-from workers.storage.volume.folders import owner_folder, used_bytes
+from workers.storage.volume.folders import get_owner_folder, measure_folder_bytes
 
 logger = logging.getLogger(__name__)
 FILES, WHOLE, LOCK = "files", "whole", ".lock"
 WAIT_S: Final = 0.2
 
 
-class Caches:
+class BuildCaches:
     """The caches of one owner, as one build uses them. `proceed` raises an exception when it must stop waiting."""
 
     def __init__(self, home: Path, owner_did: str, proceed: Callable[[], None]) -> None:
-        self._folder = owner_folder(home, owner_did) / CACHES_VOLUME
+        self._folder = get_owner_folder(home, owner_did) / CACHES_VOLUME
         self._proceed = proceed
         self._used: set[str] = set()
 
     @contextmanager
-    def held(self, key: str, fill: Callable[[Path], None], *, shared: bool, anew: bool) -> Iterator[Path]:
+    def acquire(self, key: str, fill: Callable[[Path], None], *, shared: bool, anew: bool) -> Iterator[Path]:
         """Give the folder of a cache. `fill` makes FILES in a new one. With `anew`, its first use finds it new."""
         place = self._folder / key
         anew = anew and key not in self._used
         self._used.add(key)
         while True:
-            alone = anew or not shared or not (place / WHOLE).exists()
+            exclusive = anew or not shared or not (place / WHOLE).exists()
             self._folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._folder.mkdir(mode=0o700, exist_ok=True)
-            with _locked(place, alone=alone) as lock:
-                if lock is not None and alone and (anew or not (place / WHOLE).exists()):
+            with _try_lock(place, exclusive=exclusive) as lock:
+                if lock is not None and exclusive and (anew or not (place / WHOLE).exists()):
                     _remove(place)
                     place.mkdir(mode=0o700)
                     fill(place)
@@ -65,24 +65,24 @@ class Caches:
             time.sleep(WAIT_S)
 
 
-def size_of(folder: Path) -> int:
+def measure_cache_size(folder: Path) -> int:
     """Return the bytes in a cache, also of files that the site's own user may not read."""
     try:
-        return used_bytes(folder, strict=True)
+        return measure_folder_bytes(folder, strict=True)
     except PermissionError:
-        return rooted.used_bytes(folder)
+        return rooted.measure_folder_as_root(folder)
 
 
-def clean(home: Path, unused_s: float) -> int:
+def delete_unused_caches(home: Path, unused_s: float) -> int:
     """Delete the caches that no command holds, and that none has used for so long. Return their size."""
     freed = 0
     for folder in (home / "work" / "volumes").glob(f"*/{CACHES_VOLUME}"):
         for file in folder.glob(f"*{LOCK}"):
             place = file.with_suffix("")
             try:
-                with _locked(place, alone=True) as lock:
+                with _try_lock(place, exclusive=True) as lock:
                     if lock is not None and os.fstat(lock).st_mtime <= time.time() - unused_s:
-                        size = size_of(place)
+                        size = measure_cache_size(place)
                         _remove(place)
                         file.unlink()
                         freed += size
@@ -96,11 +96,11 @@ def clean(home: Path, unused_s: float) -> int:
 def _remove(place: Path) -> None:
     (place / WHOLE).unlink(missing_ok=True)
     if remove_folder(place):
-        rooted.remove(place)
+        rooted.remove_folder_as_root(place)
 
 
 @contextmanager
-def _locked(place: Path, *, alone: bool) -> Iterator[int | None]:
+def _try_lock(place: Path, *, exclusive: bool) -> Iterator[int | None]:
     """Give the open lock of a cache; None if somebody else has it, or has just deleted it."""
     path = place.with_suffix(LOCK)
     try:
@@ -111,7 +111,7 @@ def _locked(place: Path, *, alone: bool) -> Iterator[int | None]:
     try:
         held = False
         with suppress(BlockingIOError, FileNotFoundError):
-            fcntl.flock(file, (fcntl.LOCK_EX if alone else fcntl.LOCK_SH) | fcntl.LOCK_NB)
+            fcntl.flock(file, (fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH) | fcntl.LOCK_NB)
             held = os.path.samestat(os.fstat(file), path.stat())
         yield file if held else None
     finally:

@@ -19,7 +19,7 @@ ATTRIBUTE: Final = "SCHILY.xattr."
 Owner = tuple[int, int]
 
 
-class Layer:
+class LayerWriter:
     """Writes entries to a temporary `file`. `proceed` hears the size so far, and may end the work with an exception."""
 
     def __init__(self, file: IO[bytes], proceed: Callable[[int], None]) -> None:
@@ -39,8 +39,8 @@ class Layer:
         entry.pax_headers = {
             key: text for key, text in entry.pax_headers.items() if key.startswith((ATTRIBUTE, "mtime"))
         }
-        self._hash.update(facts_of(entry))
-        self._write(_header(entry))
+        self._hash.update(fingerprint_tar_entry(entry))
+        self._write(_encode_header(entry))
         for data in content:
             self._hash.update(data)
             self._write(data)
@@ -54,18 +54,18 @@ class Layer:
 
     def add_file(self, path: str, data: bytes, mode: int, owner: Owner = (0, 0)) -> None:
         """Add a file with this content."""
-        self.add(path, new_entry(tarfile.REGTYPE, mode, owner, len(data)), [data])
+        self.add(path, build_tar_entry(tarfile.REGTYPE, mode, owner, len(data)), [data])
 
     def add_folder(self, path: str, mode: int, owner: Owner = (0, 0)) -> None:
         """Add a folder."""
-        self.add(path, new_entry(tarfile.DIRTYPE, mode, owner))
+        self.add(path, build_tar_entry(tarfile.DIRTYPE, mode, owner))
 
     def delete(self, path: str) -> None:
         """Let an image lose a file or folder when it gets this layer."""
         folder, name = posixpath.split(path)
         self.add_file(posixpath.join(folder, WHITEOUT + name), b"", 0o644)
 
-    def chunks(self) -> Iterator[bytes]:
+    def iter_chunks(self) -> Iterator[bytes]:
         """Yield the whole archive."""
         self._file.seek(0)
         yield from iter(partial(self._file.read, BUFFER_BYTES), b"")
@@ -76,7 +76,7 @@ class Layer:
         self._proceed(self.size)
 
 
-def new_entry(kind: bytes, mode: int, owner: Owner = (0, 0), size: int = 0) -> tarfile.TarInfo:
+def build_tar_entry(kind: bytes, mode: int, owner: Owner = (0, 0), size: int = 0) -> tarfile.TarInfo:
     """Return an entry that has the time of the build."""
     entry = tarfile.TarInfo()
     entry.type, entry.mode, entry.size, entry.mtime = kind, mode, size, int(time.time())
@@ -84,23 +84,23 @@ def new_entry(kind: bytes, mode: int, owner: Owner = (0, 0), size: int = 0) -> t
     return entry
 
 
-def facts_of(entry: tarfile.TarInfo) -> bytes:
+def fingerprint_tar_entry(entry: tarfile.TarInfo) -> bytes:
     """Return all that an entry says, except its time."""
     attributes = sorted(pair for pair in entry.pax_headers.items() if pair[0].startswith(ATTRIBUTE))
     numbers = (entry.mode, entry.uid, entry.gid, entry.size, entry.devmajor, entry.devminor)
     return ascii((entry.name, entry.type, entry.linkname, numbers, attributes)).encode()
 
 
-def enclosed(files: Mapping[str, tuple[int, Iterable[bytes]]]) -> Iterator[bytes]:
+def stream_tar_archive(files: Mapping[str, tuple[int, Iterable[bytes]]]) -> Iterator[bytes]:
     """Yield an archive of files, each given with its size and its content."""
     for name, (size, content) in files.items():
-        entry = new_entry(tarfile.REGTYPE, 0o644, size=size)
+        entry = build_tar_entry(tarfile.REGTYPE, 0o644, size=size)
         entry.name = name
-        yield _header(entry)
+        yield _encode_header(entry)
         yield from content
         yield bytes(-size % BLOCK)
     yield END
 
 
-def _header(entry: tarfile.TarInfo) -> bytes:
+def _encode_header(entry: tarfile.TarInfo) -> bytes:
     return entry.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")

@@ -16,11 +16,11 @@ from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import LogPiece
 from workers.executors.docker.recording import LOCK, WHOLE, Recording
 from workers.executors.process import logs as files
-from workers.executors.process.shim import Log
+from workers.executors.process.shim import RotatingLog
 from workers.streams.log import files as logfiles
 
 # This file says that the log of no container follows: the start has failed, or is still to come.
-ALONE = "alone"
+BUILD_ONLY_MARKER = "alone"
 
 
 class BuildLog:
@@ -33,7 +33,7 @@ class BuildLog:
     def __init__(self, folder: Path, *, starts: bool) -> None:
         self.folder = folder
         self._starts = starts
-        self._log: Log | None = None
+        self._log: RotatingLog | None = None
         self._lock = -1
 
     def __enter__(self) -> Self:
@@ -42,12 +42,12 @@ class BuildLog:
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         runs = self._starts and kind is None
         if runs:
-            (self.folder / ALONE).unlink(missing_ok=True)
+            (self.folder / BUILD_ONLY_MARKER).unlink(missing_ok=True)
         if self._log is None:
             return
         self._log.close()
         if not runs:
-            (self.folder / ALONE).touch()
+            (self.folder / BUILD_ONLY_MARKER).touch()
         (self.folder / WHOLE).touch()
         os.close(self._lock)
 
@@ -58,29 +58,31 @@ class BuildLog:
             self.folder.mkdir(parents=True, mode=0o700)
             self._lock = os.open(self.folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
             fcntl.flock(self._lock, fcntl.LOCK_EX)
-            self._log = Log(str(self.folder / "stderr.log"), 2 * NUMBERS.log_max_bytes)
+            self._log = RotatingLog(str(self.folder / "stderr.log"), 2 * NUMBERS.log_max_bytes)
         self._log.write(text if isinstance(text, bytes) else text.encode(errors="replace"), time.time_ns())
 
 
-def with_build(
+def prepend_build_log(
     folder: Path,
     query: LogQuery,
-    rest: Callable[[LogQuery], Iterator[list[LogPiece]]],
+    read_container_log: Callable[[LogQuery], Iterator[list[LogPiece]]],
     stopped: Callable[[], bool],
 ) -> Iterator[list[LogPiece]]:
-    """Yield the output of the build in `folder`, and then the log of the container, which `rest` returns."""
+    """Yield the output of the build in `folder`, and then the log of the container, which `read_container_log` returns."""
     recording = Recording(folder)
-    if query.follow and recording.grows:
-        yield from files.read(folder, query, ended=lambda: not recording.grows, stopped=stopped)
-        if not stopped() and not (folder / ALONE).exists():
-            yield from rest(replace(query, tail=None))
+    if query.follow and recording.is_growing:
+        yield from files.read_shim_logs(
+            folder, query, ended=lambda: not recording.is_growing, stopped=stopped
+        )
+        if not stopped() and not (folder / BUILD_ONLY_MARKER).exists():
+            yield from read_container_log(replace(query, tail=None))
         return
-    alone, tail = recording.grows or (folder / ALONE).exists(), query.tail
-    if tail is not None and not alone:
-        last = rest(replace(query, follow=False))
+    build_only, tail = recording.is_growing or (folder / BUILD_ONLY_MARKER).exists(), query.tail
+    if tail is not None and not build_only:
+        last = read_container_log(replace(query, follow=False))
         tail = max(tail - sum(piece[2].count(b"\n") for batch in last for piece in batch), 0)
-    yield from logfiles.read(
+    yield from logfiles.read_log_files(
         folder, query.stream, tail=tail, since_ns=query.since_ns, until_ns=query.until_ns
     )
-    if not alone:
-        yield from rest(query)
+    if not build_only:
+        yield from read_container_log(query)

@@ -28,54 +28,54 @@ from deployments.spec.formats.entries import (
 from deployments.spec.formats.ignore import IgnorePatterns
 from deployments.spec.formats.paths import normalize_from_root
 from workers.executors.base import Cause
-from workers.executors.docker.dialects.podman import facts_of
+from workers.executors.docker.dialects.podman import normalize_path_stat
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.container import GO_FOLDER
-from workers.executors.docker.rules.dockerfile import Unbuildable, place_of
+from workers.executors.docker.rules.dockerfile import DockerfileError, resolve_build_path
 from workers.executors.docker.rules.instructions.copies import WILDCARD
-from workers.executors.order import Context
-from workers.images.building.layer import new_entry
+from workers.executors.order import BuildContext
+from workers.images.building.layer import build_tar_entry
 
 LINKS_MAX: Final = 40
 TABLE_MAX_BYTES: Final = 1 << 20
 KINDS: Final = {FILE: tarfile.REGTYPE, FOLDER: tarfile.DIRTYPE, LINK: tarfile.SYMTYPE}
 # The engine puts these into every container. They are no part of its image.
-OF_ENGINE: Final = frozenset(
+ENGINE_FILES: Final = frozenset(
     {"/.dockerenv", "/dev/console", "/dev/pts", "/dev/shm", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf"}
 )
 # The path of an entry below the top of a walk, which itself has an empty one; the entry; its content.
-Item = tuple[str, tarfile.TarInfo, Iterable[bytes]]
+TreeItem = tuple[str, tarfile.TarInfo, Iterable[bytes]]
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class PathInfo:
     """A file, a folder, or a link with its target."""
 
     folder: bool = False
     link: str = ""
 
 
-class Tree(Protocol):
+class FileTree(Protocol):
     """Files by their absolute paths. No folder on the way to a path may be a link: see `followed`."""
 
-    def look(self, path: str) -> Found | None:
+    def stat(self, path: str) -> PathInfo | None:
         """Return what lies at a path; None if nothing does."""
 
-    def walk(self, path: str) -> Generator[Item]:
+    def walk(self, path: str) -> Generator[TreeItem]:
         """Yield what lies at a path, and all below it. The content of an item can be read until the next one comes."""
 
 
 class FolderTree:
     """The uploaded folder. Its files belong to root."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: BuildContext) -> None:
         self._context = context
 
     @cached_property
     def _entries(self) -> list[tuple[str, BundleEntry]]:
         return [
-            (f"/{decode_file_name(one.path)}" if one.path_segments else "/", one)
-            for one in self._context.entries()
+            (f"/{decode_file_name(entry.path)}" if entry.path_segments else "/", entry)
+            for entry in self._context.entries()
         ]
 
     @cached_property
@@ -83,28 +83,30 @@ class FolderTree:
         return {path: number for number, (path, _) in enumerate(self._entries)}
 
     @cached_property
-    def leads_out(self) -> bool:
+    def has_escaping_link(self) -> bool:
         """Whether a link leads out of the folder. The engine gets such a link only as a part of a layer."""
         return any(
-            one.type == LINK and describe_link_escape(one.to, len(one.path_segments) - 1)
-            for _, one in self._entries
+            entry.type == LINK and describe_link_escape(entry.to, len(entry.path_segments) - 1)
+            for _, entry in self._entries
         )
 
-    def look(self, path: str) -> Found | None:
+    def stat(self, path: str) -> PathInfo | None:
         """Return what lies at a path."""
         if path not in self._numbers:
             return None
         entry = self._entries[self._numbers[path]][1]
-        return Found(entry.type == FOLDER, decode_file_name(entry.to))
+        return PathInfo(entry.type == FOLDER, decode_file_name(entry.to))
 
-    def walk(self, path: str) -> Generator[Item]:
+    def walk(self, path: str) -> Generator[TreeItem]:
         """Yield what lies at a path, and all below it."""
         top = path.rstrip("/") + "/"
         rest = islice(self._entries, self._numbers[path], None)
         for place, entry in takewhile(lambda pair: f"{pair[0]}/".startswith(top), rest):
-            made = new_entry(KINDS[entry.type], 0o777 if entry.type == LINK else entry.mode, size=entry.size)
-            made.linkname = decode_file_name(entry.to)
-            yield place[len(top) :], made, self._context.content(entry)
+            tar_entry = build_tar_entry(
+                KINDS[entry.type], 0o777 if entry.type == LINK else entry.mode, size=entry.size
+            )
+            tar_entry.linkname = decode_file_name(entry.to)
+            yield place[len(top) :], tar_entry, self._context.content(entry)
 
 
 class ImageTree:
@@ -112,32 +114,32 @@ class ImageTree:
 
     def __init__(self, engine: Engine, container: Callable[[], str], proceed: Callable[[], None]) -> None:
         self._engine, self._container, self._proceed = engine, container, proceed
-        self._known: dict[str, Found | None] = {"/": Found(folder=True)}
+        self._stat_cache: dict[str, PathInfo | None] = {"/": PathInfo(folder=True)}
 
-    def look(self, path: str) -> Found | None:
+    def stat(self, path: str) -> PathInfo | None:
         """Return what lies at a path."""
-        if path not in self._known:
-            self._known[path] = self._asked(path) if self._container() else None
-        return self._known[path]
+        if path not in self._stat_cache:
+            self._stat_cache[path] = self._fetch_stat(path) if self._container() else None
+        return self._stat_cache[path]
 
-    def _asked(self, path: str) -> Found | None:
+    def _fetch_stat(self, path: str) -> PathInfo | None:
         self._proceed()
-        with self._engine.errors(f"looking for {path}", Cause.BUILD_FAILED):
+        with self._engine.translate_errors(f"looking for {path}", Cause.BUILD_FAILED):
             try:
                 with self._open("HEAD", path) as response:
                     facts = json.loads(base64.b64decode(response.headers["X-Docker-Container-Path-Stat"]))
             except NotFound:
                 return None
-        link = facts_of(path, facts)["linkTarget"]
+        link = normalize_path_stat(path, facts)["linkTarget"]
         # Podman tells the mode of the target for a link.
-        return Found(link=link) if link else Found(folder=bool(facts["mode"] & GO_FOLDER))
+        return PathInfo(link=link) if link else PathInfo(folder=bool(facts["mode"] & GO_FOLDER))
 
-    def walk(self, path: str) -> Generator[Item]:
+    def walk(self, path: str) -> Generator[TreeItem]:
         """Yield what lies at a path, and all below it."""
         if not self._container():
             return
         with (
-            self._engine.errors(f"reading {path}", Cause.BUILD_FAILED),
+            self._engine.translate_errors(f"reading {path}", Cause.BUILD_FAILED),
             self._open("GET", path) as response,
             tarfile.open(
                 fileobj=open_chunk_stream(response.iter_content(BUFFER_BYTES)), mode="r|"
@@ -145,31 +147,31 @@ class ImageTree:
         ):
             while (entry := archive.next()) is not None:
                 self._proceed()
-                name = _below(path, entry.name)
+                name = _strip_top(path, entry.name)
                 if entry.islnk():
-                    entry.linkname = _below(path, entry.linkname)
-                if posixpath.join(path, name) not in OF_ENGINE:
+                    entry.linkname = _strip_top(path, entry.linkname)
+                if posixpath.join(path, name) not in ENGINE_FILES:
                     file = archive.extractfile(entry) if entry.isreg() else None
                     yield name, entry, iter(partial(file.read, BUFFER_BYTES), b"") if file else ()
 
     def _open(self, method: str, path: str) -> requests.Response:
         address = f"/containers/{self._container()}/archive"
         name = path.encode(errors="surrogateescape")
-        return self._engine.open(
+        return self._engine.open_stream(
             method, address, params={"path": name}, headers={"Accept-Encoding": "identity"}
         )
 
 
-def _below(top: str, name: str) -> str:
+def _strip_top(top: str, name: str) -> str:
     """Return the name of an entry without that of the top, with which the engine begins it."""
     plain = normalize_from_root(name)[1:]
     return plain if top == "/" else plain.partition("/")[2]
 
 
-def followed(tree: Tree, path: str) -> tuple[str, Found | None]:
+def follow_links(tree: FileTree, path: str) -> tuple[str, PathInfo | None]:
     """Return the path at which the links in a path end, and what lies there."""
     place, links = "/", 0
-    found: Found | None = Found(folder=True)
+    path_info: PathInfo | None = PathInfo(folder=True)
     waiting = path.split("/")[::-1]
     while waiting:
         name = waiting.pop()
@@ -177,61 +179,61 @@ def followed(tree: Tree, path: str) -> tuple[str, Found | None]:
             continue
         if name == "..":
             place = posixpath.dirname(place)
-            found = tree.look(place)
+            path_info = tree.stat(place)
             continue
         below = posixpath.join(place, name)
-        there = tree.look(below) if found and found.folder else None
-        if there and there.link:
+        child_info = tree.stat(below) if path_info and path_info.folder else None
+        if child_info and child_info.link:
             if (links := links + 1) > LINKS_MAX:
-                raise Unbuildable(f"the links in {path[:200]} lead in a circle")
-            place = "/" if there.link.startswith("/") else place
-            waiting += there.link.split("/")[::-1]
+                raise DockerfileError(f"the links in {path[:200]} lead in a circle")
+            place = "/" if child_info.link.startswith("/") else place
+            waiting += child_info.link.split("/")[::-1]
         else:
-            place, found = below, there
-    return place, found
+            place, path_info = below, child_info
+    return place, path_info
 
 
-def way_to(path: str) -> list[str]:
+def list_path_prefixes(path: str) -> list[str]:
     """Return the folders from the first below / down to a path, and the path itself."""
     names = path.split("/")
     return ["/".join(names[:count]) for count in range(2, len(names) + 1) if names[count - 1]]
 
 
-def missing(tree: Tree, path: str) -> list[str]:
+def list_missing_folders(tree: FileTree, path: str) -> list[str]:
     """Return the part of the way to a path without links that does not exist yet."""
-    way = way_to(path)
-    for number, place in enumerate(way):
-        if (found := tree.look(place)) is None:
-            return way[number:]
-        if not found.folder and place != path:
-            raise Unbuildable(f"{place[:200]} is no folder")
+    prefixes = list_path_prefixes(path)
+    for number, place in enumerate(prefixes):
+        if (path_info := tree.stat(place)) is None:
+            return prefixes[number:]
+        if not path_info.folder and place != path:
+            raise DockerfileError(f"{place[:200]} is no folder")
     return []
 
 
-def matching(tree: Tree, pattern: str) -> list[str]:
+def expand_source_pattern(tree: FileTree, pattern: str) -> list[str]:
     """Return the paths that a source names. One without a wildcard names itself, whether it exists or not."""
     wildcard = WILDCARD.search(pattern)
     if wildcard is None:
         return [pattern]
     plain = pattern[: pattern.rindex("/", 0, wildcard.start())]
-    top, found = followed(tree, plain)
-    if found is None or not found.folder:
+    top, path_info = follow_links(tree, plain)
+    if path_info is None or not path_info.folder:
         return []
     rest = pattern[len(plain) + 1 :]
     # In a source, two stars mean the same as one.
     patterns = IgnorePatterns(f"/{rest.replace('**', '*')}".encode(), "the source")
     names = (name for name, _, _ in tree.walk(top) if name and name.count("/") == rest.count("/"))
-    return [place_of(name, top) for name in sorted(names) if patterns.matches(name)]
+    return [resolve_build_path(name, top) for name in sorted(names) if patterns.matches(name)]
 
 
-def beginning(tree: Tree, path: str, most_bytes: int = TABLE_MAX_BYTES) -> bytes:
+def read_file_head(tree: FileTree, path: str, max_bytes: int = TABLE_MAX_BYTES) -> bytes:
     """Return the first bytes of a file; none if there is no such file."""
-    place, found = followed(tree, path)
-    if found is None or found.folder:
+    place, path_info = follow_links(tree, path)
+    if path_info is None or path_info.folder:
         return b""
     data = b""
     with closing(tree.walk(place)) as items:
         for chunk in (chunk for _, _, content in items for chunk in content):
-            if len(data := data + chunk) >= most_bytes:
+            if len(data := data + chunk) >= max_bytes:
                 break
     return data

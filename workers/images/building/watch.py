@@ -18,7 +18,7 @@ from workers.executors.docker.engine import Engine
 WATCH_S: Final = 1.0
 
 
-class Watch:
+class BuildDiskWatcher:
     """Measures what a container writes, in a thread of its own: the engine reads the whole layer for it.
 
     `grown` returns what it has added to its caches.
@@ -29,7 +29,7 @@ class Watch:
         self._engine, self._container, self._grown = engine, container, grown
         self._ended = threading.Event()
 
-    def __enter__(self) -> Watch:
+    def __enter__(self) -> BuildDiskWatcher:
         threading.Thread(target=self._run, name="docker-build", daemon=True).start()
         return self
 
@@ -41,10 +41,10 @@ class Watch:
         while not self._ended.wait(pause_s):
             began = time.monotonic()
             with suppress(DockerException, ExecutorError, requests.RequestException):
-                found = self._engine.fetch(
+                document = self._engine.fetch(
                     f"/containers/{self._container}/json",
                     params={"size": "1"},
                     timeout_s=NUMBERS.docker_timeout_s,
                 )
-                self.written = int(found.get("SizeRw") or 0) + self._grown()
+                self.written = int(document.get("SizeRw") or 0) + self._grown()
             pause_s = max(WATCH_S, 10 * (time.monotonic() - began))

@@ -30,7 +30,7 @@ from deployments.storage.secret.rules.masking import MASK, SecretMasks, build_se
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.executors.docker import logs
-from workers.executors.docker.engine import FULL_HINT, Engine, words
+from workers.executors.docker.engine import FULL_HINT, Engine, describe_api_error
 from workers.executors.docker.proxies import get_build_proxies
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules import dockerfile as rules
@@ -40,23 +40,23 @@ from workers.executors.docker.rules.documents import (
     EngineEvent,
     NewContainer,
     NewMount,
-    omitting,
+    omit_fields,
 )
-from workers.executors.docker.rules.limits import refused, without
+from workers.executors.docker.rules.limits import drop_unsupported_limits, parse_refused_limits
 from workers.executors.docker.rules.selinux import relabel_binds
-from workers.executors.order import Context, ExecutionRequest
-from workers.images.building.layer import Layer, enclosed
+from workers.executors.order import BuildContext, ExecutionRequest
+from workers.images.building.layer import LayerWriter, stream_tar_archive
 from workers.images.building.log import BuildLog
-from workers.images.building.watch import WATCH_S, Watch
-from workers.images.exchange import asked
+from workers.images.building.watch import WATCH_S, BuildDiskWatcher
+from workers.images.engine_requests import stream_engine_request
 from workers.images.rules import FULL
 from workers.network.firewall.firewall import Firewall
 
-WRITTEN: Final = ".dms-dockerfile"
+GENERATED_DOCKERFILE: Final = ".dms-dockerfile"
 IGNORED: Final = ".dockerignore"
-ADDED: Final = "layer.tar"
+LAYER_FILE: Final = "layer.tar"
 # In this folder of the home, a file for each command of a build names the image that it has made.
-KNOWN: Final = "work/steps"
+STEP_CACHE_FOLDER: Final = "work/steps"
 # How the engine names the image of a step in its output.
 TRIGGER: Final = re.compile(r"(?:/bin/sh -c #\(nop\) +)?ONBUILD ")
 HARMLESS: Final = "LABEL dms.opened=1"
@@ -67,7 +67,7 @@ PROGRESS_EVERY_S: Final = 0.7
 
 
 @dataclass(frozen=True, slots=True)
-class Extras:
+class RunExtras:
     """The things that the container of one command has besides its image.
 
     `tmpfs` has the options for each path. `secrets` never enter the log. `grown` returns how many bytes it has added
@@ -81,7 +81,7 @@ class Extras:
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
+class RunResult:
     """The result of a command. The `image` lacks what it did in `volumes`, the engine's names by their paths."""
 
     image: str
@@ -97,7 +97,7 @@ class Workbench:
         firewall: Firewall,
         home: Path,
         request: ExecutionRequest,
-        context: Context,
+        context: BuildContext,
         log: BuildLog,
     ) -> None:
         self.made: list[str] = []
@@ -110,40 +110,42 @@ class Workbench:
         self.proxies = get_build_proxies(engine, request)
         self._context = context
         self._log = log
-        self._name = provision.container_name(request.node_did, request.execution_id) + provision.BUILDS
-        self._written = self._asked = 0
-        self._progress, self._tell_at = BUILDING, 0.0
+        self._name = (
+            provision.format_container_name(request.node_did, request.execution_id) + provision.BUILD_SUFFIX
+        )
+        self._written = self._checked_bytes = 0
+        self._progress, self._report_at = BUILDING, 0.0
         self._until = time.monotonic() + NUMBERS.image_build_s
-        self._why = ""
-        self._look_at = 0.0
+        self._abort_reason = ""
+        self._check_at = 0.0
 
-    def tell(self, where: str, what: str) -> None:
+    def report_step(self, where: str, what: str) -> None:
         """Say in the log and to whoever waits which step begins."""
         self._log.write(f"{where}: {what}\n")
-        self._progress, self._tell_at = f"{BUILDING}: {where}", time.monotonic() + PROGRESS_EVERY_S
+        self._progress, self._report_at = f"{BUILDING}: {where}", time.monotonic() + PROGRESS_EVERY_S
         self._request.progress(self._progress)
 
     def write(self, text: str) -> None:
         """Append to the log."""
         self._log.write(text)
 
-    def proceed(self, written: int = 0) -> None:
+    def raise_if_aborted(self, written: int = 0) -> None:
         """Raise ExecutorError if the build must end, for example because `written` more bytes have no room."""
         raise_if_stopping()
-        if (now := time.monotonic()) > self._look_at:
-            self._look_at = now + WATCH_S
-            self._over(self._written + written)
-            self._demand_more()
+        if (now := time.monotonic()) > self._check_at:
+            self._check_at = now + WATCH_S
+            self._should_abort(self._written + written)
+            self._require_not_aborted()
 
-    def config(self, image: str) -> Config:
+    def fetch_config(self, image: str) -> Config:
         """Return what containers of an image begin with."""
         if image == rules.SCRATCH:
             return {}
-        with self._engine.errors("looking for an image of the build"):
-            found = self._engine.client().inspect_image(image)  # type: ignore[no-untyped-call]
-        return cast("Config", found.get("Config") or {})
+        with self._engine.translate_errors("looking for an image of the build"):
+            document = self._engine.client().inspect_image(image)  # type: ignore[no-untyped-call]
+        return cast("Config", document.get("Config") or {})
 
-    def opened(self, image: str, label: str) -> str:
+    def copy_for_owner(self, image: str, label: str) -> str:
         """Return the owner's own copy of an image, with a line `LABEL` and without its ONBUILD instructions.
 
         The engine takes the result of a step from any earlier build that began with the same image. The copy never
@@ -152,20 +154,20 @@ class Workbench:
 
         def copy() -> str:
             if self._engine.traits.podman and image != rules.SCRATCH:
-                plain = self._without_hidden_triggers(image)
+                plain = self._strip_hidden_triggers(image)
             else:
-                plain = self._without_triggers(image) if self.config(image).get("OnBuild") else image
-            return self._built([f"FROM {plain}", label], cached=False)
+                plain = self._strip_triggers(image) if self.fetch_config(image).get("OnBuild") else image
+            return self._build_lines([f"FROM {plain}", label], cached=False)
 
-        return self.remembered([image], copy)[0]
+        return self.get_or_build_step([image], copy)[0]
 
-    def with_lines(self, image: str, lines: Sequence[str]) -> str:
+    def apply_lines(self, image: str, lines: Sequence[str]) -> str:
         """Let the engine carry out instructions that run nothing; return the new image."""
         if not lines:
             return image
-        return self._built([f"FROM {image}", *lines], cached=not self.build.no_cache)
+        return self._build_lines([f"FROM {image}", *lines], cached=not self.build.no_cache)
 
-    def with_layer(self, image: str, layer: Layer) -> str:
+    def apply_layer(self, image: str, layer: LayerWriter) -> str:
         """Return the image with the entries of a layer, which keep their owners and modes.
 
         The builder unpacks them, and not a container, in which the volumes of the image would swallow some.
@@ -174,113 +176,133 @@ class Workbench:
             return image
 
         def add() -> str:
-            lines = f"FROM {image}\nADD {ADDED} /\n".encode()
-            files = {WRITTEN: (len(lines), [lines]), ADDED: (layer.size + len(END), layer.chunks())}
-            return self._asked_to_build(enclosed(files), cached=False)
+            lines = f"FROM {image}\nADD {LAYER_FILE} /\n".encode()
+            files = {
+                GENERATED_DOCKERFILE: (len(lines), [lines]),
+                LAYER_FILE: (layer.size + len(END), layer.iter_chunks()),
+            }
+            return self._build_archive(stream_tar_archive(files), cached=False)
 
         self._written += layer.size
-        return self.remembered([image, layer.digest], add)[0]
+        return self.get_or_build_step([image, layer.digest], add)[0]
 
     @contextmanager
-    def ran(self, image: str, command: Sequence[str], extras: Extras, *, offline: bool) -> Iterator[Done]:
+    def run_command(
+        self, image: str, command: Sequence[str], extras: RunExtras, *, offline: bool
+    ) -> Iterator[RunResult]:
         """Run a command in a container of the image, and give the result. Its volumes exist until the block ends."""
-        document = self._document(image, command, NO_NETWORK if offline else self._network())
+        document = self._build_document(image, command, NO_NETWORK if offline else self._choose_network())
         document["HostConfig"] |= {"Mounts": list(extras.binds), "Tmpfs": dict(extras.tmpfs)}
         if self._engine.traits.selinux:  # a build mounts only what the node has made for it
             sources = [bind["Source"] for bind in extras.binds]
             document["HostConfig"] = relabel_binds(document["HostConfig"], sources)
-        container = self._created(document)
+        container = self._create_container(document)
         try:
-            mounted = self._follow(container, extras).get("Mounts") or ()
-            volumes = {one["Destination"]: one["Name"] for one in mounted if one.get("Type") == "volume"}
-            yield Done(self._committed(container, self.config(image)), volumes)
+            mounted = self._run_and_log(container, extras).get("Mounts") or ()
+            volumes = {
+                mount["Destination"]: mount["Name"] for mount in mounted if mount.get("Type") == "volume"
+            }
+            yield RunResult(self._commit(container, self.fetch_config(image)), volumes)
         finally:
             self._remove(container)
 
-    def _built(self, text: Sequence[str], *, cached: bool) -> str:
+    def _build_lines(self, text: Sequence[str], *, cached: bool) -> str:
         """Give the engine the lines of a Dockerfile with one stage, and return its image."""
         # The steps do not see the files that .dockerignore names.
-        own = {WRITTEN: "\n".join(text).encode() + b"\n", IGNORED: f"{WRITTEN}\n{IGNORED}\n".encode()}
-        return self._asked_to_build(_sent(self._context.archive(own, rules.sources_of(text))), cached=cached)
+        own = {
+            GENERATED_DOCKERFILE: "\n".join(text).encode() + b"\n",
+            IGNORED: f"{GENERATED_DOCKERFILE}\n{IGNORED}\n".encode(),
+        }
+        return self._build_archive(
+            _abort_on_refusal(self._context.archive(own, rules.list_context_sources(text))), cached=cached
+        )
 
-    def _asked_to_build(self, archive: Iterator[bytes], *, cached: bool) -> str:
-        params = {"version": "1", "dockerfile": WRITTEN, "rm": "1", "forcerm": "1", "networkmode": NO_NETWORK}
+    def _build_archive(self, archive: Iterator[bytes], *, cached: bool) -> str:
+        params = {
+            "version": "1",
+            "dockerfile": GENERATED_DOCKERFILE,
+            "rm": "1",
+            "forcerm": "1",
+            "networkmode": NO_NETWORK,
+        }
         if not cached:
             params["nocache"] = "1"
-        made = ""
+        image_id = ""
         steps: list[str] = []
         try:
-            for event in self._ask("/build", params, archive, "application/x-tar"):
-                made = str((event.get("aux") or {}).get("ID") or made)
+            for event in self._post("/build", params, archive, "application/x-tar"):
+                image_id = str((event.get("aux") or {}).get("ID") or image_id)
                 steps += STEP.findall(str(event.get("stream") or ""))
         except ExecutorError:
             # The engine keeps the last step that worked. Docker names the image of FROM first.
             self.made += steps[0 if self._engine.traits.podman else 1 :][-1:]
             raise
-        if not made:
-            raise _failed("the engine returned no image")
-        self.made.append(made)
-        return made
+        if not image_id:
+            raise _build_error("the engine returned no image")
+        self.made.append(image_id)
+        return image_id
 
-    def _without_triggers(self, image: str) -> str:
+    def _strip_triggers(self, image: str) -> str:
         """Return the image without its ONBUILD instructions, which the engine would carry out by itself."""
-        container = self._created({"Image": image, "Entrypoint": ["-"], "Cmd": []})
+        container = self._create_container({"Image": image, "Entrypoint": ["-"], "Cmd": []})
         try:
-            return self._committed(container, {**self.config(image), "OnBuild": []})
+            return self._commit(container, {**self.fetch_config(image), "OnBuild": []})
         finally:
             self._remove(container)
 
-    def _without_hidden_triggers(self, image: str) -> str:
+    def _strip_hidden_triggers(self, image: str) -> str:
         """Do the same on Podman, which shows no such instructions, but would run them without any limit.
 
         The history tells of honest ones. Podman cannot empty the list, so a harmless instruction replaces all others.
         """
-        with self._engine.errors("looking for an image of the build"):
+        with self._engine.translate_errors("looking for an image of the build"):
             history = self._engine.client().history(image)  # type: ignore[no-untyped-call]
-        if any(TRIGGER.match(str(one.get("CreatedBy"))) for one in history):
-            raise _failed("Podman cannot build on an image with ONBUILD; use an image without it, or Docker")
-        config = self.config(image)
+        if any(TRIGGER.match(str(history_entry.get("CreatedBy"))) for history_entry in history):
+            raise _build_error(
+                "Podman cannot build on an image with ONBUILD; use an image without it, or Docker"
+            )
+        config = self.fetch_config(image)
         # Podman creates no container without a command.
         command = config.get("Cmd") or ([] if config.get("Entrypoint") else ["/bin/sh"])
-        container = self._created({"Image": image, "Cmd": command})
+        container = self._create_container({"Image": image, "Cmd": command})
         try:
-            return self._committed(container, {**config, "Cmd": command, "OnBuild": [HARMLESS]})
+            return self._commit(container, {**config, "Cmd": command, "OnBuild": [HARMLESS]})
         finally:
             self._remove(container)
 
-    def remembered(self, parts: Sequence[object], make: Callable[[], str]) -> tuple[str, bool]:
+    def get_or_build_step(self, parts: Sequence[object], make: Callable[[], str]) -> tuple[str, bool]:
         """Return the image that `make` gives, and whether an earlier build of the owner made it of the same `parts`."""
         key = json.dumps([self._request.node_did, self._request.owner_did, *parts])
-        place = self._home / KNOWN / hashlib.sha256(key.encode()).hexdigest()
-        if not self.build.no_cache and (before := self._known(place)):
+        place = self._home / STEP_CACHE_FOLDER / hashlib.sha256(key.encode()).hexdigest()
+        if not self.build.no_cache and (before := self._find_cached_image(place)):
             return before, True
-        made = make()
+        image_id = make()
         place.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        place.write_text(made)
-        return made, False
+        place.write_text(image_id)
+        return image_id, False
 
-    def _known(self, place: Path) -> str:
+    def _find_cached_image(self, place: Path) -> str:
         """Return the image that the file names, if the engine still has it."""
         try:
             # The file is empty while another build writes it, and after a crash at that moment.
-            if not (found := place.read_text()):
+            if not (image_id := place.read_text()):
                 return ""
-            with self._engine.errors("looking for an image of the build", kept=(NotFound,)):
-                self._engine.client().inspect_image(found)  # type: ignore[no-untyped-call]
+            with self._engine.translate_errors("looking for an image of the build", passthrough=(NotFound,)):
+                self._engine.client().inspect_image(image_id)  # type: ignore[no-untyped-call]
         except FileNotFoundError:
             return ""
         except NotFound:
             place.unlink(missing_ok=True)
             return ""
         place.touch()
-        return found
+        return image_id
 
-    def _network(self) -> str:
-        """Return the network of a command. `refuse_unconfined` has checked whether the owner may have the host's."""
-        said = self.build.network
-        return said if said in (NO_NETWORK, HOST) else self._firewall.network(self._request)
+    def _choose_network(self) -> str:
+        """Return the network of a command. `require_confinement` has checked whether the owner may have the host's."""
+        requested = self.build.network
+        return requested if requested in (NO_NETWORK, HOST) else self._firewall.prepare_network(self._request)
 
-    def _document(self, image: str, command: Sequence[str], network: str) -> NewContainer:
+    def _build_document(self, image: str, command: Sequence[str], network: str) -> NewContainer:
         """Return the engine's document of the container: like that of the allocation, but without what it offers."""
         service = self._request.workload
         workload = Workload(
@@ -295,7 +317,7 @@ class Workbench:
             shm_size=self.build.shm_size,
         )
         bare = replace(self._request, workload=workload, ports=(), mounts=(), copies=(), gpus=(), dns_name="")
-        surroundings = provision.Surroundings(
+        surroundings = provision.HostSettings(
             network=network,
             bind_address="",
             pids_max=NUMBERS.container_pids_max,
@@ -304,20 +326,20 @@ class Workbench:
             log_driver=self._engine.traits.log_driver,
             ram_total_bytes=psutil.virtual_memory().total,
         )
-        document = provision.container(bare, surroundings, entrypoint=command)
+        document = provision.build_container_document(bare, surroundings, entrypoint=command)
         # These would become a part of the image.
-        return omitting(document, ("Labels", "Healthcheck"))
+        return omit_fields(document, ("Labels", "Healthcheck"))
 
-    def _created(self, document: NewContainer) -> str:
+    def _create_container(self, document: NewContainer) -> str:
         """Return the id of a new container. One that a killed worker has left behind is removed."""
         client = self._engine.client()
-        with self._engine.errors("creating a container for the build"):
+        with self._engine.translate_errors("creating a container for the build"):
             for _ in range(3):
-                fit = without({"HostConfig": {}} | document, self._engine.lacks)
+                fit = drop_unsupported_limits({"HostConfig": {}} | document, self._engine.lacks)
                 try:
                     return str(client.create_container_from_config(fit, name=self._name)["Id"])  # type: ignore[no-untyped-call]
                 except APIError as error:
-                    missing = refused(words(error)) - self._engine.lacks
+                    missing = parse_refused_limits(describe_api_error(error)) - self._engine.lacks
                     if error.status_code == 409:
                         self._remove(self._name)
                     elif missing:
@@ -328,106 +350,114 @@ class Workbench:
             Cause.START_FAILED, "the engine keeps an old container of this build", transient=True
         )
 
-    def _follow(self, container: str, extras: Extras) -> Container:
+    def _run_and_log(self, container: str, extras: RunExtras) -> Container:
         """Start the container, write its output to the log, and return the engine's document of it after its end."""
-        with self._engine.errors("starting a command of the build"):
+        with self._engine.translate_errors("starting a command of the build"):
             self._engine.client().start(container)
         hidden = SecretMasks(
             tuple(
                 (part, MASK) for value in extras.secrets for part, _ in build_secret_placeholders(value, b"")
             )
         )
-        with Watch(self._engine, container, extras.grown) as watch:
-            output = logs.read(
+        with BuildDiskWatcher(self._engine, container, extras.grown) as watch:
+            output = logs.read_engine_log(
                 self._engine,
                 container,
                 LogQuery(follow=True),
-                lambda: self._over(self._written + watch.written),
+                lambda: self._should_abort(self._written + watch.written),
             )
             for batch in hidden.mask_log(output):
                 self._log.write(b"".join(payload for _, _, payload in batch))
-        self._demand_more()
-        with self._engine.errors("looking for the end of a command"):
-            while (found := self._engine.client().inspect_container(container))["State"].get("Running"):
+        self._require_not_aborted()
+        with self._engine.translate_errors("looking for the end of a command"):
+            while (document := self._engine.client().inspect_container(container))["State"].get("Running"):
                 time.sleep(0.02)
-        state = found["State"]
+        state = document["State"]
         self._written += watch.written
         if state.get("OOMKilled"):
-            most = max(self._request.ram_limit_bytes, self._request.ram_bytes) >> 20
-            raise _failed(f"a command needs more memory than the {most} MiB that the allocation may use")
+            limit_mib = max(self._request.ram_limit_bytes, self._request.ram_bytes) >> 20
+            raise _build_error(
+                f"a command needs more memory than the {limit_mib} MiB that the allocation may use"
+            )
         if code := int(state.get("ExitCode") or 0):
-            raise _failed(f"a command ended with code {code}")
-        return cast("Container", found)
+            raise _build_error(f"a command ended with code {code}")
+        return cast("Container", document)
 
-    def _over(self, written: int = 0) -> bool:
+    def _should_abort(self, written: int = 0) -> bool:
         """Say whether the build must end now, and remember why. This also proves that it is alive."""
-        if (now := time.monotonic()) > self._tell_at:
-            self._tell_at = now + NUMBERS.docker_progress_s
+        if (now := time.monotonic()) > self._report_at:
+            self._report_at = now + NUMBERS.docker_progress_s
             self._request.progress(self._progress)
-        if not self._why and time.monotonic() > self._until:
-            self._why = f"it took longer than {NUMBERS.image_build_s:g} s"
-        if not self._why and written > self._asked:
-            self._asked = written
+        if not self._abort_reason and time.monotonic() > self._until:
+            self._abort_reason = f"it took longer than {NUMBERS.image_build_s:g} s"
+        if not self._abort_reason and written > self._checked_bytes:
+            self._checked_bytes = written
             if full := self._request.too_large(written):
-                self._why = f"it does not fit: {full}"
+                self._abort_reason = f"it does not fit: {full}"
         root = find_engine_root(self._home)
         free = measure_free_bytes(root) if root else None
-        if not self._why and free is not None and free < NUMBERS.home_min_free_bytes:
+        if not self._abort_reason and free is not None and free < NUMBERS.home_min_free_bytes:
             # These words make the node delete unused images and try again.
-            self._why = f"{FULL}; {FULL_HINT}"
-        return bool(self._why) or self._request.cancelled()
+            self._abort_reason = f"{FULL}; {FULL_HINT}"
+        return bool(self._abort_reason) or self._request.cancelled()
 
-    def _demand_more(self) -> None:
+    def _require_not_aborted(self) -> None:
         """Raise ExecutorError if the build had to end."""
         if self._request.cancelled():
             raise ExecutorError(Cause.STOPPED, "cancelled while its image was being built")
-        if self._why:
-            raise _failed(self._why)
+        if self._abort_reason:
+            raise _build_error(self._abort_reason)
 
-    def _committed(self, container: str, config: Config) -> str:
+    def _commit(self, container: str, config: Config) -> str:
         """Return the new image with the files of a container, and the `config` of the image from which it came."""
         # An empty list, unlike none, is not replaced by the command of the container.
         body = {**config, "Entrypoint": config.get("Entrypoint") or [], "Cmd": config.get("Cmd") or []}
         params = {"container": container, "pause": "0"}
-        made = ""
-        for event in self._ask("/commit", params, json.dumps(body).encode(), "application/json"):
-            made = str(event.get("Id") or made)
-        self.made.append(made)
-        return made
+        image_id = ""
+        for event in self._post("/commit", params, json.dumps(body).encode(), "application/json"):
+            image_id = str(event.get("Id") or image_id)
+        self.made.append(image_id)
+        return image_id
 
-    def _ask(
+    def _post(
         self, path: str, params: dict[str, str], body: bytes | Iterator[bytes], kind: str
     ) -> Iterator[EngineEvent]:
         """Yield the engine's answers. Closing the connection ends what it does."""
         headers = {"Content-Type": kind}
-        with self._engine.errors("building its image", Cause.BUILD_FAILED):
-            for event in asked(
-                self._engine, "POST", path, params=params, headers=headers, body=body, stopped=self._over
+        with self._engine.translate_errors("building its image", Cause.BUILD_FAILED):
+            for event in stream_engine_request(
+                self._engine,
+                "POST",
+                path,
+                params=params,
+                headers=headers,
+                body=body,
+                stopped=self._should_abort,
             ):
                 if "error" in event:
-                    raise _failed(str(event["error"]))
+                    raise _build_error(str(event["error"]))
                 yield event
-        self._demand_more()
+        self._require_not_aborted()
 
     def _remove(self, container: str) -> None:
         with suppress(APIError, ExecutorError, OSError):
             self._engine.client().remove_container(container, v=True, force=True)
 
 
-def forget_unused(home: Path) -> None:
+def prune_step_cache(home: Path) -> None:
     """Delete the results of commands that no build has used for as long as the node keeps an unused image."""
     before = time.time() - NUMBERS.image_kept_s
-    for place in (home / KNOWN).glob("*"):
+    for place in (home / STEP_CACHE_FOLDER).glob("*"):
         with suppress(FileNotFoundError):
             if place.stat().st_mtime < before:
                 place.unlink()
 
 
-def _failed(why: str) -> ExecutorError:
-    return ExecutorError(Cause.BUILD_FAILED, why)
+def _build_error(reason: str) -> ExecutorError:
+    return ExecutorError(Cause.BUILD_FAILED, reason)
 
 
-def _sent(archive: Iterator[bytes]) -> Iterator[bytes]:
+def _abort_on_refusal(archive: Iterator[bytes]) -> Iterator[bytes]:
     """Yield the archive; a part that was damaged meanwhile breaks the connection."""
     try:
         yield from archive

@@ -13,20 +13,20 @@ from docker.errors import APIError
 from node.firewall.rules.egress import Egress, FirewallVerification, Reach
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.container import PASSING, host_network
+from workers.executors.docker.rules.container import HELPER_EXECUTOR, uses_host_network
 from workers.executors.docker.rules.endpoint import Endpoint
 from workers.executors.order import ExecutionRequest
-from workers.network.bridges import Networks
-from workers.network.firewall.files import Files, Order
-from workers.network.firewall.proof import Prover
-from workers.network.firewall.table import USUAL, Table
+from workers.network.bridges import NetworkPool
+from workers.network.firewall.files import EgressPolicy, FirewallStore
+from workers.network.firewall.table import DEFAULT_GUARDED_EGRESS, FirewallTable
+from workers.network.firewall.verifier import FirewallVerifier
 
 # The values of the label `dms.executor` of containers that run a workload's code. That of a build has no label.
-WORKLOADS = (None, "docker", "vm", PASSING)
+WORKLOADS = (None, "docker", "vm", HELPER_EXECUTOR)
 
 
 @dataclass(frozen=True, slots=True)
-class Sight:
+class FirewallFindings:
     """The findings of a look: whether another program had changed the table, and which deployments it spares."""
 
     tampered: bool = False
@@ -39,164 +39,174 @@ class Firewall:
     def __init__(self, engine: Engine, node_did: str, home: Path) -> None:
         self._engine = engine
         self._node_did = node_did
-        self._files = Files(home / "work" / "firewall")
-        self.networks = Networks(engine, node_did, home, guarded=self._guards)
-        self._table = Table(engine, self.networks, self._files, node_did, home)
-        self._prover = Prover(engine, self.networks, self._table, node_did, home)
+        self._files = FirewallStore(home / "work" / "firewall")
+        self.networks = NetworkPool(engine, node_did, home, guarded=self._is_guarded)
+        self._table = FirewallTable(engine, self.networks, self._files, node_did, home)
+        self._verifier = FirewallVerifier(engine, self.networks, self._table, node_did, home)
 
-    def _guards(self, deployment_id: str) -> bool:
-        order = self._files.order(deployment_id)
-        return order is not None and order.applied.guarded
+    def _is_guarded(self, deployment_id: str) -> bool:
+        policy = self._files.find_policy(deployment_id)
+        return policy is not None and policy.effective_egress.guarded
 
-    def guard(self, deployment_id: str, egress: Egress) -> None:
+    def set_egress(self, deployment_id: str, egress: Egress) -> None:
         """Give a deployment this egress: its networks of the future, and at once those that it has."""
-        had = self._files.order(deployment_id)
-        if self._order(deployment_id, egress) and had is not None:
+        previous = self._files.find_policy(deployment_id)
+        if self._store_policy(deployment_id, egress) and previous is not None:
             self.refresh()
 
-    def _order(self, deployment_id: str, egress: Egress) -> bool:
+    def _store_policy(self, deployment_id: str, egress: Egress) -> bool:
         """Store the egress of a deployment. Return whether the table has to change."""
-        had = self._files.order(deployment_id)
-        may_be_older = egress.reach is Reach.INTERNET and (had is None or had.spared)
-        order = Order(
+        previous = self._files.find_policy(deployment_id)
+        may_be_older = egress.reach is Reach.INTERNET and (previous is None or previous.spared)
+        policy = EgressPolicy(
             egress if egress.guarded else Egress(), may_be_older and self._runs_unguarded(deployment_id)
         )
-        if order == had:
+        if policy == previous:
             return False
         try:
-            self._files.put(deployment_id, order)
+            self._files.save_policy(deployment_id, policy)
         except ExecutorError:
-            if had is not None or egress.guarded:
+            if previous is not None or egress.guarded:
                 raise
-        return order.applied != (had.applied if had else Egress())
+        return policy.effective_egress != (previous.effective_egress if previous else Egress())
 
     def _runs_unguarded(self, deployment_id: str) -> bool:
         """Say whether an execution of the deployment runs, and its usual network was not made for the firewall."""
-        if self.networks.born_guarded(deployment_id):
+        if self.networks.was_created_guarded(deployment_id):
             return False
         marks = [
             f"{LABEL}.node={self._node_did}",
             f"{LABEL}.deployment={deployment_id}",
             f"{LABEL}.allocation",
         ]
-        with self._engine.errors("looking for the deployment's containers"):
+        with self._engine.translate_errors("looking for the deployment's containers"):
             return bool(self._engine.client().containers(filters={"label": marks}))
 
     def admit(self, request: ExecutionRequest) -> None:
         """Take the egress of a request, before anything of it runs. ExecutorError if it cannot have that egress."""
         sealed = request.egress.reach is Reach.NOTHING
-        if sealed and host_network(request):
+        if sealed and uses_host_network(request):
             detail = (
                 "it must have no way out, and the machine's own network has one; leave `network_mode` out"
             )
             raise ExecutorError(Cause.CONFINEMENT, detail)
         if request.egress.guarded:
             request.demand_proof()
-        self.guard(request.deployment_id, request.egress)
-        joined = self._files.order(request.network_of) if request.network_of else None
-        if sealed and joined and joined.applied.reach is not Reach.NOTHING:
+        self.set_egress(request.deployment_id, request.egress)
+        joined = self._files.find_policy(request.network_of) if request.network_of else None
+        if sealed and joined and joined.effective_egress.reach is not Reach.NOTHING:
             detail = "it must have no way out, and the deployment whose network it joins has one"
             raise ExecutorError(Cause.CONFINEMENT, detail)
 
-    def _expect(self, request: ExecutionRequest) -> str:
+    def _ensure_policy(self, request: ExecutionRequest) -> str:
         """Return the deployment whose networks a request uses. That has an order, even if it has just ended."""
         deployment_id = request.network_of or request.deployment_id
-        if self._files.order(deployment_id) is None:
-            self._order(deployment_id, request.egress)
+        if self._files.find_policy(deployment_id) is None:
+            self._store_policy(deployment_id, request.egress)
         return deployment_id
 
-    def cover(self, deployment_id: str, names: Collection[str]) -> None:
+    def ensure_rules(self, deployment_id: str, names: Collection[str]) -> None:
         """Return when the table gives these networks of a deployment their egress. ExecutorError if it cannot."""
-        egress = order.applied if (order := self._files.order(deployment_id)) else Egress()
-        if not egress.guarded and not self._table.may_have(names):
+        egress = policy.effective_egress if (policy := self._files.find_policy(deployment_id)) else Egress()
+        if not egress.guarded and not self._table.may_contain(names):
             return
         try:
-            with self._table.turn():
-                if not self._table.holds(names, egress):
+            with self._table.hold_lock():
+                if not self._table.is_enforcing(names, egress):
                     self._table.load()
         except ExecutorError:
             if egress.guarded:
                 raise
 
-    def endpoint(self, request: ExecutionRequest, take: Callable[[ExecutionRequest], Endpoint]) -> Endpoint:
+    def prepare_endpoint(
+        self, request: ExecutionRequest, take: Callable[[ExecutionRequest], Endpoint]
+    ) -> Endpoint:
         """Return the place that `take` gives an execution. Rules of its own load while its container is created."""
 
         def load_early() -> None:
-            with suppress(ExecutorError):  # `cover_endpoint` tells it
-                self.cover(deployment_id, _networks_of(endpoint))
+            with suppress(ExecutorError):  # `ensure_endpoint_rules` tells it
+                self.ensure_rules(deployment_id, _list_network_names(endpoint))
 
-        deployment_id = self._expect(request)
+        deployment_id = self._ensure_policy(request)
         endpoint = take(request)
-        if request.egress.guarded and (request.egress != USUAL or endpoint.others):
+        if request.egress.guarded and (request.egress != DEFAULT_GUARDED_EGRESS or endpoint.others):
             threading.Thread(target=load_early, name="firewall", daemon=True).start()
         return endpoint
 
-    def cover_endpoint(self, request: ExecutionRequest, endpoint: Endpoint) -> None:
+    def ensure_endpoint_rules(self, request: ExecutionRequest, endpoint: Endpoint) -> None:
         """Return when a container may start at this place. ExecutorError if it may not."""
-        self.cover(self._expect(request), _networks_of(endpoint))
+        self.ensure_rules(self._ensure_policy(request), _list_network_names(endpoint))
 
-    def network(self, request: ExecutionRequest) -> str:
+    def prepare_network(self, request: ExecutionRequest) -> str:
         """Return the usual network of the request's own deployment, ready for a container."""
-        deployment_id = self._expect(replace(request, network_of=""))
+        deployment_id = self._ensure_policy(replace(request, network_of=""))
         name = self.networks.ensure(deployment_id)
-        self.cover(deployment_id, [name])
+        self.ensure_rules(deployment_id, [name])
         return name
 
     def refresh(self) -> None:
         """Make the table what the networks and their orders are now."""
-        with self._table.turn():
+        with self._table.hold_lock():
             self._table.load()
 
-    def stand_by(self, *, wanted: bool) -> None:
+    def keep_spare_networks(self, *, wanted: bool) -> None:
         """Have networks ready for the next deployments, with their rules, or remove them."""
         if not wanted:
-            self._prover.clear()
-        if self.networks.stand_by(wanted=wanted) or (not wanted and self._files.loaded()):
+            self._verifier.clear()
+        if self.networks.keep_spares(wanted=wanted) or (not wanted and self._files.read_table_state()):
             self.refresh()
 
     def forget(self, deployment_id: str) -> None:
         """Remove the order and the rules of a deployment that has no network any more."""
-        had = self._files.order(deployment_id)
-        self._files.drop(deployment_id)
-        if had is not None and self._files.loaded():
+        previous = self._files.find_policy(deployment_id)
+        self._files.delete_policy(deployment_id)
+        if previous is not None and self._files.read_table_state():
             with suppress(ExecutorError):  # the next look does it
                 self.refresh()
 
-    def deployments(self) -> list[str]:
+    def list_deployments(self) -> list[str]:
         """Return the deployments that have an order."""
-        return self._files.deployments()
+        return self._files.list_deployments()
 
     @property
     def in_use(self) -> bool:
         """Whether the node has a table, or needs one."""
-        return self._files.loaded() is not None or any(map(self._guards, self.deployments()))
+        return self._files.read_table_state() is not None or any(
+            map(self._is_guarded, self.list_deployments())
+        )
 
-    def look(self, wanted: Callable[[], Mapping[str, Egress]]) -> Sight:
+    def reconcile(self, wanted: Callable[[], Mapping[str, Egress]]) -> FirewallFindings:
         """Give the running deployments the egress that `wanted` tells, and mend the table."""
-        with self._table.turn():
-            egresses, ordered = wanted(), set(self.deployments())
+        with self._table.hold_lock():
+            egresses, ordered = wanted(), set(self.list_deployments())
             older = egresses.keys() - ordered
-            ordered.update(older & set(self.networks.deployments(self._node_did)) if older else ())
+            ordered.update(older & set(self.networks.list_deployments(self._node_did)) if older else ())
             for deployment_id in ordered & egresses.keys():
                 with suppress(ExecutorError):  # a full disk must not keep the table from being mended
-                    self._order(deployment_id, egresses[deployment_id])
+                    self._store_policy(deployment_id, egresses[deployment_id])
             tampered = False
             if self.in_use:
                 self._table.load()
-                if tampered := bool(self._files.loaded()) and self._table.watchdog.saw_tampering():
+                if tampered := bool(self._files.read_table_state()) and self._table.watchdog.saw_tampering():
                     self._table.load(anew=True)
-        orders = {key: self._files.order(key) for key in sorted(egresses)}
-        return Sight(tampered, tuple(key for key, order in orders.items() if order and order.spared))
+        policies = {key: self._files.find_policy(key) for key in sorted(egresses)}
+        return FirewallFindings(
+            tampered, tuple(key for key, policy in policies.items() if policy and policy.spared)
+        )
 
-    def prove(self) -> FirewallVerification:
+    def verify(self) -> FirewallVerification:
         """Return whether the firewall holds. ExecutorError if the engine cannot tell now."""
-        return self._prover.prove()
+        return self._verifier.verify()
 
     def stop_guests(self, kill: Callable[[str], None]) -> int:
         """Kill all workloads in guarded networks, and return their number. `kill` ends an execution with a cause."""
         client, stopped = self._engine.client(), set[str]()
-        with self._engine.errors("stopping the guests"):
-            for name in (name for name, one in self._table.wanted().items() if one.egress.guarded):
+        with self._engine.translate_errors("stopping the guests"):
+            for name in (
+                name
+                for name, bridge in self._table.compute_desired_bridges().items()
+                if bridge.egress.guarded
+            ):
                 for container in client.containers(filters={"network": name}):
                     labels = container.get("Labels") or {}
                     if labels.get(EXECUTOR) in WORKLOADS:
@@ -208,5 +218,5 @@ class Firewall:
         return len(stopped)
 
 
-def _networks_of(endpoint: Endpoint) -> list[str]:
-    return [one.network for one in (endpoint, *endpoint.others)]
+def _list_network_names(endpoint: Endpoint) -> list[str]:
+    return [network_endpoint.network for network_endpoint in (endpoint, *endpoint.others)]

@@ -16,8 +16,8 @@ from node.firewall.rules.egress import Egress, FirewallOpening, Reach
 
 # Private, shared, loopback, link-local and reserved addresses, and a cloud's own. None is a part of the internet.
 NOT_PUBLIC: Final = CLOUD_HOSTS + tuple(
-    IPv4Network(one)
-    for one in (
+    IPv4Network(cidr)
+    for cidr in (
         *("0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16"),
         *("172.16.0.0/12", "192.0.0.0/24", "192.168.0.0/16", "198.18.0.0/15", "224.0.0.0/3"),
     )
@@ -33,27 +33,27 @@ _SERVER = re.compile(rf"^nameserver\s+({_ADDRESS})\b", re.MULTILINE)
 _INTERFACE = re.compile(r"[\w.-]{1,15}", re.ASCII)
 
 
-def _letters(text: str, count: int) -> str:
+def _hash_to_letters(text: str, count: int) -> str:
     return base64.b32encode(hashlib.sha256(text.encode()).digest()).decode().lower()[:count]
 
 
-def table_of(node_did: str) -> str:
+def format_table_name(node_did: str) -> str:
     """Return the name of a node's table. Several nodes may share a machine."""
-    return f"dms_{_letters(node_did, 5)}"
+    return f"dms_{_hash_to_letters(node_did, 5)}"
 
 
-def prefix_of(node_did: str) -> str:
+def format_bridge_prefix(node_did: str) -> str:
     """Return the beginning of the names of a node's guarded bridges."""
-    return f"dms-{_letters(node_did, 5)}"
+    return f"dms-{_hash_to_letters(node_did, 5)}"
 
 
-def interface_of(node_did: str, network: str) -> str:
+def format_bridge_interface(node_did: str, network: str) -> str:
     """Return the name of the bridge of a guarded network. The kernel allows 15 characters."""
-    return prefix_of(node_did) + _letters(network, 6)
+    return format_bridge_prefix(node_did) + _hash_to_letters(network, 6)
 
 
 @dataclass(frozen=True, slots=True)
-class Guarded:
+class GuardedBridge:
     """A network in the table. `gateway` is the address with its prefix length if the bridge is born without it."""
 
     network_id: str
@@ -65,14 +65,14 @@ class Guarded:
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class HostAddresses:
     """The addresses that guests must not reach from this machine, and the name servers that they need."""
 
     closed: tuple[IPv4Network, ...] = NOT_PUBLIC
     name_servers: tuple[IPv4Address, ...] = ()
 
 
-def surroundings_in(listings: str, links: Iterable[IPv4Network] = ()) -> Surroundings:
+def parse_host_addresses(listings: str, links: Iterable[IPv4Network] = ()) -> HostAddresses:
     """Read the output of `ip -o address` and `ip -o route`, and the text of resolv.conf. `links` are closed, too."""
     near, servers = list(links), set[IPv4Address]()
     for text in (*_ON_LINK.findall(listings), *_DIRECT_ROUTE.findall(listings)):
@@ -81,39 +81,39 @@ def surroundings_in(listings: str, links: Iterable[IPv4Network] = ()) -> Surroun
     for text in _SERVER.findall(listings):
         with suppress(ValueError):
             servers.add(IPv4Address(text))
-    closed = collapse_addresses([*NOT_PUBLIC, *(one for one in near if one.prefixlen >= WIDEST)])
-    return Surroundings(tuple(closed), tuple(sorted(one for one in servers if not one.is_loopback)))
+    closed = collapse_addresses([*NOT_PUBLIC, *(network for network in near if network.prefixlen >= WIDEST)])
+    return HostAddresses(tuple(closed), tuple(sorted(server for server in servers if not server.is_loopback)))
 
 
-def latched(bridges: Iterable[Guarded], listings: str) -> list[Guarded]:
+def list_latched_bridges(bridges: Iterable[GuardedBridge], listings: str) -> list[GuardedBridge]:
     """Return the bridges that lack their gateway address in the output of `ip -o address`."""
     held = set(_HELD.findall(listings))
-    return [one for one in bridges if one.gateway and (one.interface, one.gateway) not in held]
+    return [bridge for bridge in bridges if bridge.gateway and (bridge.interface, bridge.gateway) not in held]
 
 
-def _opening(opening: FirewallOpening) -> str:
+def _format_opening_rule(opening: FirewallOpening) -> str:
     protocol = opening.protocol if opening.protocol in ("tcp", "udp") else "{ tcp, udp }"
     narrower = f" meta l4proto {protocol}" if opening.port or opening.protocol else ""
     port = f" th dport {opening.port:d}" if opening.port else ""
     return f"ip daddr {opening.addresses}{narrower}{port} accept"
 
 
-def _quoted(interface: str) -> str:
+def _quote_interface(interface: str) -> str:
     if not _INTERFACE.fullmatch(interface):
         raise ValueError(f"{interface!r} is not the name of an interface")
     return f'"{interface}"'
 
 
-def _for(bridges: Iterable[Guarded], rule: str) -> list[str]:
+def _scope_rule(bridges: Iterable[GuardedBridge], rule: str) -> list[str]:
     """Return a rule for the packets of some bridges; none without a bridge."""
-    names = ", ".join(sorted(_quoted(one.interface) for one in bridges))
+    names = ", ".join(sorted(_quote_interface(bridge.interface) for bridge in bridges))
     return [f"iifname {{ {names} }} {rule}"] if names else []
 
 
-def ruleset(
+def render_firewall_ruleset(
     node_did: str,
-    bridges: Sequence[Guarded],
-    around: Surroundings,
+    bridges: Sequence[GuardedBridge],
+    host_addresses: HostAddresses,
     *,
     gateway_resolves: bool = False,
     rejects: bool = True,
@@ -123,31 +123,36 @@ def ruleset(
     A bridge with the node's prefix that is not among `bridges` reaches only the internet. Podman's name server is at
     the gateway: `gateway_resolves`. Kernels before 5.11 cannot answer a refused packet this early: not `rejects`.
     """
-    table, own = f"inet {table_of(node_did)}", prefix_of(node_did)
-    bridges = sorted(bridges, key=lambda one: one.interface)
-    others = [one for one in bridges if not one.interface.startswith(own)]
-    free = _for((one for one in bridges if not one.egress.guarded), "accept")
-    opened = {f"open_{number}": one for number, one in enumerate(bridges) if one.egress.openings}
+    table, own = f"inet {format_table_name(node_did)}", format_bridge_prefix(node_did)
+    bridges = sorted(bridges, key=lambda bridge: bridge.interface)
+    others = [bridge for bridge in bridges if not bridge.interface.startswith(own)]
+    free = _scope_rule((bridge for bridge in bridges if not bridge.egress.guarded), "accept")
+    opened = {f"open_{number}": bridge for number, bridge in enumerate(bridges) if bridge.egress.openings}
     lookup = "meta l4proto { tcp, udp } th dport 53 accept"
-    servers = ", ".join(map(str, around.name_servers))
+    servers = ", ".join(map(str, host_addresses.name_servers))
     to_many = "fib daddr type { broadcast, multicast }"
     outward = " ".join(
-        f"oifname != {name}" for name in (f'"{own}*"', *(_quoted(one.interface) for one in others))
+        f"oifname != {name}"
+        for name in (f'"{own}*"', *(_quote_interface(bridge.interface) for bridge in others))
     )
 
     def hook(name: str, priority: int, rule: str) -> list[str]:
         head = f"type filter hook {name} priority {priority};"
-        return [head, *free, f'iifname "{own}*" {rule}', *_for(others, rule)]
+        return [head, *free, f'iifname "{own}*" {rule}', *_scope_rule(others, rule)]
 
     chains = {
         "refuse": [
-            *_for((one for one in bridges if one.counted), f"counter name {COUNTER}"),
+            *_scope_rule((bridge for bridge in bridges if bridge.counted), f"counter name {COUNTER}"),
             *(["meta l4proto tcp reject with tcp reset"] if rejects else []),
             "reject with icmpx admin-prohibited" if rejects else "drop",
         ],
         **{
-            name: [_opening(each) for each in one.egress.openings if 0 <= each.port < 1 << 16]
-            for name, one in opened.items()
+            name: [
+                _format_opening_rule(opening)
+                for opening in bridge.egress.openings
+                if 0 <= opening.port < 1 << 16
+            ]
+            for name, bridge in opened.items()
         },
         "guest": [
             "ct direction reply accept",  # answers to checks and to the visitors of published ports
@@ -155,12 +160,14 @@ def ruleset(
             "fib saddr . iif oif missing drop",  # a forged sender
             *([f"ip daddr {{ {servers} }} {lookup}"] if servers else []),
             *([f"fib daddr . iif type local {lookup}"] if gateway_resolves else []),
-            *(f"iifname {_quoted(one.interface)} jump {name}" for name, one in opened.items()),
+            *(f"iifname {_quote_interface(bridge.interface)} jump {name}" for name, bridge in opened.items()),
             f"{to_many} accept",  # for the neighbours; the last two chains keep it from all others
             "fib daddr type != unicast goto refuse",  # every address of the machine
             "fib daddr . iif oif exists accept",  # its own bridge
-            *_for((one for one in bridges if one.egress.reach is Reach.NOTHING), "goto refuse"),
-            f"ip daddr {{ {', '.join(map(str, around.closed))} }} goto refuse",
+            *_scope_rule(
+                (bridge for bridge in bridges if bridge.egress.reach is Reach.NOTHING), "goto refuse"
+            ),
+            f"ip daddr {{ {', '.join(map(str, host_addresses.closed))} }} goto refuse",
         ],
         # After connection tracking (-200), and before the engine translates published ports (-100).
         "arriving": hook("prerouting", -150, "goto guest"),
@@ -168,9 +175,11 @@ def ruleset(
         "passing": hook("forward", -150, f"{to_many} {outward} drop"),
     }
     body = (f"chain {name} {{\n" + "\n".join(rules) + "\n}" for name, rules in chains.items())
-    return "\n".join([removal(node_did), f"table {table} {{", f"counter {COUNTER} {{ }}", *body, "}\n"])
+    return "\n".join(
+        [render_table_removal(node_did), f"table {table} {{", f"counter {COUNTER} {{ }}", *body, "}\n"]
+    )
 
 
-def removal(node_did: str) -> str:
+def render_table_removal(node_did: str) -> str:
     """Return the commands that remove the table, whether it exists or not."""
-    return f"table inet {table_of(node_did)}\ndelete table inet {table_of(node_did)}\n"
+    return f"table inet {format_table_name(node_did)}\ndelete table inet {format_table_name(node_did)}\n"

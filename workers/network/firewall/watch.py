@@ -23,7 +23,7 @@ from node.firewall.services import EVENT, record_firewall_verification
 from node.machine.services.hardware import record_node_event
 from node.models import Node
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.registry import executors
+from workers.executors.registry import get_executors
 
 if TYPE_CHECKING:
     from workers.executors.docker.executor import DockerExecutor
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 # One failure may be an engine that is busy or just starting.
-FAILURES_MOST: Final = 2
+FAILURES_MAX: Final = 2
 # Starts do not repeat a failed proof that is younger.
 FRESH_S: Final = 10.0
 TAMPERED: Final = (
@@ -49,13 +49,13 @@ class FirewallWatch:
         self._executor = executor
         self._clock = clock
         self._lock = threading.Lock()
-        self._proof: FirewallVerification | None = None
-        self._proved_at = 0.0
+        self._verification: FirewallVerification | None = None
+        self._verified_at = 0.0
         self._due = 0.0  # the time of the next proof
         self._quiet_until = 0.0  # the timeline hears of no further tampering before
         self._failures = 0
 
-    def turn(self, node: Node) -> None:
+    def poll(self, node: Node) -> None:
         """Look once."""
         with self._lock:
             if not settings.FIREWALL:
@@ -63,78 +63,78 @@ class FirewallWatch:
                 if not self._executor.firewall.in_use:
                     return
             try:
-                proof = self._looked(node)
+                verification = self._reconcile_and_verify(node)
             except ExecutorError as error:
                 logger.debug("looking at the firewall: %s", error.detail)
                 self._due = 0.0  # the machine may be another one when its engine is back
-                if _stored(node).state in (State.HOLDS, State.FAILS):
+                if _reload_status(node).state in (State.HOLDS, State.FAILS):
                     return  # the last proof stands, and no guest starts meanwhile
-                proof = FirewallVerification(False, error.detail, NOT_LOADED_HINT)
-            record_firewall_verification(node, proof)
+                verification = FirewallVerification(False, error.detail, NOT_LOADED_HINT)
+            record_firewall_verification(node, verification)
 
-    def demand_proof(self, node: Node) -> None:
+    def require_verified(self, node: Node) -> None:
         """Raise ExecutorError unless the firewall holds. One that is not known to hold is proved first."""
-        if _stored(node).state is State.HOLDS:
+        if _reload_status(node).state is State.HOLDS:
             return
         with self._lock:  # a proof that runs is the one that counts
-            if _stored(node).state is not State.HOLDS and self._clock() >= self._proved_at + FRESH_S:
+            if _reload_status(node).state is not State.HOLDS and self._clock() >= self._verified_at + FRESH_S:
                 self._due = 0.0
-        self.turn(node)
-        if _stored(node).state is not State.HOLDS:
+        self.poll(node)
+        if _reload_status(node).state is not State.HOLDS:
             # The cause is the owner's business: it would tell a guest where the machine is weak.
             detail = (
                 f"the firewall of this node does not hold; {DMS} doctor on {node.name} tells its owner why"
             )
             raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 
-    def _looked(self, node: Node) -> FirewallVerification:
+    def _reconcile_and_verify(self, node: Node) -> FirewallVerification:
         firewall = self._executor.firewall
         try:
-            sight = firewall.look(partial(compute_node_egresses, node))
+            findings = firewall.reconcile(partial(compute_node_egresses, node))
         except ExecutorError as error:
             self._failures += error.cause is not Cause.ENGINE_UNREACHABLE
-            if error.cause is Cause.ENGINE_UNREACHABLE or self._failures < FAILURES_MOST:
+            if error.cause is Cause.ENGINE_UNREACHABLE or self._failures < FAILURES_MAX:
                 raise
             self._stop_guests(node, error.detail)
             self._due = 0.0
             return FirewallVerification(False, error.detail, NOT_LOADED_HINT)
         self._failures = 0
-        if sight.tampered and self._clock() >= self._quiet_until:
+        if findings.tampered and self._clock() >= self._quiet_until:
             record_node_event(node, EVENT, TAMPERED)
             self._due, self._quiet_until = 0.0, self._clock() + NUMBERS.firewall_retry_s
         if not settings.FIREWALL:
             return FirewallVerification(False)
-        if self._proof is None or self._clock() >= self._due:
-            self._proof = firewall.prove()
-            pause_s = NUMBERS.firewall_proof_s if self._proof.holds else NUMBERS.firewall_retry_s
-            self._proved_at = self._clock()
-            self._due = self._proved_at + pause_s
-        return replace(self._proof, uncovered=sight.uncovered)
+        if self._verification is None or self._clock() >= self._due:
+            self._verification = firewall.verify()
+            pause_s = NUMBERS.firewall_proof_s if self._verification.holds else NUMBERS.firewall_retry_s
+            self._verified_at = self._clock()
+            self._due = self._verified_at + pause_s
+        return replace(self._verification, uncovered=findings.uncovered)
 
-    def _stop_guests(self, node: Node, why: str) -> None:
+    def _stop_guests(self, node: Node, reason: str) -> None:
         def kill(execution_id: str) -> None:
             with suppress(ExecutorError):  # then it is killed without a cause
                 self._executor.kill(execution_id, Cause.KILLED, STOPPED)
 
         if count := self._executor.firewall.stop_guests(kill):
-            record_node_event(node, EVENT, f"{why}; containers stopped because of this: {count}")
+            record_node_event(node, EVENT, f"{reason}; containers stopped because of this: {count}")
 
 
-def _stored(node: Node) -> FirewallStatus:
+def _reload_status(node: Node) -> FirewallStatus:
     node.refresh_from_db(fields=["firewall"])
     return get_firewall_status(node)
 
 
 @cache
-def watch(node_did: str) -> FirewallWatch | None:
+def get_firewall_watch(node_did: str) -> FirewallWatch | None:
     """Return the watch of this process; None for a node without containers."""
     from workers.executors.docker.executor import DockerExecutor
 
-    found = executors(node_did).get("docker")
-    return FirewallWatch(found) if isinstance(found, DockerExecutor) else None
+    executor = get_executors(node_did).get("docker")
+    return FirewallWatch(executor) if isinstance(executor, DockerExecutor) else None
 
 
-def demand_proof(node: Node) -> None:
+def require_verified_firewall(node: Node) -> None:
     """Raise ExecutorError unless the node's firewall holds."""
-    if found := watch(node.identity.did):
-        found.demand_proof(node)
+    if firewall_watch := get_firewall_watch(node.identity.did):
+        firewall_watch.require_verified(node)

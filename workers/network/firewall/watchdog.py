@@ -19,12 +19,12 @@ from docker.errors import NotFound
 from capabilities.config.numbers import NUMBERS
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.container import container_name
+from workers.executors.docker.rules.container import format_container_name
 from workers.executors.docker.rules.documents import HostConfig, NewContainer
-from workers.executors.docker.rules.limits import without
+from workers.executors.docker.rules.limits import drop_unsupported_limits
 from workers.executors.docker.rules.rights import ALL, NO_NEW
 from workers.images.programs import ProgramImage
-from workers.network.firewall import lines, rules
+from workers.network.firewall import rules, transports
 
 IMAGE: Final = ProgramImage(
     "dms.local/firewall:1",
@@ -54,11 +54,11 @@ code=$?; loop=
 [ $code = 0 ]"""
 
 
-class Refused(ExecutorError):
+class WatchdogCommandError(ExecutorError):
     """The watchdog answers, and a command has failed."""
 
 
-def document(
+def build_firewall_container(
     engine: Engine, node_did: str, image: str, command: list[str], **host: Unpack[HostConfig]
 ) -> NewContainer:
     """Return the engine's document of a container of the firewall, which has no rights but those in `host`."""
@@ -66,14 +66,14 @@ def document(
     # A sandbox such as gVisor has a network stack of its own.
     runtime: HostConfig = {"Runtime": "runc"} if engine.runtimes[:1] == ("runsc",) else {}
     rights: HostConfig = {"CapDrop": [ALL], "SecurityOpt": [NO_NEW], "ReadonlyRootfs": True}
-    made: NewContainer = {
+    spec: NewContainer = {
         "Image": image,
         "Cmd": command,
         "StopSignal": "SIGKILL",
         "Labels": {f"{LABEL}.node": node_did, EXECUTOR: KIND},
         "HostConfig": {"Memory": RAM_BYTES, **rights, **runtime, **host},
     }
-    return without(made, engine.lacks)
+    return drop_unsupported_limits(spec, engine.lacks)
 
 
 class Watchdog:
@@ -84,45 +84,49 @@ class Watchdog:
         self._node_did = node_did
         self._image_lock = home / "run" / "base-image.lock"
         self._pipes = home / "run" / "firewall-pipes"
-        self._name = container_name(node_did, KIND)
+        self._name = format_container_name(node_did, KIND)
 
-    def shift(self) -> str:
+    def read_run_id(self) -> str:
         """Return what tells this run of the watchdog from all others; "" if it does not run.
 
         A restart of the machine takes the table, and ends the shift.
         """
         with suppress(NotFound):
-            found = self._engine.client().inspect_container(self._name)
-            if found["State"].get("Running"):
-                return f"{found['Id']} {found['State']['StartedAt']}"
+            container = self._engine.client().inspect_container(self._name)
+            if container["State"].get("Running"):
+                return f"{container['Id']} {container['State']['StartedAt']}"
         return ""
 
-    def on_duty(self) -> str:
+    def ensure_running(self) -> str:
         """Start the watchdog unless it runs, and return its shift."""
-        if shift := self.shift():
-            return shift
+        if run_id := self.read_run_id():
+            return run_id
         self._remove()
-        if missing := IMAGE.missing_packages():
-            raise Refused(Cause.START_FAILED, f"this machine lacks the package {' and '.join(missing)}")
+        if missing := IMAGE.list_missing_packages():
+            raise WatchdogCommandError(
+                Cause.START_FAILED, f"this machine lacks the package {' and '.join(missing)}"
+            )
         client = self._engine.client()
         host: HostConfig = {"NetworkMode": "host", "CapAdd": ["NET_ADMIN"], "LogConfig": {"Type": "none"}}
-        made = document(self._engine, self._node_did, IMAGE.reference, ["sh"], **host)
-        made = (
-            lines.with_pipes(made, self._pipes) if self._engine.traits.podman else made | {"OpenStdin": True}
+        spec = build_firewall_container(self._engine, self._node_did, IMAGE.reference, ["sh"], **host)
+        spec = (
+            transports.attach_named_pipes(spec, self._pipes)
+            if self._engine.traits.podman
+            else spec | {"OpenStdin": True}
         )
         IMAGE.ensure(self._engine, self._image_lock)
-        client.start(client.create_container_from_config(made, name=self._name)["Id"])  # type: ignore[no-untyped-call]
-        return self.shift()
+        client.start(client.create_container_from_config(spec, name=self._name)["Id"])  # type: ignore[no-untyped-call]
+        return self.read_run_id()
 
-    def listings(self) -> str:
+    def read_network_listings(self) -> str:
         """Return the addresses, routes and name servers of the engine's machine."""
-        return self._ask(LISTINGS)
+        return self._run_script(LISTINGS)
 
     def load(self, ruleset: str, otherwise: str) -> None:
         """Load the rules, or the others if the kernel refuses them, and keep them loaded."""
-        self._ask(
+        self._run_script(
             LOAD.format(
-                table=rules.table_of(self._node_did),
+                table=rules.format_table_name(self._node_did),
                 every_s=NUMBERS.firewall_keep_s,
                 mark=MARK,
                 first=shlex.quote(ruleset),
@@ -130,56 +134,60 @@ class Watchdog:
             )
         )
 
-    def unlatch(self, bridges: Iterable[rules.Guarded]) -> None:
+    def unlatch(self, bridges: Iterable[rules.GuardedBridge]) -> None:
         """Give bridges their gateway addresses. A bridge may have gone meanwhile."""
-        commands = (["ip", "address", "replace", one.gateway, "dev", one.interface] for one in bridges)
+        commands = (
+            ["ip", "address", "replace", bridge.gateway, "dev", bridge.interface] for bridge in bridges
+        )
         if script := "\n".join(map(shlex.join, commands)):
-            self._ask(f"{script}\n:")
+            self._run_script(f"{script}\n:")
 
     def saw_tampering(self) -> bool:
         """Say whether another program has removed or changed the table since the last call."""
-        return bool(self._ask(f"[ ! -s {MARK} ] || echo yes; : >{MARK}").strip())
+        return bool(self._run_script(f"[ ! -s {MARK} ] || echo yes; : >{MARK}").strip())
 
-    def counted(self) -> int:
+    def count_refused_packets(self) -> int:
         """Return the packets that the table has refused to the proof's bridge since it was loaded."""
-        listed = self._ask(f"nft list counter inet {rules.table_of(self._node_did)} {rules.COUNTER}")
-        return sum(map(int, re.findall(r"packets (\d+)", listed)))
+        output = self._run_script(
+            f"nft list counter inet {rules.format_table_name(self._node_did)} {rules.COUNTER}"
+        )
+        return sum(map(int, re.findall(r"packets (\d+)", output)))
 
-    def dismiss(self) -> None:
+    def tear_down(self) -> None:
         """Remove the table, and then the watchdog."""
-        removal = shlex.quote(rules.removal(self._node_did))
-        with suppress(Refused):  # then this machine has never had the table
-            self.on_duty()
-            self._ask(f'[ -z "$loop" ] || kill $loop; loop=; printf %s {removal} | nft -f -')
+        removal = shlex.quote(rules.render_table_removal(self._node_did))
+        with suppress(WatchdogCommandError):  # then this machine has never had the table
+            self.ensure_running()
+            self._run_script(f'[ -z "$loop" ] || kill $loop; loop=; printf %s {removal} | nft -f -')
         self._remove()
 
     def _remove(self) -> None:
         with suppress(NotFound):
             self._engine.client().remove_container(self._name, force=True)
 
-    def _ask(self, script: str) -> str:
+    def _run_script(self, script: str) -> str:
         """Run a script in the watchdog's shell, and return its output."""
         token = uuid.uuid4().hex
         # The shell may still print the answer to a caller that was killed.
-        answer = re.compile(rf"<{token}\n(.*)\n{token}>(\d+)\n".encode(), re.DOTALL)
-        asked = f"\necho '<{token}'; {{ {script}\n}} </dev/null 2>&1; printf '\\n{token}>%s\\n' $?\n"
+        response_pattern = re.compile(rf"<{token}\n(.*)\n{token}>(\d+)\n".encode(), re.DOTALL)
+        request = f"\necho '<{token}'; {{ {script}\n}} </dev/null 2>&1; printf '\\n{token}>%s\\n' $?\n"
         if self._engine.traits.podman:
-            line = lines.through_pipes(self._pipes, asked.encode())
+            chunks = transports.send_through_pipes(self._pipes, request.encode())
         else:
-            line = lines.through_engine(self._engine, self._name, asked.encode())
-        said, found = b"", None
-        with closing(line), suppress(OSError):
-            for data in line:
-                said += data
-                if found := answer.search(said):
+            chunks = transports.send_through_engine(self._engine, self._name, request.encode())
+        received, match = b"", None
+        with closing(chunks), suppress(OSError):
+            for data in chunks:
+                received += data
+                if match := response_pattern.search(received):
                     break
-        if found is None:
+        if match is None:
             self._remove()  # half a script of a killed caller blocks the shell; the table stays
             raise ExecutorError(Cause.START_FAILED, "its container does not answer", transient=True)
-        output = found[1].decode(errors="replace")
-        if int(found[2]):
+        output = match[1].decode(errors="replace")
+        if int(match[2]):
             reason = output.strip().partition("\n")[0].rpartition("Error: ")[2]
-            raise Refused(
+            raise WatchdogCommandError(
                 Cause.START_FAILED, f"the kernel refuses the rules: {reason or 'it gives no reason'}"
             )
         return output

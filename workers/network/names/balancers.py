@@ -14,14 +14,14 @@ from docker.errors import APIError, NotFound
 
 from deployments.lifecycle.allocation.rules.names import Balancer
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
-from workers.executors.docker.engine import Engine, words
+from workers.executors.docker.engine import Engine, describe_api_error
 from workers.executors.docker.launch import PORT_TAKEN
-from workers.executors.docker.rules.container import container_name
+from workers.executors.docker.rules.container import format_container_name
 from workers.executors.docker.rules.documents import ListedContainer
-from workers.executors.docker.rules.endpoint import Endpoint, bindings
+from workers.executors.docker.rules.endpoint import Endpoint, build_port_bindings
+from workers.network.names.deployment_bridges import Bridge
 from workers.network.names.endpoints import BALANCER, Endpoints
-from workers.network.names.separate import Bridge
-from workers.network.names.tool import Tool
+from workers.network.names.tool import NetlinkTool
 
 SHAPE = f"{LABEL}.shape"
 # Packets leave by the link on which they came. The load balancer must not tell its clients to go there directly.
@@ -36,35 +36,38 @@ class Balancers:
     """The load balancers of one node. `bind_address` is the address on which their ports listen, empty for all."""
 
     def __init__(
-        self, engine: Engine, endpoints: Endpoints, tool: Tool, node_did: str, bind_address: str
+        self, engine: Engine, endpoints: Endpoints, tool: NetlinkTool, node_did: str, bind_address: str
     ) -> None:
         self._engine = engine
         self._endpoints = endpoints
         self._tool = tool
         self._node_did = node_did
         self._bind_address = bind_address
-        self._pointed: dict[str, tuple[str, ...]] = {}  # by container and start
+        self._current_targets: dict[str, tuple[str, ...]] = {}  # by container and start
 
-    def fits(self, container: ListedContainer, balancer: Balancer | None) -> bool:
+    def can_serve(self, container: ListedContainer, balancer: Balancer | None) -> bool:
         """Say whether a container can serve as this load balancer. It cannot change its names or ports."""
         return (
             balancer is not None
             and container["State"] == "running"
-            and container["Labels"][SHAPE] == self._shape(balancer)
+            and container["Labels"][SHAPE] == self._compute_shape(balancer)
         )
 
-    def _shape(self, balancer: Balancer) -> str:
-        return shape_of(balancer, self._bind_address)
+    def _compute_shape(self, balancer: Balancer) -> str:
+        return fingerprint_balancer(balancer, self._bind_address)
 
     def create(self, bridge: Bridge, balancer: Balancer) -> None:
         """Start a load balancer that leads nowhere yet."""
         deployment_id, network = bridge.deployment_id, bridge.name
-        client, name = self._engine.client(), container_name(self._node_did, f"{deployment_id} {balancer.id}")
-        endpoint = self._endpoints.take(
+        client, name = (
+            self._engine.client(),
+            format_container_name(self._node_did, f"{deployment_id} {balancer.id}"),
+        )
+        endpoint = self._endpoints.assign_endpoint(
             bridge, Endpoint(balancer.names, key=balancer.service), holder=balancer.id, container=name
         )
-        published = bindings(balancer.ports, self._bind_address)
-        document = self._tool.document(
+        published = build_port_bindings(balancer.ports, self._bind_address)
+        document = self._tool.build_container_document(
             deployment_id,
             ["sleep", "2147483647"],
             NetworkMode=network,
@@ -74,7 +77,7 @@ class Balancers:
         document["Labels"] |= {
             EXECUTOR: "front",
             BALANCER: balancer.id,
-            SHAPE: self._shape(balancer),
+            SHAPE: self._compute_shape(balancer),
             **endpoint.labels,
         }
         document |= {
@@ -82,32 +85,34 @@ class Balancers:
             "ExposedPorts": {port: {} for port in published},
             "NetworkingConfig": {"EndpointsConfig": {network: endpoint.document}},
         }
-        made = self._tool.with_image(lambda: client.create_container_from_config(document, name=name)["Id"])  # type: ignore[no-untyped-call]
+        container_id = self._tool.run_with_image(
+            lambda: client.create_container_from_config(document, name=name)["Id"]
+        )  # type: ignore[no-untyped-call]
         try:
-            client.start(made)
+            client.start(container_id)
         except APIError as error:
-            self.remove(made)
-            if any(mark in words(error) for mark in PORT_TAKEN):
-                detail = f"a port is already in use on this machine: {words(error)}"
+            self.remove(container_id)
+            if any(mark in describe_api_error(error) for mark in PORT_TAKEN):
+                detail = f"a port is already in use on this machine: {describe_api_error(error)}"
                 raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
             raise
 
-    def point(self, container: str, addresses: Sequence[str]) -> None:
+    def set_targets(self, container: str, addresses: Sequence[str]) -> None:
         """Lead new connections to these addresses."""
         wanted = (self._engine.client().inspect_container(container)["State"]["StartedAt"], *addresses)
-        if self._pointed.get(container) != wanted:
-            self._pointed.pop(container, None)
-            self._tool.inside(container, ("balance", addresses))
-            self._pointed[container] = wanted
+        if self._current_targets.get(container) != wanted:
+            self._current_targets.pop(container, None)
+            self._tool.run_in_container(container, ("balance", addresses))
+            self._current_targets[container] = wanted
 
     def remove(self, container: str) -> None:
         """Remove a load balancer. Harmless when it is gone."""
-        self._pointed.pop(container, None)
+        self._current_targets.pop(container, None)
         with suppress(NotFound):
             self._engine.client().remove_container(container, force=True)
 
 
-def shape_of(balancer: Balancer, bind_address: str) -> str:
+def fingerprint_balancer(balancer: Balancer, bind_address: str) -> str:
     """Return the label by which a running load balancer is known to fit. Another text would replace them all."""
     # The class was called `Front` in release 0.3.
     text = repr((replace(balancer, targets=()), bind_address)).replace("Balancer(", "Front(", 1)

@@ -14,61 +14,65 @@ from functools import partial
 from typing import Final
 
 from workers.executors.base import ExecutorError
-from workers.network.names.residents import Resident
-from workers.network.names.tool import Failed, Tool
+from workers.network.names.connected_containers import ConnectedContainer
+from workers.network.names.tool import NetlinkTool, NetlinkToolError
 
 logger = logging.getLogger(__name__)
 AT_ONCE: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
-class Detour:
+class DnsRedirect:
     """Lookups go to `server` `instead_of` one name server, or else of all. Without a `server` there is no detour."""
 
     server: str = ""
     instead_of: str = ""
 
 
-def detour_of(resident: Resident, routers: Mapping[str, str]) -> Detour:
+def choose_dns_redirect(resident: ConnectedContainer, routers: Mapping[str, str]) -> DnsRedirect:
     """Return what a container needs. `routers` has the router's address in each segment, and is empty without one."""
     near = [routers[key] for key in resident.addresses if key in routers]
     if resident.resolver in near:
-        return Detour()
+        return DnsRedirect()
     # The machine's own name servers follow the router.
     others = near or resident.servers[1:]
-    return Detour(others[0], resident.resolver) if others else Detour()
+    return DnsRedirect(others[0], resident.resolver) if others else DnsRedirect()
 
 
-def needs_router(resident: Resident) -> bool:
+def needs_router(resident: ConnectedContainer) -> bool:
     """Say whether a running container knows no other name server than the router."""
-    return resident.looks_up and resident.servers == (resident.resolver,)
+    return resident.uses_default_dns and resident.servers == (resident.resolver,)
 
 
-def lead(
-    tool: Tool,
+def redirect_lookups(
+    tool: NetlinkTool,
     deployment_id: str,
-    residents: Iterable[Resident],
+    residents: Iterable[ConnectedContainer],
     routers: Mapping[str, str],
-    led: Mapping[str, str],
+    redirected: Mapping[str, str],
 ) -> dict[str, str]:
-    """Give each container the detour that it needs. `led` and the result say which ones have one, by their ids."""
-    asking = [one for one in residents if one.looks_up]
+    """Give each container the detour that it needs. `redirected` and the result say which ones have one, by their ids."""
+    dns_clients = [resident for resident in residents if resident.uses_default_dns]
     with ThreadPoolExecutor(AT_ONCE) as pool:
-        found = pool.map(partial(_lead, tool, deployment_id, routers, led), asking)
-        return {one.id: mark for one, mark in zip(asking, found, strict=True) if mark}
+        marks = pool.map(partial(_redirect_container, tool, deployment_id, routers, redirected), dns_clients)
+        return {resident.id: mark for resident, mark in zip(dns_clients, marks, strict=True) if mark}
 
 
-def _lead(
-    tool: Tool, deployment_id: str, routers: Mapping[str, str], led: Mapping[str, str], resident: Resident
+def _redirect_container(
+    tool: NetlinkTool,
+    deployment_id: str,
+    routers: Mapping[str, str],
+    redirected: Mapping[str, str],
+    resident: ConnectedContainer,
 ) -> str:
-    detour, before = detour_of(resident, routers), led.get(resident.id, "")
-    mark = f"{detour.server} {resident.stamp}" if detour.server else ""
+    redirect, before = choose_dns_redirect(resident, routers), redirected.get(resident.id, "")
+    mark = f"{redirect.server} {resident.stamp}" if redirect.server else ""
     if mark == before:
         return mark
     try:
-        tool.beside(deployment_id, resident.id, ("look_up", detour.server, detour.instead_of))
+        tool.run_in_sidecar(deployment_id, resident.id, ("look_up", redirect.server, redirect.instead_of))
     except ExecutorError as error:
         logger.warning("leading the lookups of the container %s: %s", resident.id[:12], error.detail)
-        if not isinstance(error, Failed):
+        if not isinstance(error, NetlinkToolError):
             return before  # the container has ended, or the next turn tries again
     return mark

@@ -15,7 +15,7 @@ from itertools import chain
 from pathlib import Path
 
 from node.workers.locks import hold_file_lock
-from workers.network.names.parts import SegmentShare
+from workers.network.names.machine_shares import SegmentShare
 
 # A name keeps so many of its latest addresses, besides those that it had when a neighbour started.
 LATEST = 16
@@ -24,7 +24,7 @@ NEW_S = 60.0
 
 
 @dataclass(slots=True)
-class Entry:
+class AddressAssignment:
     """An address. `holder` is an instance or a load balancer, and `key` stands for its names."""
 
     holder: str
@@ -41,21 +41,23 @@ class AddressPool:
 
     network: str = ""
     range: str = ""
-    entries: list[Entry] = field(default_factory=list)
+    entries: list[AddressAssignment] = field(default_factory=list)
     fixed: list[str] = field(default_factory=list)  # only the containers that ask for them get these
 
-    def of(self, holder: str) -> Entry | None:
+    def find_by_holder(self, holder: str) -> AddressAssignment | None:
         """Return the address of an instance or a load balancer."""
-        return next((one for one in self.entries if one.holder == holder), None)
+        return next((entry for entry in self.entries if entry.holder == holder), None)
 
-    def named(self, key: str) -> list[Entry]:
+    def list_named(self, key: str) -> list[AddressAssignment]:
         """Return the addresses to which some names have led, the latest last."""
-        found = (one for one in self.entries if key and one.key == key and one.named_at is not None)
-        return sorted(found, key=lambda one: one.named_at or 0)
+        matching = (
+            entry for entry in self.entries if key and entry.key == key and entry.named_at is not None
+        )
+        return sorted(matching, key=lambda entry: entry.named_at or 0)
 
-    def take(
+    def assign_address(
         self, holder: str, key: str, used: Collection[str], now: float, place: SegmentShare | None = None
-    ) -> Entry | None:
+    ) -> AddressAssignment | None:
         """Return the address of a container that is about to start; None if the engine has to choose.
 
         `used` are the addresses of other running containers. While one of them has the names, the new one goes without.
@@ -64,62 +66,67 @@ class AddressPool:
         """
 
         def may_have(address: str) -> bool:
-            return address not in self.fixed and (place is None or place.has(address))
+            return address not in self.fixed and (place is None or place.has_address(address))
 
-        if (own := self.of(holder)) and own.address not in used and may_have(own.address):
+        if (own := self.find_by_holder(holder)) and own.address not in used and may_have(own.address):
             return own
         if own:
             own.holder = ""
-        before = self.named(key)
-        rival = any(one.address in used for one in before)
+        before = self.list_named(key)
+        rival = any(entry.address in used for entry in before)
         if before and not rival and may_have(before[-1].address):
             before[-1].holder = holder
             return before[-1]
-        if free := self._free({*used, *self.fixed}, now, place):
-            self._enter(Entry(holder, key, free, None if rival else now, now))
-        return self.of(holder)
+        if free := self._find_free_address({*used, *self.fixed}, now, place):
+            self._add_entry(AddressAssignment(holder, key, free, None if rival else now, now))
+        return self.find_by_holder(holder)
 
-    def fix(self, holder: str, key: str, address: str, now: float) -> Entry:
+    def assign_fixed_address(self, holder: str, key: str, address: str, now: float) -> AddressAssignment:
         """Give a container its fixed address, to whatever names that has led before."""
-        own = self.of(holder)
+        own = self.find_by_holder(holder)
         if own is None or own.address != address:
-            self._enter(own := Entry(holder, key, address, now, now))
+            self._add_entry(own := AddressAssignment(holder, key, address, now, now))
         return own
 
-    def _free(self, barred: Collection[str], now: float, place: SegmentShare | None) -> str:
+    def _find_free_address(self, barred: Collection[str], now: float, place: SegmentShare | None) -> str:
         """Return an address that has led nowhere. In a full range, return the one that was given out first."""
-        known = {one.address for one in self.entries}
+        assigned = {entry.address for entry in self.entries}
         if place:
             # A share is small, and an address of the engine's choice would be of no use.
-            addresses, former = place.addresses(), [one for one in self.entries if place.has(one.address)]
+            addresses, former = (
+                place.iter_addresses(),
+                [entry for entry in self.entries if place.has_address(entry.address)],
+            )
         else:
             addresses = map(str, IPv4Network(self.range).hosts() if self.range else ())
-            former = [one for one in self.entries if now - one.taken_at >= NEW_S]
-        former.sort(key=lambda one: one.taken_at)
+            former = [entry for entry in self.entries if now - entry.taken_at >= NEW_S]
+        former.sort(key=lambda entry: entry.taken_at)
         choices = chain(
-            (address for address in addresses if address not in known), (one.address for one in former)
+            (address for address in addresses if address not in assigned), (entry.address for entry in former)
         )
         return next((address for address in choices if address not in barred), "")
 
-    def _enter(self, entry: Entry) -> None:
-        if own := self.of(entry.holder):
+    def _add_entry(self, entry: AddressAssignment) -> None:
+        if own := self.find_by_holder(entry.holder):
             own.holder = ""
-        self.entries = [*(one for one in self.entries if one.address != entry.address), entry]
+        self.entries = [*(existing for existing in self.entries if existing.address != entry.address), entry]
 
     def prune(self, live: Collection[str], started: Iterable[tuple[str, float]], now: float) -> None:
         """Forget the addresses that no `live` holder has, and that no running container is likely to know.
 
         `started` has the key and the time of each running container.
         """
-        kept = {one.address for one in self.entries if one.holder in live or now - one.taken_at < NEW_S}
+        kept = {
+            entry.address for entry in self.entries if entry.holder in live or now - entry.taken_at < NEW_S
+        }
         running = list(started)
-        for key in {one.key for one in self.entries}:
-            named, times = self.named(key), [at for other, at in running if other != key]
-            kept.update(one.address for one in named[-(LATEST if times else 1) :])
+        for key in {entry.key for entry in self.entries}:
+            named, times = self.list_named(key), [at for other, at in running if other != key]
+            kept.update(entry.address for entry in named[-(LATEST if times else 1) :])
             for at in times:
-                later = sum((one.named_at or 0) <= at for one in named)
-                kept.update(one.address for one in named[max(0, later - 1) : later + 1])
-        self.entries = [one for one in self.entries if one.address in kept]
+                later = sum((entry.named_at or 0) <= at for entry in named)
+                kept.update(entry.address for entry in named[max(0, later - 1) : later + 1])
+        self.entries = [entry for entry in self.entries if entry.address in kept]
 
 
 class AddressPools:
@@ -135,11 +142,11 @@ class AddressPools:
             stored = json.loads((self._folder / name).read_text())
         except (FileNotFoundError, ValueError):
             return AddressPool()
-        entries = [Entry(**one) for one in stored["entries"]]
+        entries = [AddressAssignment(**fields) for fields in stored["entries"]]
         return AddressPool(stored["network"], stored["range"], entries, stored.get("fixed", []))
 
     @contextmanager
-    def changing(self, name: str) -> Iterator[AddressPool]:
+    def edit(self, name: str) -> Iterator[AddressPool]:
         """Store what the block changes. Other threads and processes wait meanwhile."""
         with hold_file_lock(self._lock):
             pool = self.read(name)

@@ -28,7 +28,7 @@ ESTABLISHED, CLOSE_WAIT, LISTEN = 1, 8, 10
 # Members of `struct tcp_info`: unacked, last_data_sent, last_data_recv, notsent_bytes, data_segs_in and data_segs_out.
 TCP_INFO = struct.Struct("24xI16xI4xI88xI4xII")
 DROP, ACCEPT = 0, 1
-LOOK_S = 0.05
+POLL_S = 0.05
 
 Message = tuple[int, int, bytes]  # type, flags, body
 
@@ -49,15 +49,15 @@ def _numbered(*values: bytes | str | int) -> bytes:
     return b"".join(_attribute(kind, value) for kind, value in enumerate(values, 1))
 
 
-def _parsed(data: bytes) -> dict[int, bytes]:
-    found = {}
+def _parse_attributes(data: bytes) -> dict[int, bytes]:
+    attributes = {}
     while len(data) >= 4:
         size, kind = struct.unpack_from("HH", data)
-        found[kind & ~NESTED], data = data[4:size], data[max(4, size + -size % 4) :]
-    return found
+        attributes[kind & ~NESTED], data = data[4:size], data[max(4, size + -size % 4) :]
+    return attributes
 
 
-def _ask(protocol: int, messages: Sequence[Message]) -> list[bytes]:
+def _send_netlink(protocol: int, messages: Sequence[Message]) -> list[bytes]:
     """Send messages, of which one has the flag ACK or DUMP, and return the answers. OSError if one is refused."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as link:
         link.settimeout(5)
@@ -66,7 +66,7 @@ def _ask(protocol: int, messages: Sequence[Message]) -> list[bytes]:
             for kind, flags, body in messages
         )
         link.send(b"".join(head + body for head, (_, _, body) in zip(heads, messages, strict=True)))
-        answers: list[bytes] = []
+        responses: list[bytes] = []
         while True:
             data = link.recv(1 << 16)
             while data:
@@ -74,8 +74,8 @@ def _ask(protocol: int, messages: Sequence[Message]) -> list[bytes]:
                 if kind in (ERROR, DONE):
                     if code := -struct.unpack_from("i", data, 16)[0]:
                         raise OSError(code, os.strerror(code))
-                    return answers
-                answers.append(data[16:size])
+                    return responses
+                responses.append(data[16:size])
                 data = data[size + -size % 4 :]
 
 
@@ -89,7 +89,9 @@ def _load(table: str, *messages: Message) -> None:
     anew = [_netfilter(TABLES, kind, 0, name) for kind in (NEW_TABLE, DELETE_TABLE, NEW_TABLE)]
     others = [*anew, *messages]
     kind, flags, body = others.pop()
-    _ask(NETFILTER, [(BATCH_BEGIN, 0, border), *others, (kind, flags | ACK, body), (BATCH_END, 0, border)])
+    _send_netlink(
+        NETFILTER, [(BATCH_BEGIN, 0, border), *others, (kind, flags | ACK, body), (BATCH_END, 0, border)]
+    )
 
 
 def _chain(table: str, kind: str, hook: int, priority: int, *rules: bytes) -> Iterator[Message]:
@@ -131,17 +133,17 @@ def balance(targets: list[str]) -> None:
         *_chain("dms_front", "nat", POSTROUTING, 100, _step("masq")),
     )
     # A flow of datagrams has no end, and would stay with a target that is gone.
-    for flow in _ask(NETFILTER, [_netfilter(TRACKING, 1, DUMP)]):
-        found = _parsed(flow[4:])
-        reply = _parsed(found[2])
-        datagrams = _parsed(reply[2])[1][0] == socket.IPPROTO_UDP
-        if datagrams and socket.inet_ntoa(_parsed(reply[1])[1]) not in targets:
-            _forget(found[1])
+    for flow in _send_netlink(NETFILTER, [_netfilter(TRACKING, 1, DUMP)]):
+        attributes = _parse_attributes(flow[4:])
+        reply = _parse_attributes(attributes[2])
+        datagrams = _parse_attributes(reply[2])[1][0] == socket.IPPROTO_UDP
+        if datagrams and socket.inet_ntoa(_parse_attributes(reply[1])[1]) not in targets:
+            _forget(attributes[1])
 
 
 def _forget(flow: bytes) -> None:
     with suppress(FileNotFoundError):
-        _ask(NETFILTER, [_netfilter(TRACKING, 2, ACK, _nested(1, flow))])
+        _send_netlink(NETFILTER, [_netfilter(TRACKING, 2, ACK, _nested(1, flow))])
 
 
 def _from_link() -> bytes:
@@ -180,11 +182,11 @@ def announce(addresses: list[str]) -> None:
     local = struct.pack("BBBBBBBBI", socket.AF_INET, 32, 0, 0, 255, 77, 254, 2, 0)  # proto 77 marks ours
     wanted = {socket.inet_aton(address) for address in addresses}
     loopback = _attribute(4, struct.pack("I", socket.if_nametoindex("lo")))
-    for route in _ask(ROUTE, [(26, DUMP, local[:1] + bytes(11))]):
-        if route[:8] == local[:8] and (address := _parsed(route[12:])[1]) not in wanted:
-            _ask(ROUTE, [(25, ACK, local + _attribute(1, address) + loopback)])
+    for route in _send_netlink(ROUTE, [(26, DUMP, local[:1] + bytes(11))]):
+        if route[:8] == local[:8] and (address := _parse_attributes(route[12:])[1]) not in wanted:
+            _send_netlink(ROUTE, [(25, ACK, local + _attribute(1, address) + loopback)])
     for address in wanted:
-        _ask(ROUTE, [(24, ACK | CREATE | REPLACE, local + _attribute(1, address) + loopback)])
+        _send_netlink(ROUTE, [(24, ACK | CREATE | REPLACE, local + _attribute(1, address) + loopback)])
     for _, name in socket.if_nameindex():
         if name.startswith("eth"):
             with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as link:
@@ -226,10 +228,12 @@ def relay(heirs: dict[str, str]) -> None:
 def look_up(server: str, instead_of: str) -> None:
     """Send lookups to `server` instead of one name server, or else of those in resolv.conf. No `server` ends that."""
     table, lines = "dms_lookups", Path("/etc/resolv.conf").read_text().splitlines()
-    listed = [words[1] for words in map(str.split, lines) if len(words) > 1 and words[0] == "nameserver"]
-    asked = [instead_of] if instead_of else [one for one in listed if ":" not in one]
+    name_servers = [
+        words[1] for words in map(str.split, lines) if len(words) > 1 and words[0] == "nameserver"
+    ]
+    replaced = [instead_of] if instead_of else [address for address in name_servers if ":" not in address]
     # The engine's name server is on the loopback, whose packets leave by a link only with `route_localnet`.
-    opens = bool(server) and any(one.startswith("127.") for one in asked)
+    opens = bool(server) and any(address.startswith("127.") for address in replaced)
     if not opens:
         _route_loopback(allowed=False)
     lookup = _step("payload", _numbered(1, 2, 2, 2)) + _equals(DNS_PORT)
@@ -249,7 +253,7 @@ def look_up(server: str, instead_of: str) -> None:
                 "nat",
                 OUTPUT,
                 -110,
-                *(_arrives_for(one) + lookup + _translate(server) for one in asked),
+                *(_arrives_for(address) + lookup + _translate(server) for address in replaced),
             ),
             *_chain(table, "nat", POSTROUTING, 90, _arrives_for(server) + lookup + _step("masq")),
         )
@@ -258,8 +262,11 @@ def look_up(server: str, instead_of: str) -> None:
     if opens:
         _route_loopback(allowed=True)
     # A program that keeps its socket would stay with the server before.
-    for flow in _ask(NETFILTER, [_netfilter(TRACKING, 1, DUMP)]):
-        if _parsed(_parsed(original := _parsed(flow[4:])[1])[2]).get(3) == DNS_PORT:
+    for flow in _send_netlink(NETFILTER, [_netfilter(TRACKING, 1, DUMP)]):
+        if (
+            _parse_attributes(_parse_attributes(original := _parse_attributes(flow[4:])[1])[2]).get(3)
+            == DNS_PORT
+        ):
             _forget(original)
 
 
@@ -268,7 +275,7 @@ def _route_loopback(*, allowed: bool) -> None:
     setting = _nested(26, _nested(socket.AF_INET, _nested(1, _attribute(26, struct.pack("I", allowed)))))
     for index, name in socket.if_nameindex():
         if name.startswith("eth"):
-            _ask(ROUTE, [(19, ACK, struct.pack("BxHiII", 0, 0, index, 0, 0) + setting)])
+            _send_netlink(ROUTE, [(19, ACK, struct.pack("BxHiII", 0, 0, index, 0, 0) + setting)])
 
 
 def divert(group: int) -> None:
@@ -284,38 +291,42 @@ def divert(group: int) -> None:
     _load(table, *_chain(table, "filter", INPUT, 0, heard, *rules))
 
 
-def _sockets(*states: int) -> Iterator[tuple[int, int, bool, dict[int, bytes]]]:
+def _list_sockets(*states: int) -> Iterator[tuple[int, int, bool, dict[int, bytes]]]:
     """Yield the state, port, whether it is on the loopback, and the attributes of each TCP socket."""
     for family in (socket.AF_INET, socket.AF_INET6):
-        asked = struct.pack("BBBBI", family, socket.IPPROTO_TCP, 2, 0, sum(1 << one for one in states))
-        for found in _ask(SOCK_DIAG, [(20, DUMP, asked + bytes(48))]):
+        request = struct.pack("BBBBI", family, socket.IPPROTO_TCP, 2, 0, sum(1 << state for state in states))
+        for response in _send_netlink(SOCK_DIAG, [(20, DUMP, request + bytes(48))]):
             own = (
-                found[8:12] if family == socket.AF_INET else found[8:24].removeprefix(bytes(10) + b"\xff\xff")
+                response[8:12]
+                if family == socket.AF_INET
+                else response[8:24].removeprefix(bytes(10) + b"\xff\xff")
             )
             inner = own[0] == 127 if len(own) == 4 else own == bytes(15) + b"\1"
-            yield found[1], int.from_bytes(found[4:6], "big"), inner, _parsed(found[72:])
+            yield response[1], int.from_bytes(response[4:6], "big"), inner, _parse_attributes(response[72:])
 
 
-def _busy(quiet_s: float) -> bool:
+def _has_busy_connection(quiet_s: float) -> bool:
     """Say whether a client waits for an answer, or has got a part of one lately. An idle connection does neither."""
-    sockets = list(_sockets(ESTABLISHED, CLOSE_WAIT, LISTEN))
+    sockets = list(_list_sockets(ESTABLISHED, CLOSE_WAIT, LISTEN))
     served = {port for state, port, inner, _ in sockets if state == LISTEN and not inner}
     for state, port, inner, attributes in sockets:
         if state != LISTEN and port in served and not inner:
-            unconfirmed, sent_ms, received_ms, unsent, got, gave = TCP_INFO.unpack_from(attributes[2])
+            unconfirmed, sent_ms, received_ms, unsent, segments_in, segments_out = TCP_INFO.unpack_from(
+                attributes[2]
+            )
             # Within one tick of the kernel's clock, only the numbers of packets tell who has spoken last.
-            asked = (received_ms, gave) < (sent_ms, got)
-            if asked or unconfirmed or unsent or sent_ms < quiet_s * 1000:
+            awaits_response = (received_ms, segments_out) < (sent_ms, segments_in)
+            if awaits_response or unconfirmed or unsent or sent_ms < quiet_s * 1000:
                 return True
     return False
 
 
-def drain(least_s: float, quiet_s: float, most_s: float) -> None:
-    """Return when no connection is busy, after `least_s` at the earliest and `most_s` at the latest."""
-    begun = time.monotonic()
-    time.sleep(min(least_s, most_s))
-    while time.monotonic() - begun < most_s and _busy(quiet_s):
-        time.sleep(LOOK_S)
+def drain(min_s: float, quiet_s: float, max_s: float) -> None:
+    """Return when no connection is busy, after `min_s` at the earliest and `max_s` at the latest."""
+    started_at = time.monotonic()
+    time.sleep(min(min_s, max_s))
+    while time.monotonic() - started_at < max_s and _has_busy_connection(quiet_s):
+        time.sleep(POLL_S)
 
 
 def show(files: list[str]) -> None:

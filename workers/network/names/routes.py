@@ -9,7 +9,13 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Final
 
-from workers.network.names.subnets import POOL_PREFIX, POOL_VARIABLE, network_at, of_machine, own_pool
+from workers.network.names.subnets import (
+    POOL_PREFIX,
+    POOL_VARIABLE,
+    get_fallback_pool,
+    list_interface_subnets,
+    parse_ipv4_network,
+)
 
 # Unlike /proc/net/route, it has all tables. A VPN often keeps its routes in one of its own.
 TABLES: Final = Path("/proc/net/fib_trie")
@@ -21,49 +27,49 @@ _LEAF = re.compile(rf"\|-- ({_ADDRESS})\n((?: +/\d+ .*\n?)+)")
 _SERVER = re.compile(rf"^nameserver\s+({_ADDRESS})\s*$", re.MULTILINE)
 
 
-def routes_in(tables: str) -> list[IPv4Network]:
+def parse_routing_tables(tables: str) -> list[IPv4Network]:
     """Return the destinations in the kernel's listing of its routing tables, except for the ways out."""
     return [
-        network_at(f"{address}/{prefix}")
+        parse_ipv4_network(f"{address}/{prefix}")
         for address, routes in _LEAF.findall(tables)
         for prefix in re.findall(r"/(\d+) ", routes)
         if int(prefix) >= WIDEST
     ]
 
 
-def needed_here() -> list[IPv4Network]:
+def list_host_networks() -> list[IPv4Network]:
     """Return the addresses that this machine is known to need: its links, its routes and its name servers."""
-    found = of_machine()
+    networks = list_interface_subnets()
     with suppress(OSError):
-        found += routes_in(TABLES.read_text())
-    return [*found, *map(IPv4Network, name_servers())]
+        networks += parse_routing_tables(TABLES.read_text())
+    return [*networks, *map(IPv4Network, read_name_servers())]
 
 
-def name_servers() -> list[IPv4Address]:
+def read_name_servers() -> list[IPv4Address]:
     """Return the machine's name servers, and those that its local one asks."""
-    found: list[IPv4Address] = []
+    servers: list[IPv4Address] = []
     for file in RESOLVERS:
         with suppress(OSError, ValueError):
-            found += map(IPv4Address, _SERVER.findall(file.read_text()))
-    return list(dict.fromkeys(found))
+            servers += map(IPv4Address, _SERVER.findall(file.read_text()))
+    return list(dict.fromkeys(servers))
 
 
-def captured(
-    subnet: IPv4Network, needed: Iterable[IPv4Network], engines: Iterable[IPv4Network]
+def find_route_conflict(
+    subnet: IPv4Network, needed: Iterable[IPv4Network], engine_subnets: Iterable[IPv4Network]
 ) -> IPv4Network | None:
-    """Return a range of the machine that the subnet overlaps. The routes of the `engines` networks do not count."""
-    bridges = list(engines)
+    """Return a range of the machine that the subnet overlaps. The routes of the `engine_subnets` networks do not count."""
+    bridges = list(engine_subnets)
     return next(
-        (one for one in needed if one.overlaps(subnet) and not any(map(one.subnet_of, bridges))), None
+        (route for route in needed if route.overlaps(subnet) and not any(map(route.subnet_of, bridges))), None
     )
 
 
-def not_for_guests(subnet: IPv4Network) -> str:
+def describe_guest_subnet_problem(subnet: IPv4Network) -> str:
     """Return why another site may not choose the subnet, or "".
 
     The machine cannot know which private addresses lie behind its default route. Its owner can.
     """
-    pool = own_pool()
+    pool = get_fallback_pool()
     if subnet.subnet_of(pool) and subnet.prefixlen >= POOL_PREFIX:
         return ""
     return f"other sites may choose only a /{POOL_PREFIX} or less within {pool}, which is this node's {POOL_VARIABLE}"

@@ -19,7 +19,7 @@ from docker.errors import APIError, NotFound
 
 from deployments.access.subnet.rules.pool import PREFIX, read_private_pool
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.engine import Engine, words
+from workers.executors.docker.engine import Engine, describe_api_error
 from workers.executors.docker.rules.documents import Network
 
 POOL_VARIABLE = "DMS_DOCKER_SUBNETS"
@@ -28,12 +28,12 @@ POOL_PREFIX = 24
 
 
 @lru_cache(maxsize=4_096)
-def network_at(text: str) -> IPv4Network:
+def parse_ipv4_network(text: str) -> IPv4Network:
     """Return the network of an address with its prefix or mask. Each new network has all others read again."""
     return IPv4Network(text, strict=False)
 
 
-def free_subnet(
+def find_free_subnet(
     pool: IPv4Network, prefix: int, taken: Iterable[IPv4Network], *, begin: int = 0
 ) -> IPv4Network | None:
     """Return a network of prefix length `prefix` in `pool` that overlaps none of `taken`, or None.
@@ -49,18 +49,18 @@ def free_subnet(
     return None
 
 
-def halves(subnet: IPv4Network) -> tuple[str, str]:
+def split_subnet(subnet: IPv4Network) -> tuple[str, str]:
     """Return the addresses that the engine gives out, and those that the node does."""
     engines, nodes = subnet.subnets()
     return str(engines), str(nodes)
 
 
-def own_pool() -> IPv4Network:
+def get_fallback_pool() -> IPv4Network:
     """Return the addresses that the node's owner has set aside, beyond those of the engine."""
     return IPv4Network(os.environ.get(POOL_VARIABLE) or POOL_DEFAULT)
 
 
-def pool_here() -> IPv4Network:
+def require_private_pool() -> IPv4Network:
     """Return the node's private pool. ExecutorError if its owner has named none that can serve."""
     try:
         return read_private_pool()
@@ -68,7 +68,7 @@ def pool_here() -> IPv4Network:
         raise ExecutorError(Cause.START_FAILED, str(error)) from error
 
 
-class Subnets:
+class SubnetAllocator:
     """The free subnets of one engine.
 
     `create` makes a network wherever the engine likes, and returns its id. `needed` returns what the machine uses.
@@ -82,54 +82,60 @@ class Subnets:
         self._create = create
         self._range: IPv4Network | None = None
 
-    def free(self, refused: Iterable[IPv4Network], planned: IPv4Network | None = None) -> IPv4Network | None:
+    def find_free(
+        self, refused: Iterable[IPv4Network], planned: IPv4Network | None = None
+    ) -> IPv4Network | None:
         """Return a subnet that nothing has, if possible the `planned` one."""
         begin = secrets.randbits(24)
-        networks = [one for network in self._engine.client().networks() for one in subnets_of(network)]
-        taken = [*refused, *networks, *of_machine()]
+        networks = [
+            subnet for network in self._engine.client().networks() for subnet in list_network_subnets(network)
+        ]
+        taken = [*refused, *networks, *list_interface_subnets()]
         if planned and not any(map(planned.overlaps, taken)):
             return planned
         # Only an engine knows the routes of another machine.
         if self._engine.is_local and (
-            found := free_subnet(pool_here(), PREFIX, [*taken, *self._needed()], begin=begin)
+            candidate := find_free_subnet(
+                require_private_pool(), PREFIX, [*taken, *self._needed()], begin=begin
+            )
         ):
-            return found
+            return candidate
         # The choice of a range holds while it has networks. Later a new route may lead there.
         in_use = self._range if self._range and any(map(self._range.overlaps, networks)) else None
-        if in_use and (found := free_subnet(in_use, PREFIX, taken)):
-            return found
-        self._range = self._engines_choice()
-        if self._range and (found := free_subnet(self._range, PREFIX, taken)):
-            return found
-        return free_subnet(own_pool(), POOL_PREFIX, taken, begin=begin)
+        if in_use and (candidate := find_free_subnet(in_use, PREFIX, taken)):
+            return candidate
+        self._range = self._probe_engine_range()
+        if self._range and (candidate := find_free_subnet(self._range, PREFIX, taken)):
+            return candidate
+        return find_free_subnet(get_fallback_pool(), POOL_PREFIX, taken, begin=begin)
 
-    def _engines_choice(self) -> IPv4Network | None:
+    def _probe_engine_range(self) -> IPv4Network | None:
         """Return a free range; None if the engine has given out all of its own, which are about thirty."""
         client = self._engine.client()
         while True:
             try:
-                made = self._create()
+                network_id = self._create()
             except APIError as error:
-                if "address pool" in words(error):
+                if "address pool" in describe_api_error(error):
                     return None
                 raise
             with suppress(NotFound):  # the sweep may have removed it already
-                found = subnets_of(client.inspect_network(made))
-                client.remove_network(made)
-                return next(iter(found), None)
+                subnets = list_network_subnets(client.inspect_network(network_id))
+                client.remove_network(network_id)
+                return next(iter(subnets), None)
 
 
-def subnets_of(network: Network) -> list[IPv4Network]:
+def list_network_subnets(network: Network) -> list[IPv4Network]:
     """Return the IPv4 subnets of a network of the engine."""
     pools = (network.get("IPAM") or {}).get("Config") or ()
-    return [network_at(one["Subnet"]) for one in pools if "." in str(one.get("Subnet", ""))]
+    return [parse_ipv4_network(pool["Subnet"]) for pool in pools if "." in str(pool.get("Subnet", ""))]
 
 
-def of_machine() -> list[IPv4Network]:
+def list_interface_subnets() -> list[IPv4Network]:
     """Return the subnets of the machine's links."""
     entries = (entry for addresses in psutil.net_if_addrs().values() for entry in addresses)
     return [
-        network_at(f"{entry.address}/{entry.netmask}")
+        parse_ipv4_network(f"{entry.address}/{entry.netmask}")
         for entry in entries
         if entry.family.name == "AF_INET" and entry.netmask
     ]

@@ -23,11 +23,11 @@ PORTS_DEFAULT: Final = "15000-15999"
 PORT_MIN, PORT_MAX = 1024, 65535
 
 
-def port_range() -> range:
+def read_router_port_range() -> range:
     """Return the UDP ports that the owner leaves to routers. ValueError says what is wrong with the variable."""
     text = os.environ.get(PORTS_VARIABLE, "").strip() or PORTS_DEFAULT
-    found = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
-    first, last = (int(found[1]), int(found[2] or found[1])) if found else (0, 0)
+    match = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
+    first, last = (int(match[1]), int(match[2] or match[1])) if match else (0, 0)
     if not PORT_MIN <= first <= last <= PORT_MAX:
         raise ValueError(
             f"{PORTS_VARIABLE} is {text[:40]!r}; give ports from {PORT_MIN} to {PORT_MAX}, such as {PORTS_DEFAULT}"
@@ -36,7 +36,7 @@ def port_range() -> range:
 
 
 @dataclass(frozen=True)
-class Identity:
+class RouterIdentity:
     """A router as the other members know it."""
 
     deployment_id: str
@@ -50,28 +50,28 @@ class Identity:
         return base64.b64encode(private.public_key().public_bytes_raw()).decode()
 
 
-class Identities:
+class RouterIdentityStore:
     """The identities of a node's routers, each in a file that only the site's user can read."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
 
-    def of(self, deployment_id: str) -> Identity:
+    def load_or_generate(self, deployment_id: str) -> RouterIdentity:
         """Return the stored identity of the deployment's router, or a new one without a port."""
-        found = _read(self._file(deployment_id))
-        if found is None:
+        identity = _read(self._file(deployment_id))
+        if identity is None:
             private_key = base64.b64encode(X25519PrivateKey.generate().private_bytes_raw()).decode()
-            found = Identity(deployment_id, 0, private_key)
-        return found
+            identity = RouterIdentity(deployment_id, 0, private_key)
+        return identity
 
-    def ports(self, identity: Identity) -> list[int]:
+    def list_candidate_ports(self, identity: RouterIdentity) -> list[int]:
         """Return the ports to try for a router: its own one first, and none of another router."""
-        allowed = port_range()
-        free = list(set(allowed) - {one.port for one in self.all()})
+        allowed = read_router_port_range()
+        free = list(set(allowed) - {stored.port for stored in self.all()})
         random.shuffle(free)
         return [identity.port, *free] if identity.port in allowed else free
 
-    def keep(self, identity: Identity) -> None:
+    def save(self, identity: RouterIdentity) -> None:
         """Store an identity."""
         file = self._file(identity.deployment_id)
         try:
@@ -89,17 +89,17 @@ class Identities:
         for suffix in (".json", ".new"):
             self._file(deployment_id).with_suffix(suffix).unlink(missing_ok=True)
 
-    def all(self) -> list[Identity]:
+    def all(self) -> list[RouterIdentity]:
         """Return the stored identities."""
-        return [found for file in self._folder.glob("*.json") if (found := _read(file))]
+        return [identity for file in self._folder.glob("*.json") if (identity := _read(file))]
 
     def _file(self, deployment_id: str) -> Path:
         return self._folder / f"{hashlib.sha256(deployment_id.encode()).hexdigest()[:20]}.json"
 
 
-def _read(file: Path) -> Identity | None:
+def _read(file: Path) -> RouterIdentity | None:
     """Return the identity in a file; None if it is missing or damaged."""
     with suppress(FileNotFoundError, ValueError, TypeError):
-        found = Identity(**json.loads(file.read_text()))
-        return found if found.public_key else None
+        identity = RouterIdentity(**json.loads(file.read_text()))
+        return identity if identity.public_key else None
     return None

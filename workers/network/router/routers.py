@@ -16,12 +16,31 @@ from node.workers.locks import hold_file_lock
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.images import base
-from workers.images.programs import located
-from workers.network.router.container import CARRIER, IMAGE, ROUTER, TUN, Container, Found, Outside
-from workers.network.router.keys import PORTS_VARIABLE, Identities, Identity, port_range
+from workers.images.programs import find_host_program
+from workers.network.router.container import (
+    IMAGE,
+    ROUTER,
+    TUN,
+    WIREGUARD_GO,
+    InspectedRouter,
+    RouterContainer,
+    UplinkNetwork,
+)
+from workers.network.router.keys import (
+    PORTS_VARIABLE,
+    RouterIdentity,
+    RouterIdentityStore,
+    read_router_port_range,
+)
 from workers.network.router.rules import settings
-from workers.network.router.rules.layout import NOWHERE, RouterHost, layout_of, shares_of, within
-from workers.network.router.rules.names import Views
+from workers.network.router.rules.layout import (
+    UNROUTABLE,
+    RouterHost,
+    compute_router_layout,
+    is_in_networks,
+    select_usable_shares,
+)
+from workers.network.router.rules.names import SegmentsByAddress
 
 KERNEL_MODULE: Final = Path("/sys/module/wireguard")
 PORT_TRIES: Final = 8
@@ -31,7 +50,7 @@ HOSTS_MAX: Final = 5
 LOCK_DIGITS: Final = 1
 
 
-class Unfit(Exception):
+class RouterUnsupportedError(Exception):
     """The machine cannot run this router. The message says why."""
 
 
@@ -42,26 +61,26 @@ class Routers:
         self._engine = engine
         self._node_did = node_did
         self._locks = home / "run"
-        self._identities = Identities(home / "work" / "routers")
-        self._outside = Outside(engine, node_did)
+        self._identities = RouterIdentityStore(home / "work" / "routers")
+        self._outside = UplinkNetwork(engine, node_did)
         self._has_image = False
         self._foreign: str | None = None
 
-    def lacking(self) -> str:
+    def describe_unavailability(self) -> str:
         """Return why this machine cannot run routers, or ""."""
-        packages = IMAGE.missing_packages()
-        if not KERNEL_MODULE.exists() and not located(CARRIER):
-            packages.append(CARRIER)
+        packages = IMAGE.list_missing_packages()
+        if not KERNEL_MODULE.exists() and not find_host_program(WIREGUARD_GO):
+            packages.append(WIREGUARD_GO)
         if packages:
             return f"this machine lacks programs for routers: apt install {' '.join(packages)}"
         if not KERNEL_MODULE.exists() and not Path(TUN).exists():
             return f"this machine has neither WireGuard in its kernel nor {TUN}: modprobe wireguard"
         try:
-            port_range()
+            read_router_port_range()
         except ValueError as error:
             return str(error)
         if self._foreign is None:
-            with self._engine.errors("asking for the engine's machine", Cause.ENGINE_UNREACHABLE):
+            with self._engine.translate_errors("asking for the engine's machine", Cause.ENGINE_UNREACHABLE):
                 self._foreign = (
                     "" if self._runs_own_programs() else "the engine is on another kind of machine"
                 )
@@ -69,7 +88,7 @@ class Routers:
 
     def _runs_own_programs(self) -> bool:
         try:
-            base.demand_same_machine(self._engine.client(), IMAGE.reference)
+            base.require_same_platform(self._engine.client(), IMAGE.reference)
         except APIError:
             raise
         except DockerException:
@@ -84,7 +103,7 @@ class Routers:
         bridges: Mapping[str, str],
         hosts: Sequence[IPv4Address],
         *,
-        views: Views | None = None,
+        views: SegmentsByAddress | None = None,
     ) -> Report:
         """Have the deployment's router run as the plan says, and return its key, endpoints and links.
 
@@ -93,115 +112,136 @@ class Routers:
         nothing costs two questions to the engine. After ExecutorError a later call may succeed.
         """
         report = Report(member=member_id, generation=plan.generation)
-        named = [host for host in dict.fromkeys(hosts) if not within(host, NOWHERE)][:HOSTS_MAX]
-        container = Container(self._engine, self._node_did, deployment_id)
-        shares = shares_of(plan, member_id)
+        named = [host for host in dict.fromkeys(hosts) if not is_in_networks(host, UNROUTABLE)][:HOSTS_MAX]
+        container = RouterContainer(self._engine, self._node_did, deployment_id)
+        shares = select_usable_shares(plan, member_id)
         seated = {key: name for key, name in bridges.items() if key in shares}
-        with hold_file_lock(self._lock(container)), self._engine.errors("setting up the deployment's router"):
+        with (
+            hold_file_lock(self._get_lock_path(container)),
+            self._engine.translate_errors("setting up the deployment's router"),
+        ):
             try:
-                identity, found, status = self._running(container, self._identities.of(deployment_id), named)
+                identity, inspected, status = self._ensure_running(
+                    container, self._identities.load_or_generate(deployment_id), named
+                )
                 wanted = {name: shares[key].router for key, name in seated.items()}
-                if container.connect(found, wanted, self._outside.name):
-                    found = _existing(container)
-                attachments = {key: found.attachment(name) for key, name in seated.items()}
-                place = RouterHost(identity.port, found.attachment(self._outside.name), attachments)
-                layout = layout_of(plan, member_id, identity.public_key, place)
-                files = settings.files(layout, identity.private_key, plan.names, views or {})
-                status = _loaded(container, files, status)
-            except Unfit as unfit:
-                return report.model_copy(update={"problem": str(unfit)[:500]})
+                if container.connect(inspected, wanted, self._outside.name):
+                    inspected = _require_connected(container)
+                attachments = {key: inspected.get_attachment(name) for key, name in seated.items()}
+                place = RouterHost(identity.port, inspected.get_attachment(self._outside.name), attachments)
+                layout = compute_router_layout(plan, member_id, identity.public_key, place)
+                files = settings.render_router_files(layout, identity.private_key, plan.names, views or {})
+                status = _ensure_settings_loaded(container, files, status)
+            except RouterUnsupportedError as error:
+                return report.model_copy(update={"problem": str(error)[:500]})
         endpoints = tuple(Endpoint(host=host, port=identity.port) for host in named)
-        links = settings.links(layout, status)
+        links = settings.compute_peer_links(layout, status)
         return report.model_copy(
             update={"public_key": identity.public_key, "endpoints": endpoints, "links": links}
         )
 
-    def _running(
-        self, container: Container, identity: Identity, hosts: Sequence[IPv4Address]
-    ) -> tuple[Identity, Found, settings.Status]:
+    def _ensure_running(
+        self, container: RouterContainer, identity: RouterIdentity, hosts: Sequence[IPv4Address]
+    ) -> tuple[RouterIdentity, InspectedRouter, settings.RouterStatus]:
         """Return a router that forwards nothing but what its settings allow. Any other one is replaced."""
-        found = container.found()
-        if not (found and found.serves(identity.port) and found.addresses.get(self._outside.name)):
-            if lack := self.lacking():
-                raise Unfit(lack)
+        inspected = container.inspect()
+        if not (
+            inspected and inspected.is_serving(identity.port) and inspected.addresses.get(self._outside.name)
+        ):
+            if lack := self.describe_unavailability():
+                raise RouterUnsupportedError(lack)
             container.remove()
-            identity, found = self._started(container, identity, hosts), None
-        status = container.status_when(lambda one: bool(one.digest))
+            identity, inspected = self._start_on_free_port(container, identity, hosts), None
+        status = container.wait_for_status(lambda latest: bool(latest.digest))
         if status is None:
             container.remove()
-            raise _ended()
+            raise _build_ended_error()
         if status.fault and status.digest == settings.NOTHING:
             container.remove()
-            raise _refused(status)
-        return identity, found or _existing(container), status
+            raise _build_unsupported_error(status)
+        return identity, inspected or _require_connected(container), status
 
-    def _started(self, container: Container, identity: Identity, hosts: Sequence[IPv4Address]) -> Identity:
+    def _start_on_free_port(
+        self, container: RouterContainer, identity: RouterIdentity, hosts: Sequence[IPv4Address]
+    ) -> RouterIdentity:
         image_lock = self._locks / "router-image.lock"
         if not self._has_image:  # an image that the engine has already may hold programs with known faults
             IMAGE.ensure(self._engine, image_lock)
             self._has_image = True
         with hold_file_lock(self._locks / "routers.lock"):
             self._outside.ensure()
-            for port in self._identities.ports(identity)[:PORT_TRIES]:
-                # The file comes first, so that `deployments` also leads to a network without a container.
+            for port in self._identities.list_candidate_ports(identity)[:PORT_TRIES]:
+                # The file comes first, so that `list_deployments` also leads to a network without a container.
                 chosen = replace(identity, port=port)
-                self._identities.keep(chosen)
+                self._identities.save(chosen)
                 start = partial(container.start, self._outside.name, port, hosts)
-                if IMAGE.using(self._engine, image_lock, start):
+                if IMAGE.run_with_image(self._engine, image_lock, start):
                     return chosen
-        raise Unfit(f"no UDP port is free for a router: set {PORTS_VARIABLE} to a larger range")
+        raise RouterUnsupportedError(
+            f"no UDP port is free for a router: set {PORTS_VARIABLE} to a larger range"
+        )
 
     def remove(self, deployment_id: str) -> None:
         """Remove the deployment's router and its key. The last one takes the network of the routers with it."""
-        container = Container(self._engine, self._node_did, deployment_id)
-        with hold_file_lock(self._lock(container)), self._engine.errors("removing the deployment's router"):
+        container = RouterContainer(self._engine, self._node_did, deployment_id)
+        with (
+            hold_file_lock(self._get_lock_path(container)),
+            self._engine.translate_errors("removing the deployment's router"),
+        ):
             container.remove()
             with hold_file_lock(self._locks / "routers.lock"):
-                if not self._contained():
+                if not self._list_container_deployments():
                     self._outside.remove()
                 self._identities.drop(deployment_id)
 
-    def deployments(self) -> list[str]:
+    def list_deployments(self) -> list[str]:
         """Return the ids of the deployments that have a router, or the key of one."""
-        with self._engine.errors("listing routers", Cause.ENGINE_UNREACHABLE):
-            return sorted({*self._contained(), *(one.deployment_id for one in self._identities.all())})
+        with self._engine.translate_errors("listing routers", Cause.ENGINE_UNREACHABLE):
+            return sorted(
+                {
+                    *self._list_container_deployments(),
+                    *(identity.deployment_id for identity in self._identities.all()),
+                }
+            )
 
-    def _contained(self) -> list[str]:
-        marks = [f"{LABEL}.node={self._node_did}", f"{EXECUTOR}={ROUTER}"]
-        listed = self._engine.client().containers(all=True, filters={"label": marks})
-        return [str(one["Labels"][f"{LABEL}.deployment"]) for one in listed]
+    def _list_container_deployments(self) -> list[str]:
+        label_filters = [f"{LABEL}.node={self._node_did}", f"{EXECUTOR}={ROUTER}"]
+        containers = self._engine.client().containers(all=True, filters={"label": label_filters})
+        return [str(container["Labels"][f"{LABEL}.deployment"]) for container in containers]
 
-    def _lock(self, container: Container) -> Path:
+    def _get_lock_path(self, container: RouterContainer) -> Path:
         return self._locks / f"router-{container.name[-LOCK_DIGITS:]}.lock"
 
 
-def _existing(container: Container) -> Found:
-    found = container.found()
-    if found is None or not all(found.addresses.values()):
-        raise _ended()
-    return found
+def _require_connected(container: RouterContainer) -> InspectedRouter:
+    inspected = container.inspect()
+    if inspected is None or not all(inspected.addresses.values()):
+        raise _build_ended_error()
+    return inspected
 
 
-def _loaded(container: Container, files: Mapping[str, str], status: settings.Status) -> settings.Status:
+def _ensure_settings_loaded(
+    container: RouterContainer, files: Mapping[str, str], status: settings.RouterStatus
+) -> settings.RouterStatus:
     """Return the status of the router once it has these settings."""
-    digest = settings.digest(files)
+    digest = settings.digest_router_files(files)
     if status.digest != digest:
-        container.send(settings.archive(files))
-        reached = container.status_when(lambda one: one.digest == digest)
+        container.send_settings(settings.pack_router_files(files))
+        reached = container.wait_for_status(lambda latest: latest.digest == digest)
         if reached is None:
             container.remove()
-            raise _ended()
+            raise _build_ended_error()
         status = reached
     if status.fault:
-        raise _refused(status)
+        raise _build_unsupported_error(status)
     return status
 
 
-def _refused(status: settings.Status) -> Unfit:
-    return Unfit(f"the router does not work on this machine: {status.fault}")
+def _build_unsupported_error(status: settings.RouterStatus) -> RouterUnsupportedError:
+    return RouterUnsupportedError(f"the router does not work on this machine: {status.fault}")
 
 
-def _ended() -> ExecutorError:
+def _build_ended_error() -> ExecutorError:
     return ExecutorError(
         Cause.START_FAILED, "the deployment's router has ended or does not answer", transient=True
     )

@@ -16,16 +16,16 @@ from contextlib import suppress
 
 CHUNK_BYTES = 1 << 16
 IDLE_S = 60.0
-LOOK_S = 0.25
+POLL_S = 0.25
 
 
-def stay() -> None:
+def wait_until_idle() -> None:
     """Return when the container beside this one has lost its network, or when nobody has connected for a while."""
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
     links, used = set(socket.if_nameindex()), time.monotonic()
     while time.monotonic() - used < IDLE_S and links <= set(socket.if_nameindex()):
-        called = signal.sigtimedwait([signal.SIGUSR1], LOOK_S)
-        if called or sum(name.isdecimal() for name in os.listdir("/proc")) > 1:  # noqa: PTH208
+        signalled = signal.sigtimedwait([signal.SIGUSR1], POLL_S)
+        if signalled or sum(name.isdecimal() for name in os.listdir("/proc")) > 1:  # noqa: PTH208
             used = time.monotonic()
 
 
@@ -67,4 +67,4 @@ if __name__ == "__main__":
     if sys.argv[1:]:
         connect(sys.argv[1], int(sys.argv[2]), float(sys.argv[3]))
     else:
-        stay()
+        wait_until_idle()

@@ -21,12 +21,12 @@ from typing import Final
 from docker.errors import APIError
 
 from workers.executors.base import EXECUTOR, LABEL, Cause
-from workers.executors.docker.engine import Engine, unreachable
-from workers.executors.docker.hijack import hijacked
-from workers.executors.docker.rules.container import OF_CONTAINER, PASSING
+from workers.executors.docker.engine import Engine, build_unreachable_error
+from workers.executors.docker.hijack import open_hijacked_stream
+from workers.executors.docker.rules.container import CONTAINER_NETWORK_PREFIX, HELPER_EXECUTOR
 from workers.executors.docker.rules.documents import Container
-from workers.executors.docker.streams import frames
-from workers.network.names.tool import PYTHON, Failed, Tool
+from workers.executors.docker.streams import iter_frames
+from workers.network.names.tool import PYTHON, NetlinkTool, NetlinkToolError
 
 PROGRAM: Final = Path(__file__).with_name("program.py").read_text(encoding="utf-8")
 CHUNK_BYTES: Final = 1 << 16
@@ -41,18 +41,20 @@ TRIES: Final = 3
 class Tunnels:
     """The tunnels of one engine."""
 
-    def __init__(self, engine: Engine, tool: Tool) -> None:
+    def __init__(self, engine: Engine, tool: NetlinkTool) -> None:
         self._engine = engine
         self._tool = tool
         self._starting = threading.Lock()
 
     def open(self, container: Container, address: str, port: int, timeout_s: float) -> socket.socket:
         """Return a socket that leads to the port. OSError is the answer of the container, as without a tunnel."""
-        made = self._prepared(container, [*PYTHON, PROGRAM, address, str(port), str(timeout_s)])
-        stream, begun = hijacked(self._engine, f"/exec/{made}/start", {"Detach": False, "Tty": False})
+        exec_id = self._create_exec(container, [*PYTHON, PROGRAM, address, str(port), str(timeout_s)])
+        stream, buffered = open_hijacked_stream(
+            self._engine, f"/exec/{exec_id}/start", {"Detach": False, "Tty": False}
+        )
         try:
-            output = _output(stream, begun)
-            first = self._connected(stream, output, timeout_s)
+            output = _iter_stdout(stream, buffered)
+            first = self._await_connection(stream, output, timeout_s)
         except BaseException:
             stream.close()
             raise
@@ -62,45 +64,45 @@ class Tunnels:
         ).start()
         return outer
 
-    def _connected(self, stream: socket.socket, output: Iterator[bytes], timeout_s: float) -> bytes:
+    def _await_connection(self, stream: socket.socket, output: Iterator[bytes], timeout_s: float) -> bytes:
         """Wait for the program's verdict, and return the bytes that follow it."""
         stream.settimeout(timeout_s + self._engine.client().timeout)
         try:
             first = next(output)
         except (StopIteration, OSError):
-            raise unreachable("the tunnel through the engine did not open") from None
+            raise build_unreachable_error("the tunnel through the engine did not open") from None
         if first[0]:
             raise OSError(first[0], os.strerror(first[0]))
         stream.settimeout(None)
         return first[1:]
 
-    def _prepared(self, container: Container, command: list[str]) -> str:
+    def _create_exec(self, container: Container, command: list[str]) -> str:
         """Return the id of the command in the helper, which starts if it does not run."""
         # A container that starts again has a new namespace, and needs a new helper.
         start = f"{container['Id']} {container['State']['StartedAt']}"
         name = f"dms-tunnel-{hashlib.sha256(start.encode()).hexdigest()[:16]}"
-        with self._engine.errors("opening a tunnel through the engine", Cause.ENGINE_UNREACHABLE):
+        with self._engine.translate_errors("opening a tunnel through the engine", Cause.ENGINE_UNREACHABLE):
             for _ in range(TRIES):
                 with suppress(APIError):
                     return str(self._engine.client().exec_create(name, command, stdin=True)["Id"])
                 try:
                     with self._starting:
-                        self._tool.with_image(lambda: self._start(name, container))
-                except Failed as fault:  # no fault of the container, so it must not count as ill
-                    raise unreachable(fault.detail) from fault
+                        self._tool.run_with_image(lambda: self._start(name, container))
+                except NetlinkToolError as error:  # no fault of the container, so it must not count as ill
+                    raise build_unreachable_error(error.detail) from error
             return str(self._engine.client().exec_create(name, command, stdin=True)["Id"])
 
     def _start(self, name: str, container: Container) -> str:
-        document = self._tool.document(
+        document = self._tool.build_container_document(
             container["Config"]["Labels"][f"{LABEL}.deployment"],
             [*PYTHON, PROGRAM],
-            NetworkMode=f"{OF_CONTAINER}{container['Id']}",
+            NetworkMode=f"{CONTAINER_NETWORK_PREFIX}{container['Id']}",
             CapAdd=[],
             Memory=RAM_BYTES,
             PidsLimit=PIDS_MAX,
             AutoRemove=True,
         )
-        document["Labels"][EXECUTOR] = PASSING
+        document["Labels"][EXECUTOR] = HELPER_EXECUTOR
         client = self._engine.client()
         try:
             client.create_container_from_config(document, name)  # type: ignore[no-untyped-call]
@@ -112,9 +114,9 @@ class Tunnels:
         return name
 
 
-def _output(stream: socket.socket, begun: bytes) -> Iterator[bytes]:
-    chunks = itertools.chain([begun], iter(lambda: stream.recv(CHUNK_BYTES), b""))
-    return (data for kind, data in frames(chunks) if kind == STDOUT and data)
+def _iter_stdout(stream: socket.socket, buffered: bytes) -> Iterator[bytes]:
+    chunks = itertools.chain([buffered], iter(lambda: stream.recv(CHUNK_BYTES), b""))
+    return (data for kind, data in iter_frames(chunks) if kind == STDOUT and data)
 
 
 def _copy(stream: socket.socket, output: Iterator[bytes], inner: socket.socket) -> None:

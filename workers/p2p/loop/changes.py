@@ -10,10 +10,10 @@ import trio
 
 from capabilities.config.numbers import NUMBERS
 from workers.p2p.loop.broadcasts.gossip import Gossip
-from workers.p2p.loop.connections.failures import FAULTS
-from workers.p2p.loop.connections.links import Links
-from workers.p2p.loop.members import Members
-from workers.p2p.loop.outside import Calls
+from workers.p2p.loop.connections.failures import LIBP2P_ERRORS
+from workers.p2p.loop.connections.links import LinkManager
+from workers.p2p.loop.members import MembershipService
+from workers.p2p.loop.outside import SiteCallbacks
 
 logger = logging.getLogger(__name__)
 # Outcomes of gossip messages that say nothing new: they happen every few seconds.
@@ -23,30 +23,32 @@ USUAL = frozenset({"published", "accept", "duplicate"})
 class ChangeWatch:
     """Compares the state every `p2p_tell_s` seconds. A change that is undone in between goes unnoticed."""
 
-    def __init__(self, links: Links, gossip: Gossip, members: Members, calls: Calls) -> None:
+    def __init__(
+        self, links: LinkManager, gossip: Gossip, members: MembershipService, calls: SiteCallbacks
+    ) -> None:
         self._links, self._gossip, self._members, self._calls = links, gossip, members, calls
 
     async def run(self) -> None:
         """Tell the site about changes, for ever."""
-        before = self._picture()
+        before = self._take_snapshot()
         while True:
             await trio.sleep(NUMBERS.p2p_tell_s)
-            now = self._picture()
+            now = self._take_snapshot()
             if now == before:
                 continue
             before = now
             try:
-                await trio.to_thread.run_sync(self._calls.changed)
-            except FAULTS:
+                await trio.to_thread.run_sync(self._calls.notify_peers_changed)
+            except LIBP2P_ERRORS:
                 logger.exception("telling the site what has changed")
 
-    def _picture(self) -> Hashable:
+    def _take_snapshot(self) -> Hashable:
         now = time.time()
         return (
             self._members.changes,
-            frozenset(self._links.connected()),
+            frozenset(self._links.list_connected_peers()),
             frozenset(
                 row.peer for row in self._gossip.scores.list_scores_to_store(now) if row.is_banned(now)
             ),
-            sum(count for (_, what), count in self._gossip.counts.items() if what not in USUAL),
+            sum(count for (_, outcome), count in self._gossip.counts.items() if outcome not in USUAL),
         )

@@ -17,18 +17,25 @@ import trio
 from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.delivery import Unreachable
-from workers.p2p.control import BODY_MAX_BYTES, GRACE_S, HEAD_MAX_BYTES, TUNNEL, failure, packed
-from workers.p2p.loop.tunnels import Tunnels, join
-from workers.p2p.rules.framing import FrameFault, ReadAhead, frame_read
+from workers.p2p.control import (
+    BODY_MAX_BYTES,
+    GRACE_S,
+    HEAD_MAX_BYTES,
+    TUNNEL,
+    encode_control_message,
+    serialize_failure,
+)
+from workers.p2p.loop.tunnels import Tunnels, splice_tunnel
+from workers.p2p.rules.framing import FrameError, ReadAhead, read_prefixed_frame
 
 logger = logging.getLogger(__name__)
-Asked = Callable[[dict[str, Any], bytes], Awaitable[tuple[dict[str, Any], bytes]]]
+RequestHandler = Callable[[dict[str, Any], bytes], Awaitable[tuple[dict[str, Any], bytes]]]
 BACKLOG = 64
 
 
-async def serve(
+async def serve_control_socket(
     path: Path,
-    asked: Asked,
+    handler: RequestHandler,
     tunnels: Tunnels,
     *,
     task_status: Any = trio.TASK_STATUS_IGNORED,
@@ -44,7 +51,7 @@ async def serve(
         try:
             # `serve_listeners` goes on after moments in which this process can open no more files.
             await trio.serve_listeners(
-                functools.partial(_speak, asked, tunnels), [trio.SocketListener(listener)]
+                functools.partial(_serve_connection, handler, tunnels), [trio.SocketListener(listener)]
             )
         finally:
             # The path may belong to the socket of another host by now.
@@ -52,49 +59,53 @@ async def serve(
                 path.unlink()
 
 
-async def _speak(asked: Asked, tunnels: Tunnels, stream: trio.SocketStream) -> None:
+async def _serve_connection(handler: RequestHandler, tunnels: Tunnels, stream: trio.SocketStream) -> None:
     read = ReadAhead(stream.receive_some).read
     try:
         while True:
-            head = await frame_read(read, HEAD_MAX_BYTES)
+            head = await read_prefixed_frame(read, HEAD_MAX_BYTES)
             if head is None:
                 return
-            body = await frame_read(read, BODY_MAX_BYTES)
-            question = json.loads(head)
-            if question.get("ask") == TUNNEL:
-                await _tunnel(tunnels, stream, str(question["address"]), float(question["timeout_s"]))
+            body = await read_prefixed_frame(read, BODY_MAX_BYTES)
+            request = json.loads(head)
+            if request.get("ask") == TUNNEL:
+                await _serve_tunnel(tunnels, stream, str(request["address"]), float(request["timeout_s"]))
                 return
-            await stream.send_all(packed(*await _answer(question, body or b"", asked)))
-    except (OSError, trio.BrokenResourceError, FrameFault, ValueError) as fault:
-        logger.debug("a process of this site went away: %s", fault)
+            await stream.send_all(
+                encode_control_message(*await _build_response(request, body or b"", handler))
+            )
+    except (OSError, trio.BrokenResourceError, FrameError, ValueError) as error:
+        logger.debug("a process of this site went away: %s", error)
 
 
-async def _tunnel(tunnels: Tunnels, local: trio.SocketStream, address: str, timeout_s: float) -> None:
+async def _serve_tunnel(tunnels: Tunnels, local: trio.SocketStream, address: str, timeout_s: float) -> None:
     refusal: Refusal = Unreachable("answer", f"no tunnel within {timeout_s:.0f} s")
     tunnel = None
     with trio.move_on_after(timeout_s + GRACE_S / 2):
         try:
             tunnel = await tunnels.open(address, timeout_s)
-        except Refusal as fault:
-            refusal = fault
+        except Refusal as error:
+            refusal = error
     if tunnel is None:
-        await local.send_all(packed(failure(refusal)))
+        await local.send_all(encode_control_message(serialize_failure(refusal)))
         return
     with suppress(trio.BrokenResourceError):  # `join` notices it, and closes the tunnel
-        await local.send_all(packed({}))
-    await join(tunnel, local)
+        await local.send_all(encode_control_message({}))
+    await splice_tunnel(tunnel, local)
 
 
-async def _answer(head: dict[str, Any], body: bytes, asked: Asked) -> tuple[dict[str, Any], bytes]:
+async def _build_response(
+    head: dict[str, Any], body: bytes, handler: RequestHandler
+) -> tuple[dict[str, Any], bytes]:
     timeout_s = float(head.get("timeout_s", NUMBERS.envelope_expiry_s))
     try:
-        # The limit inside `asked` is shorter, and its failure says more.
+        # The limit inside `handler` is shorter, and its failure says more.
         with trio.fail_after(timeout_s + GRACE_S / 2):
-            return await asked(head, body)
+            return await handler(head, body)
     except trio.TooSlowError:
-        return failure(Unreachable("answer", f"no answer within {timeout_s:.0f} s")), b""
+        return serialize_failure(Unreachable("answer", f"no answer within {timeout_s:.0f} s")), b""
     except Refusal as refusal:
-        return failure(refusal), b""
-    except Exception as fault:
+        return serialize_failure(refusal), b""
+    except Exception as error:
         logger.exception("asked for %s", head.get("ask"))
-        return failure(fault), b""
+        return serialize_failure(error), b""

@@ -22,7 +22,7 @@ PREFIX = "/nunet"
 PROTOCOL = TProtocol(f"{PREFIX}/kad/1.0.0")
 
 
-class Routing(kad_dht.KadDHT):  # type: ignore[misc]  # the library's types are loose
+class RoutingOnlyDht(kad_dht.KadDHT):  # type: ignore[misc]  # the library's types are loose
     """Answers which peers are near a key; resets the streams of peers that want to store something."""
 
     def __init__(self, host: Any) -> None:
@@ -44,8 +44,10 @@ class Routing(kad_dht.KadDHT):  # type: ignore[misc]  # the library's types are 
     async def handle_stream(self, stream: Any) -> None:
         """Answer a peer's questions. When all places are taken, the peer with the most streams loses its oldest."""
         if len(self._open) >= NUMBERS.p2p_dht_streams_max:
-            ((most, _),) = Counter(who for who, _ in self._open.values()).most_common(1)
-            oldest = next(one for one, (who, _) in self._open.items() if who == most)
+            ((busiest, _),) = Counter(peer_id for peer_id, _ in self._open.values()).most_common(1)
+            oldest = next(
+                open_stream for open_stream, (peer_id, _) in self._open.items() if peer_id == busiest
+            )
             self._open.pop(oldest)[1].cancel()
         scope = trio.CancelScope()
         self._open[stream] = str(stream.muxed_conn.peer_id), scope

@@ -40,12 +40,12 @@ from libp2p.stream_muxer.yamux.yamux import Yamux
 from capabilities.config.numbers import NUMBERS
 from node.network.admission import TOPICS
 from workers.p2p.loop.broadcasts.reader import PacedPubsub
-from workers.p2p.loop.broadcasts.router import Router
+from workers.p2p.loop.broadcasts.router import GossipRouter
 from workers.p2p.loop.connections.negotiation import Negotiator
-from workers.p2p.loop.connections.peer_limits import LimitedYamux, limit_inbound, set_limits
-from workers.p2p.loop.dht import Routing
-from workers.p2p.loop.limits import connections_max
-from workers.p2p.rules.settings import Plan
+from workers.p2p.loop.connections.peer_limits import LimitedYamux, install_peer_limits, limit_inbound
+from workers.p2p.loop.dht import RoutingOnlyDht
+from workers.p2p.loop.limits import raise_connection_limit
+from workers.p2p.rules.settings import HostSettings
 
 HEARTBEAT_S = 1
 NEVER_S = 365 * 86_400.0
@@ -54,7 +54,7 @@ NOISY = ("libp2p", "aioquic", "quic", "zeroconf", "multiaddr")
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class HostComponents:
     """A host with its gossip and DHT. The library has no precise types."""
 
     host: Any
@@ -63,7 +63,7 @@ class Parts:
     dht: Any
 
 
-def build_host(plan: Plan) -> Parts:
+def build_host(host_settings: HostSettings) -> HostComponents:
     """Create the parts within a trio loop, without starting them."""
     # The library has no options for these: it uses what has these names in its modules.
     muxer_multistream.Yamux = LimitedYamux
@@ -71,17 +71,17 @@ def build_host(plan: Plan) -> Parts:
     library: Any = pubsub_library
     library.RpcQueue = functools.partial(RpcQueue, NUMBERS.p2p_queue_max)
     library.SUBSCRIPTION_CHANNEL_SIZE = NUMBERS.p2p_queue_max
-    keys, connections = create_new_key_pair(plan.seed), connections_max()
+    keys, connections = create_new_key_pair(host_settings.seed), raise_connection_limit()
     inbound = min(NUMBERS.p2p_connections_in_max, connections // 2)
     host: Any = new_host(
         key_pair=keys,
-        listen_addrs=[multiaddr.Multiaddr(address) for address in plan.listen],
+        listen_addrs=[multiaddr.Multiaddr(address) for address in host_settings.listen],
         sec_opt={NOISE: NoiseTransport(keys, noise_privkey=create_new_x25519_key_pair().private_key)},
         muxer_opt={YAMUX: Yamux},
-        enable_quic=any("/quic-v1" in address for address in plan.listen),
-        enable_mDNS=plan.mdns,
-        announce_addrs=[multiaddr.Multiaddr(address) for address in plan.announce] or None,
-        psk=plan.psk or None,
+        enable_quic=any("/quic-v1" in address for address in host_settings.listen),
+        enable_mDNS=host_settings.mdns,
+        announce_addrs=[multiaddr.Multiaddr(address) for address in host_settings.announce] or None,
+        psk=host_settings.psk or None,
         connection_config=ConnectionConfig(
             max_connections=connections,
             min_connections=0,
@@ -106,10 +106,10 @@ def build_host(plan: Plan) -> Parts:
             enable_graceful_degradation=False,
         ),
     )
-    set_limits(host.get_network())
+    install_peer_limits(host.get_network())
     limit_inbound(host.get_network(), inbound + NUMBERS.p2p_connections_opening_max)
     host.multiselect_client = Negotiator()
-    router: Any = Router(
+    router: Any = GossipRouter(
         protocols=[PROTOCOL_ID_V12, PROTOCOL_ID_V11, PROTOCOL_ID],
         degree=6,
         degree_low=5,
@@ -132,10 +132,10 @@ def build_host(plan: Plan) -> Parts:
         eclipse_protection_enabled=False,
     )
     pubsub: Any = PacedPubsub(host, router, strict_signing=True, allowed_topics=frozenset(TOPICS))
-    return Parts(host, pubsub, router, Routing(host))
+    return HostComponents(host, pubsub, router, RoutingOnlyDht(host))
 
 
-def quiet_logs() -> None:
+def silence_library_logs() -> None:
     """Keep all but critical messages of the libraries out of the site's log: they log the faults of peers as errors."""
     for name in NOISY:
         logging.getLogger(name).setLevel(logging.CRITICAL)

@@ -17,73 +17,78 @@ from capabilities.config.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.multiaddr import extract_peer_id, multiaddr_check
 from workers.p2p.loop import control
-from workers.p2p.loop.actor_protocol import Messages
+from workers.p2p.loop.actor_protocol import ActorProtocol
 from workers.p2p.loop.broadcasts.gossip import Gossip
 from workers.p2p.loop.broadcasts.replies import ReplyCollector, ReplySender
 from workers.p2p.loop.changes import ChangeWatch
-from workers.p2p.loop.connections.hole_punching import Punching
-from workers.p2p.loop.connections.links import Links
-from workers.p2p.loop.connections.relays import Relay
+from workers.p2p.loop.connections.hole_punching import HolePuncher
+from workers.p2p.loop.connections.links import LinkManager
+from workers.p2p.loop.connections.relays import CircuitRelay
 from workers.p2p.loop.connections.streams import close_connections
-from workers.p2p.loop.host import Parts, build_host, quiet_logs
-from workers.p2p.loop.members import Members
-from workers.p2p.loop.outside import Calls
-from workers.p2p.loop.selectors import dht_rows, observed_rows, peer_rows, score_rows
+from workers.p2p.loop.host import HostComponents, build_host, silence_library_logs
+from workers.p2p.loop.members import MembershipService
+from workers.p2p.loop.outside import SiteCallbacks
+from workers.p2p.loop.selectors import (
+    build_connected_peer_rows,
+    build_dht_rows,
+    build_score_rows,
+    list_observed_addresses,
+)
 from workers.p2p.loop.tunnels import Tunnels
-from workers.p2p.rules.settings import Plan
+from workers.p2p.rules.settings import HostSettings
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
-class Loop:
+class HostLoop:
     """One host with its parts, which answer the questions of other processes."""
 
-    parts: Parts
-    links: Links
-    messages: Messages
+    parts: HostComponents
+    links: LinkManager
+    messages: ActorProtocol
     gossip: Gossip
-    members: Members
-    punching: Punching
+    members: MembershipService
+    punching: HolePuncher
     replies: ReplyCollector
     tunnels: Tunnels
 
-    async def asked(self, head: dict[str, Any], body: bytes) -> tuple[dict[str, Any], bytes]:
+    async def handle_request(self, head: dict[str, Any], body: bytes) -> tuple[dict[str, Any], bytes]:
         """Answer a question of another process of the site."""
-        ask = head.get("ask")
-        if ask == "carry":
-            answer = await self._carry(head, body)
+        command = head.get("ask")
+        if command == "carry":
+            response = await self._carry(head, body)
             return {
-                "source": self.links.source(extract_peer_id(str(head["address"]).strip().rstrip("/")))
-            }, answer
-        if ask == "connect":
+                "source": self.links.get_remote_ip(extract_peer_id(str(head["address"]).strip().rstrip("/")))
+            }, response
+        if command == "connect":
             address = multiaddr_check(str(head["address"]), peer=True)
             timeout_s = float(head["timeout_s"])
             await self.links.connect(extract_peer_id(address), [address], timeout_s=timeout_s)
             return {"rtt_ms": await self.links.ping(extract_peer_id(address))}, b""
-        if ask == "publish":
+        if command == "publish":
             await self.gossip.publish(str(head["topic"]), body)
             return {}, b""
-        if ask == "gather":
+        if command == "gather":
             return {}, await self.replies.gather(body, float(head["timeout_s"]))
-        if ask == "peers":
-            return {"peers": peer_rows(self.parts, self.links, self.gossip)}, b""
-        if ask == "members":
-            return {"members": self.members.rows()}, b""
-        if ask == "observed":
-            return {"observed": observed_rows(self.parts)}, b""
-        if ask == "dht":
-            return {"peers": dht_rows(self.parts)}, b""
-        if ask == "score":
-            return {"score": score_rows(self.links, self.gossip)}, b""
-        if ask == "counts":
+        if command == "peers":
+            return {"peers": build_connected_peer_rows(self.parts, self.links, self.gossip)}, b""
+        if command == "members":
+            return {"members": self.members.build_rows()}, b""
+        if command == "observed":
+            return {"observed": list_observed_addresses(self.parts)}, b""
+        if command == "dht":
+            return {"peers": build_dht_rows(self.parts)}, b""
+        if command == "score":
+            return {"score": build_score_rows(self.links, self.gossip)}, b""
+        if command == "counts":
             counts = [[*key, count] for key, count in sorted(self.gossip.counts.items())]
             return {"gossip": counts}, b""
-        raise Refusal("bad_question", f"the libp2p host does not know {ask!r}")
+        raise Refusal("bad_question", f"the libp2p host does not know {command!r}")
 
     async def _carry(self, head: dict[str, Any], body: bytes) -> bytes:
         address = multiaddr_check(str(head["address"]), peer=True)
-        return await self.messages.carry(
+        return await self.messages.send_envelope(
             extract_peer_id(address),
             [address],
             body,
@@ -93,66 +98,77 @@ class Loop:
         )
 
 
-async def run(plan: Plan, calls: Calls, path: Path, announced: Callable[[str], tuple[str, ...]]) -> None:
-    """Run the host until it is cancelled or fails. `announced`: returns the addresses that peers are told.
+async def run(
+    host_settings: HostSettings,
+    calls: SiteCallbacks,
+    path: Path,
+    list_addresses: Callable[[str], tuple[str, ...]],
+) -> None:
+    """Run the host until it is cancelled or fails. `list_addresses`: returns the addresses that peers are told.
 
     A cancelled host says goodbye to the members before its connections close.
     """
-    quiet_logs()
+    silence_library_logs()
     # A thread that computes can hold up the loop for this long after each of the loop's system calls.
     sys.setswitchinterval(NUMBERS.p2p_switch_s)
-    parts = build_host(plan)
+    parts = build_host(host_settings)
     # All handlers exist before a peer can connect: a peer that finds a protocol missing does not ask for it again.
-    links = Links(parts, calls, plan.bootstrap)
-    addresses = announced(links.own)
-    Relay(parts.host, links.knows, links.direct, carries=plan.relay)
-    punching = Punching(parts.host, links.knows)
-    links.relayed = punching.again
-    members = Members(parts, links, plan.seed, addresses[0] if addresses else "", plan.members)
+    links = LinkManager(parts, calls, host_settings.bootstrap)
+    addresses = list_addresses(links.own)
+    CircuitRelay(parts.host, links.is_known_site, links.is_direct, carries=host_settings.relay)
+    punching = HolePuncher(parts.host, links.is_known_site)
+    links.on_still_relayed = punching.reset_attempts
+    members = MembershipService(
+        parts, links, host_settings.seed, addresses[0] if addresses else "", host_settings.members
+    )
     links.members = members.wanted
-    gossip, messages = Gossip(parts, calls, plan.scores), Messages(parts, links, calls)
-    messages.blamed, messages.banned_s = gossip.blamed, gossip.banned_s
-    links.greeted = gossip.greeted
-    gossip.reply = ReplySender(messages, members.there, gossip.counts).send
-    links.banned_s = members.banned_s = gossip.banned_s
-    replies = ReplyCollector(messages, gossip, lambda: max(members.there(), len(links.connected())))
-    loop = Loop(
+    gossip, messages = Gossip(parts, calls, host_settings.scores), ActorProtocol(parts, links, calls)
+    messages.penalize, messages.get_ban_remaining_s = gossip.penalize, gossip.get_ban_remaining_s
+    links.on_greeted = gossip.credit_hello
+    gossip.reply = ReplySender(messages, members.count_present, gossip.counts).send
+    links.get_ban_remaining_s = members.get_ban_remaining_s = gossip.get_ban_remaining_s
+    replies = ReplyCollector(
+        messages, gossip, lambda: max(members.count_present(), len(links.list_connected_peers()))
+    )
+    loop = HostLoop(
         parts, links, messages, gossip, members, punching, replies, Tunnels(parts, links, path.parent)
     )
     async with trio.open_nursery() as nursery:
         hosting = trio.CancelScope(shield=True)
 
-        async def hosted() -> None:
+        async def run_shielded() -> None:
             try:
                 with hosting:
-                    await _host(loop, plan, calls, path, addresses, lambda: announced(links.own))
+                    await _run_host(
+                        loop, host_settings, calls, path, addresses, lambda: list_addresses(links.own)
+                    )
             finally:
                 await close_connections(parts.host.get_network())
 
-        nursery.start_soon(hosted)
+        nursery.start_soon(run_shielded)
         try:
             await trio.sleep_forever()
         finally:
             ends_at = trio.current_time() + NUMBERS.member_goodbye_s
             try:
                 with trio.CancelScope(deadline=ends_at, shield=True):
-                    await members.goodbye()
+                    await members.announce_leaving()
             except Exception:
                 logger.exception("saying goodbye to the members")
             finally:
                 hosting.cancel()
 
 
-async def _host(
-    loop: Loop,
-    plan: Plan,
-    calls: Calls,
+async def _run_host(
+    loop: HostLoop,
+    host_settings: HostSettings,
+    calls: SiteCallbacks,
     path: Path,
     addresses: tuple[str, ...],
-    announced: Callable[[], tuple[str, ...]],
+    list_addresses: Callable[[], tuple[str, ...]],
 ) -> None:
     parts, links, members = loop.parts, loop.links, loop.members
-    listen = [multiaddr.Multiaddr(address) for address in plan.listen]
+    listen = [multiaddr.Multiaddr(address) for address in host_settings.listen]
     async with (
         parts.host.run(listen_addrs=listen),
         background_trio_service(parts.pubsub),
@@ -163,37 +179,42 @@ async def _host(
     ):
         if not parts.host.get_network().listeners:
             # The library does not report this itself.
-            raise Refusal("cannot_listen", f"the libp2p host cannot listen on {', '.join(plan.listen)}")
+            raise Refusal(
+                "cannot_listen", f"the libp2p host cannot listen on {', '.join(host_settings.listen)}"
+            )
         # Whatever its settings say, the library would dial all peers that it has heard of when a connection ends.
         await parts.host.get_network().auto_connector.stop()
         await parts.pubsub.wait_until_ready()
-        await nursery.start(control.serve, path, loop.asked, loop.tunnels)
+        await nursery.start(control.serve_control_socket, path, loop.handle_request, loop.tunnels)
         nursery.start_soon(parts.host.get_peerstore().start_cleanup_task, 60)
         nursery.start_soon(loop.gossip.run)
         nursery.start_soon(members.run)
-        await trio.to_thread.run_sync(calls.listening, addresses)
+        await trio.to_thread.run_sync(calls.record_addresses, addresses)
         logger.info("the libp2p host listens on %s", ", ".join(addresses))
         nursery.start_soon(links.run)
-        nursery.start_soon(_watch_addresses, addresses, announced, members, calls)
+        nursery.start_soon(_watch_addresses, addresses, list_addresses, members, calls)
         nursery.start_soon(ChangeWatch(links, loop.gossip, members, calls).run)
-        end = links.watch_local_network() if plan.mdns else None
+        stop_watching = links.watch_local_network() if host_settings.mdns else None
         try:
             await trio.sleep_forever()
         finally:
-            if end is not None:
-                end()
+            if stop_watching is not None:
+                stop_watching()
 
 
 async def _watch_addresses(
-    before: tuple[str, ...], announced: Callable[[], tuple[str, ...]], members: Members, calls: Calls
+    before: tuple[str, ...],
+    list_addresses: Callable[[], tuple[str, ...]],
+    members: MembershipService,
+    calls: SiteCallbacks,
 ) -> None:
     """Tell the site and the other members whenever this machine's addresses change."""
     while True:
         await trio.sleep(NUMBERS.p2p_addresses_look_s)
-        addresses = announced()
+        addresses = list_addresses()
         if addresses == before:
             continue
         before = addresses
         logger.info("the libp2p host is now at %s", ", ".join(addresses))
-        members.moved(addresses[0] if addresses else "")
-        await trio.to_thread.run_sync(calls.listening, addresses)
+        members.announce_address(addresses[0] if addresses else "")
+        await trio.to_thread.run_sync(calls.record_addresses, addresses)

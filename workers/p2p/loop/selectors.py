@@ -12,24 +12,24 @@ import trio
 from node.network.scores import ScoreStatus, classify_score, compute_total_score, list_score_components
 from node.peers.rules.host_view import ConnectedPeer, DhtRow, ScoreRow
 from workers.p2p.loop.broadcasts.gossip import Gossip
-from workers.p2p.loop.connections.links import Links
-from workers.p2p.loop.connections.relays import relay_of
-from workers.p2p.loop.host import Parts
+from workers.p2p.loop.connections.links import LinkManager
+from workers.p2p.loop.connections.relays import parse_relay_id
+from workers.p2p.loop.host import HostComponents
 
 
-def observed_rows(parts: Parts) -> list[list[str]]:
+def list_observed_addresses(parts: HostComponents) -> list[list[str]]:
     """Return for each direct connection: peer id, the peer's address, and this host's address as the peer sees it."""
-    kept = getattr(parts.host, "_observed_addr_manager", None)
+    manager = getattr(parts.host, "_observed_addr_manager", None)
     rows = []
-    for _, seen, _, ref in list(kept._conn_observations.values()) if kept else []:
+    for _, seen, _, ref in list(manager._conn_observations.values()) if manager else []:
         conn = ref()
         peer = getattr(getattr(conn, "muxed_conn", None), "peer_id", None)
         if peer is not None:
-            rows.append([str(peer), _host(conn), seen.split("/")[2]])
+            rows.append([str(peer), _get_remote_ip(conn), seen.split("/")[2]])
     return rows
 
 
-def _host(conn: Any) -> str:
+def _get_remote_ip(conn: Any) -> str:
     for address in conn.get_transport_addresses() or ():
         parts = str(address).split("/")
         if len(parts) > 2 and parts[1] in {"ip4", "ip6"}:
@@ -37,7 +37,7 @@ def _host(conn: Any) -> str:
     return ""
 
 
-MEANS = {
+STATUS_MEANINGS = {
     ScoreStatus.GOOD: "it takes part",
     ScoreStatus.NO_GOSSIP: "nothing is gossiped to it",
     ScoreStatus.NO_PUBLISH: "nothing is gossiped or published to it",
@@ -45,49 +45,55 @@ MEANS = {
 }
 
 
-def peer_rows(parts: Parts, links: Links, gossip: Gossip) -> dict[str, ConnectedPeer]:
+def build_connected_peer_rows(
+    parts: HostComponents, links: LinkManager, gossip: Gossip
+) -> dict[str, ConnectedPeer]:
     """Return for each connected peer its addresses, round trip, time of connection, topics and score.
 
     `mesh`: the topics whose messages this host sends to the peer directly.
     """
-    topics, mesh = _by_peer(parts.pubsub.peer_topics), _by_peer(parts.router.mesh)
+    topics, mesh = _group_topics_by_peer(parts.pubsub.peer_topics), _group_topics_by_peer(parts.router.mesh)
     now = trio.current_time()
     return {
         peer_id: {
-            "addresses": ways,
-            "relay": _relay(ways),
-            "rtt_ms": links.link(peer_id).rtt_ms,
-            "connected_s": round(now - links.link(peer_id).since, 1),
+            "addresses": addresses,
+            "relay": _get_relay_id(addresses),
+            "rtt_ms": links.get_link(peer_id).rtt_ms,
+            "connected_s": round(now - links.get_link(peer_id).since, 1),
             "topics": sorted(topics.get(peer_id, [])),
             "mesh": sorted(mesh.get(peer_id, [])),
-            "score": round(compute_total_score(gossip.score_of(peer_id), time.time()), 1),
+            "score": round(compute_total_score(gossip.get_score(peer_id), time.time()), 1),
         }
-        for peer_id, ways in ((one, links.addresses(one)) for one in links.connected())
+        for peer_id, addresses in (
+            (peer, links.list_addresses(peer)) for peer in links.list_connected_peers()
+        )
     }
 
 
-def _by_peer(peers_of: Mapping[str, Iterable[Any]]) -> dict[str, list[str]]:
+def _group_topics_by_peer(peers_by_topic: Mapping[str, Iterable[Any]]) -> dict[str, list[str]]:
     """Return the topics of each peer, given the peers of each topic."""
-    found: dict[str, list[str]] = {}
-    for topic, peers in peers_of.items():
+    topics: dict[str, list[str]] = {}
+    for topic, peers in peers_by_topic.items():
         for peer in peers:
-            found.setdefault(str(peer), []).append(topic)
-    return found
+            topics.setdefault(str(peer), []).append(topic)
+    return topics
 
 
-def _relay(ways: list[str]) -> str:
+def _get_relay_id(addresses: list[str]) -> str:
     """Return the relay of a peer that is connected at these addresses; empty where one of them is direct."""
-    relays = [relay_of(one) for one in ways]
+    relays = [parse_relay_id(address) for address in addresses]
     return relays[0] if relays and all(relays) else ""
 
 
-def dht_rows(parts: Parts) -> list[DhtRow]:
+def build_dht_rows(parts: HostComponents) -> list[DhtRow]:
     """Return the routing table of the DHT; `Id` and `LastUsefulAt` are the names in the original."""
     rows: list[DhtRow] = []
-    heard = {peer: at for bucket in parts.dht.routing_table.buckets for peer, (_, at) in bucket.peers.items()}
-    for peer, at in heard.items():
+    last_seen = {
+        peer: at for bucket in parts.dht.routing_table.buckets for peer, (_, at) in bucket.peers.items()
+    }
+    for peer, at in last_seen.items():
         try:
-            addresses = [str(one) for one in parts.host.get_peerstore().addrs(peer)]
+            addresses = [str(address) for address in parts.host.get_peerstore().addrs(peer)]
         except Exception:  # noqa: BLE001 - a peer without addresses is one, whatever the store raises
             addresses = []
         useful = datetime.fromtimestamp(at, UTC).isoformat()
@@ -95,26 +101,26 @@ def dht_rows(parts: Parts) -> list[DhtRow]:
     return rows
 
 
-def score_rows(links: Links, gossip: Gossip) -> dict[str, ScoreRow]:
+def build_score_rows(links: LinkManager, gossip: Gossip) -> dict[str, ScoreRow]:
     """Return the score of each connected or remembered peer, with its reasons and its meaning."""
     now = time.time()
     remembered = {row.peer for row in gossip.scores.list_scores_to_store(now)}
     rows: dict[str, ScoreRow] = {}
-    for peer_id in sorted(remembered | set(links.connected())):
-        score = gossip.score_of(peer_id)
-        held = classify_score(score, now)
+    for peer_id in sorted(remembered | set(links.list_connected_peers())):
+        score = gossip.get_score(peer_id)
+        status = classify_score(score, now)
         rows[peer_id] = {
             "Score": round(compute_total_score(score, now), 1),
-            "Standing": held.value,
-            "Meaning": MEANS[held],
+            "Standing": status.value,
+            "Meaning": STATUS_MEANINGS[status],
             "Reasons": [
                 {
-                    "deed": one.deed.value,
-                    "count": round(one.count, 2),
-                    "worth": round(one.worth, 1),
-                    "why": one.words,
+                    "deed": reason.deed.value,
+                    "count": round(reason.count, 2),
+                    "worth": round(reason.worth, 1),
+                    "why": reason.words,
                 }
-                for one in list_score_components(score, now)
+                for reason in list_score_components(score, now)
             ],
             "BannedFor": round(max(0.0, score.banned_until - now), 0),
             "BanReason": score.ban_reason,

@@ -18,18 +18,18 @@ from node.network.members import RosterMember
 from node.network.scores import PeerScore, ScoreEvent
 
 logger = logging.getLogger(__name__)
-FORM = 1
+FORMAT_VERSION = 1
 T = TypeVar("T")
 
 
-def scores_read(path: Path) -> list[PeerScore]:
+def load_peer_scores(path: Path) -> list[PeerScore]:
     """Return the stored scores; none when there is no readable file."""
-    return _read(path, "scores", lambda document: [_score(row) for row in document["scores"]])
+    return _read(path, "scores", lambda document: [_parse_score(row) for row in document["scores"]])
 
 
-def scores_write(path: Path, rows: list[PeerScore]) -> None:
+def save_peer_scores(path: Path, rows: list[PeerScore]) -> None:
     """Store the scores. A failure is logged, and the next change tries again."""
-    found = [
+    documents = [
         {
             "peer": row.peer,
             "at": row.at,
@@ -40,28 +40,28 @@ def scores_write(path: Path, rows: list[PeerScore]) -> None:
         }
         for row in rows
     ]
-    _write(path, "scores", {"scores": found})
+    _write(path, "scores", {"scores": documents})
 
 
-def members_read(path: Path, now: float, wall: float) -> list[RosterMember]:
+def load_network_members(path: Path, now: float, wall: float) -> list[RosterMember]:
     """Return the stored members; `now` and `wall`: the times of the loop's clock and the wall clock.
 
     This host heard nobody while it was down: suspected members get that much more time to refute. A file older than a
     day is ignored: other members may have forgotten by then who is gone, and would believe that it is there.
     """
 
-    def members(document: dict[str, Any]) -> list[RosterMember]:
+    def parse_members(document: dict[str, Any]) -> list[RosterMember]:
         lost_s = max(0.0, wall - float(document["at"]))
         if lost_s > NUMBERS.member_gone_kept_s:
             return []
-        return [_member(row, now - wall, lost_s) for row in document["members"]]
+        return [_parse_member(row, now - wall, lost_s) for row in document["members"]]
 
-    return _read(path, "members", members)
+    return _read(path, "members", parse_members)
 
 
-def members_write(path: Path, rows: Iterable[RosterMember], now: float, wall: float) -> None:
-    """Store the members for `members_read`."""
-    found = [
+def save_network_members(path: Path, rows: Iterable[RosterMember], now: float, wall: float) -> None:
+    """Store the members for `load_network_members`."""
+    documents = [
         {
             "claim": row.claim.document(),
             "since": row.since - now + wall,
@@ -71,31 +71,31 @@ def members_write(path: Path, rows: Iterable[RosterMember], now: float, wall: fl
         }
         for row in rows
     ]
-    _write(path, "members", {"at": wall, "members": found})
+    _write(path, "members", {"at": wall, "members": documents})
 
 
-def _read(path: Path, what: str, rows: Callable[[dict[str, Any]], list[T]]) -> list[T]:
+def _read(path: Path, label: str, parse_rows: Callable[[dict[str, Any]], list[T]]) -> list[T]:
     try:
         document = json.loads(path.read_bytes())
-        return rows(document) if document["form"] == FORM else []
+        return parse_rows(document) if document["form"] == FORMAT_VERSION else []
     except FileNotFoundError:
         return []
-    except (OSError, ValueError, KeyError, TypeError) as fault:
-        logger.warning("the %s in %s cannot be read, and begin anew: %s", what, path, fault)
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        logger.warning("the %s in %s cannot be read, and begin anew: %s", label, path, error)
         return []
 
 
-def _write(path: Path, what: str, document: dict[str, Any]) -> None:
+def _write(path: Path, label: str, document: dict[str, Any]) -> None:
     fresh = path.with_name(f".{path.name}.new")
     try:
-        fresh.write_text(json.dumps({"form": FORM} | document))
+        fresh.write_text(json.dumps({"form": FORMAT_VERSION} | document))
         fresh.chmod(0o600)
         os.replace(fresh, path)  # noqa: PTH105
-    except OSError as fault:
-        logger.warning("the %s cannot be kept in %s: %s", what, path, fault)
+    except OSError as error:
+        logger.warning("the %s cannot be kept in %s: %s", label, path, error)
 
 
-def _member(row: dict[str, Any], ahead_s: float, lost_s: float) -> RosterMember:
+def _parse_member(row: dict[str, Any], ahead_s: float, lost_s: float) -> RosterMember:
     seen = row["seen"]
     return RosterMember(
         MemberClaim.parse(row["claim"]),
@@ -106,7 +106,7 @@ def _member(row: dict[str, Any], ahead_s: float, lost_s: float) -> RosterMember:
     )
 
 
-def _score(row: dict[str, object]) -> PeerScore:
+def _parse_score(row: dict[str, object]) -> PeerScore:
     counts = row["counts"]
     if not isinstance(counts, dict):
         raise TypeError("counts are no mapping")

@@ -10,20 +10,20 @@ PART_BYTES = 65_536
 AHEAD_BYTES = 2_048
 
 
-class FrameFault(ValueError):
+class FrameError(ValueError):
     """A message is too large, or its stream ended before it was complete."""
 
 
-def framed(data: bytes) -> bytes:
+def prefix_with_length(data: bytes) -> bytes:
     """Return the message with its length in front."""
     return len(data).to_bytes(LENGTH_BYTES, "little") + data
 
 
-def length_of(head: bytes, most: int) -> int:
-    """Return the length in `head`; FrameFault when it is more than `most`."""
+def parse_frame_length(head: bytes, max_bytes: int) -> int:
+    """Return the length in `head`; FrameError when it is more than `max_bytes`."""
     length = int.from_bytes(head, "little")
-    if length > most:
-        raise FrameFault(f"message too large: {length} bytes, at most {most}")
+    if length > max_bytes:
+        raise FrameError(f"message too large: {length} bytes, at most {max_bytes}")
     return length
 
 
@@ -37,29 +37,29 @@ class ReadAhead:
         self._read = read
         self._ahead = b""
 
-    async def read(self, most: int) -> bytes:
-        """Return up to `most` bytes, at once if some have been read ahead; no bytes at the end."""
-        if most and not self._ahead:
-            self._ahead = await self._read(max(most, AHEAD_BYTES))
-        data, self._ahead = self._ahead[:most], self._ahead[most:]
+    async def read(self, max_bytes: int) -> bytes:
+        """Return up to `max_bytes` bytes, at once if some have been read ahead; no bytes at the end."""
+        if max_bytes and not self._ahead:
+            self._ahead = await self._read(max(max_bytes, AHEAD_BYTES))
+        data, self._ahead = self._ahead[:max_bytes], self._ahead[max_bytes:]
         return data
 
 
-async def frame_read(read: Callable[[int], Awaitable[bytes]], most: int) -> bytes | None:
+async def read_prefixed_frame(read: Callable[[int], Awaitable[bytes]], max_bytes: int) -> bytes | None:
     """Return the next message of a stream, None at its end. `read` returns at most the given number of bytes."""
-    head = await _exactly(read, LENGTH_BYTES)
+    head = await _read_exactly(read, LENGTH_BYTES)
     if not head:
         return None
     if len(head) < LENGTH_BYTES:
-        raise FrameFault("the stream ended within a length")
-    length = length_of(head, most)
-    data = await _exactly(read, length)
+        raise FrameError("the stream ended within a length")
+    length = parse_frame_length(head, max_bytes)
+    data = await _read_exactly(read, length)
     if len(data) < length:
-        raise FrameFault(f"the stream ended after {len(data)} of {length} bytes")
+        raise FrameError(f"the stream ended after {len(data)} of {length} bytes")
     return data
 
 
-async def _exactly(read: Callable[[int], Awaitable[bytes]], count: int) -> bytes:
+async def _read_exactly(read: Callable[[int], Awaitable[bytes]], count: int) -> bytes:
     # Memory grows with the bytes that have arrived, not with the length that a sender claims.
     parts = bytearray()
     while len(parts) < count:

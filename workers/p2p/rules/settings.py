@@ -29,7 +29,7 @@ ADDRESSES_MAX = 6
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class HostSettings:
     """The settings of one run of the host.
 
     `seed`: the seed of the site's Ed25519 key; `psk`: the key of the private network, in hex; `scores`, `members`: the
@@ -47,32 +47,35 @@ class Plan:
     members: Path | None = None
 
 
-def plan_of(environ: Mapping[str, str], seed: bytes, *, bind: str, port: int, swarm_key: Path) -> Plan:
+def load_host_settings(
+    environ: Mapping[str, str], seed: bytes, *, bind: str, port: int, swarm_key: Path
+) -> HostSettings:
     """Return the settings; Refusal names the variable that is wrong. `port`: the default for both transports."""
-    psk = psk_of(Path(environ.get("DMS_P2P_SWARM_KEY") or swarm_key))
-    listen = listed(environ, "DMS_P2P_LISTEN") or standard(bind, port)
+    psk = read_swarm_key(Path(environ.get("DMS_P2P_SWARM_KEY") or swarm_key))
+    listen = parse_multiaddr_variable(environ, "DMS_P2P_LISTEN") or build_default_multiaddrs(bind, port)
     if psk:
         # The key protects only TCP: QUIC has its own encryption and would admit hosts without the key.
         listen = tuple(address for address in listen if "/quic" not in address)
-    return Plan(
+    return HostSettings(
         seed,
         listen,
-        listed(environ, "DMS_P2P_ANNOUNCE"),
-        listed(environ, "DMS_P2P_BOOTSTRAP") or listed(environ, "BOOTSTRAP_PEERS"),
-        _mdns(environ.get("DMS_P2P_MDNS", ""), listen),
+        parse_multiaddr_variable(environ, "DMS_P2P_ANNOUNCE"),
+        parse_multiaddr_variable(environ, "DMS_P2P_BOOTSTRAP")
+        or parse_multiaddr_variable(environ, "BOOTSTRAP_PEERS"),
+        _is_mdns_enabled(environ.get("DMS_P2P_MDNS", ""), listen),
         psk,
         environ.get("DMS_P2P_RELAY", "on").strip().lower() not in _OFF,
     )
 
 
-def _mdns(said: str, listen: Iterable[str]) -> bool:
+def _is_mdns_enabled(setting: str, listen: Iterable[str]) -> bool:
     """Say whether to look for sites on the local network; by default not when the host listens on loopback alone."""
-    if said.strip():
-        return said.strip().lower() not in _OFF
+    if setting.strip():
+        return setting.strip().lower() not in _OFF
     return any(not address.startswith(("/ip4/127.", "/ip6/::1/")) for address in listen)
 
 
-def standard(bind: str, port: int) -> tuple[str, ...]:
+def build_default_multiaddrs(bind: str, port: int) -> tuple[str, ...]:
     """Return the multiaddrs for TCP and QUIC on one port, at the address of the site."""
     try:
         kind = f"ip{ip_address(bind or '0.0.0.0').version}"
@@ -82,16 +85,16 @@ def standard(bind: str, port: int) -> tuple[str, ...]:
     return (f"{where}/tcp/{port}", f"{where}/udp/{port}/quic-v1")
 
 
-def listed(environ: Mapping[str, str], name: str) -> tuple[str, ...]:
+def parse_multiaddr_variable(environ: Mapping[str, str], name: str) -> tuple[str, ...]:
     """Return the multiaddrs in a variable; Refusal names the variable when one of them is wrong."""
     parts = [part.strip() for part in environ.get(name, "").split(",") if part.strip()]
     try:
         return tuple(multiaddr_check(part) for part in parts)
-    except Refusal as fault:
-        raise Refusal(fault.code, f"{name}: {fault.detail}", hint=fault.hint) from None
+    except Refusal as error:
+        raise Refusal(error.code, f"{name}: {error.detail}", hint=error.hint) from None
 
 
-def psk_of(path: Path) -> str:
+def read_swarm_key(path: Path) -> str:
     """Return the key of a private network in hex, empty without the file; Refusal when the file holds no such key."""
     try:
         text = path.read_text()
@@ -99,17 +102,17 @@ def psk_of(path: Path) -> str:
         return ""
     except OSError as error:
         raise Refusal("bad_swarm_key", f"{path} cannot be read: {error.strerror}") from None
-    found = _SWARM_KEY.match(text)
-    if not found:
+    match = _SWARM_KEY.match(text)
+    if not match:
         raise Refusal(
             "bad_swarm_key",
             f"{path} is not the key of a private network",
             hint="three lines: /key/swarm/psk/1.0.0/, /base16/, and 64 digits of 0-9 and a-f",
         )
-    return found.group(2).lower()
+    return match.group(2).lower()
 
 
-def announced_addresses(
+def list_announced_addresses(
     listening: Iterable[str], peer_id: str, interfaces: Iterable[tuple[str, str]]
 ) -> tuple[str, ...]:
     """Return the addresses that peers are told. `interfaces`: name and IP of each interface of this machine.
@@ -117,15 +120,15 @@ def announced_addresses(
     A host that listens on all interfaces names those that lead to other machines, or loopback where there are none.
     """
     own = [(name, ip) for name, ip in interfaces if not name.startswith(_INNER)]
-    found: list[str] = []
+    announced: list[str] = []
     for address in listening:
         _, kind, ip, *rest = address.split("/")
         if ip not in ANYWHERE:
             ips = [ip]
         else:
             version = 4 if kind == "ip4" else 6
-            usable = [ip_address(one) for _, one in own if ip_address(one).version == version]
-            ips = [str(one) for one in usable if not one.is_loopback and not one.is_link_local]
+            usable = [ip_address(own_ip) for _, own_ip in own if ip_address(own_ip).version == version]
+            ips = [str(own_ip) for own_ip in usable if not own_ip.is_loopback and not own_ip.is_link_local]
             ips = ips or ["127.0.0.1" if version == 4 else "::1"]
-        found += [f"/{kind}/{one}/{'/'.join(rest)}/p2p/{peer_id}" for one in ips]
-    return tuple(dict.fromkeys(found))[:ADDRESSES_MAX]
+        announced += [f"/{kind}/{own_ip}/{'/'.join(rest)}/p2p/{peer_id}" for own_ip in ips]
+    return tuple(dict.fromkeys(announced))[:ADDRESSES_MAX]

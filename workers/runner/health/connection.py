@@ -25,29 +25,29 @@ ETHTOOL_GDRVINFO = 3
 DRVINFO_BYTES = 196
 
 
-class NotAnAllocation(Exception):
+class ForeignAddressError(Exception):
     """The address does not belong to an allocation on this machine. Nothing was sent."""
 
 
-class NoBridge(NotAnAllocation):
+class NoBridgeError(ForeignAddressError):
     """No bridge of this machine has the address."""
 
 
 def is_bridge(name: str) -> bool:
     """Say whether a link is a bridge. The kernel answers, because /sys may show another network namespace."""
-    answer = array.array("B", struct.pack("I", ETHTOOL_GDRVINFO).ljust(DRVINFO_BYTES, b"\0"))
-    request = struct.pack("16sP16x", name.encode(), answer.buffer_info()[0])
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as asking:
+    driver_info = array.array("B", struct.pack("I", ETHTOOL_GDRVINFO).ljust(DRVINFO_BYTES, b"\0"))
+    request = struct.pack("16sP16x", name.encode(), driver_info.buffer_info()[0])
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ioctl_socket:
         try:
-            fcntl.ioctl(asking, SIOCETHTOOL, request)
+            fcntl.ioctl(ioctl_socket, SIOCETHTOOL, request)
         except OSError:
             # Some links have no driver, such as the loopback.
             return False
-    return answer.tobytes()[4:36].rstrip(b"\0") == b"bridge"
+    return driver_info.tobytes()[4:36].rstrip(b"\0") == b"bridge"
 
 
-def bridge_of(address: str) -> str:
-    """Return the bridge of this machine whose network contains `address`. NotAnAllocation when there is none.
+def require_local_bridge(address: str) -> str:
+    """Return the bridge of this machine whose network contains `address`. ForeignAddressError when there is none.
 
     An address on another link, or behind a router, does not belong to a container of this machine, whatever the engine
     reports.
@@ -55,35 +55,35 @@ def bridge_of(address: str) -> str:
     try:
         wanted = ipaddress.IPv4Address(address)
     except ValueError:
-        raise NotAnAllocation("the allocation has no address of its own") from None
+        raise ForeignAddressError("the allocation has no address of its own") from None
     if wanted.is_loopback or wanted.is_multicast or wanted.is_unspecified or wanted.is_link_local:
-        raise NotAnAllocation(f"{address} cannot be the address of an allocation")
+        raise ForeignAddressError(f"{address} cannot be the address of an allocation")
     bridge = ""
     for name, entries in psutil.net_if_addrs().items():
         for entry in entries:
             if entry.family != socket.AF_INET or not entry.netmask:
                 continue
             if entry.address == address:
-                raise NotAnAllocation(f"{address} is this machine's own address")
+                raise ForeignAddressError(f"{address} is this machine's own address")
             network = ipaddress.IPv4Network(f"{entry.address}/{entry.netmask}", strict=False)
             if wanted in network and is_bridge(name):
                 bridge = name
     if not bridge:
-        raise NoBridge(f"{address} is on no bridge of this machine")
+        raise NoBridgeError(f"{address} is on no bridge of this machine")
     return bridge
 
 
-def bridge_to(executor: Networking, address: str) -> str | None:
+def find_execution_bridge(executor: Networking, address: str) -> str | None:
     """Return the bridge that leads to an execution's address, or None if only a tunnel through its engine does."""
-    if address and executor.bridges_are_elsewhere():
+    if address and executor.has_remote_bridges():
         return None
     try:
-        return bridge_of(address)
-    except NoBridge:
+        return require_local_bridge(address)
+    except NoBridgeError:
         return None
 
 
-def socket_on(bridge: str) -> socket.socket:
+def open_bridge_socket(bridge: str) -> socket.socket:
     """Return a socket that is bound to a bridge, so that no route can lead its connection to another machine."""
     link = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     with suppress(PermissionError):
@@ -93,14 +93,14 @@ def socket_on(bridge: str) -> socket.socket:
     return link
 
 
-def connected(
+def connect_to_execution(
     executor: Executor, execution_id: str, address: str, port: int, timeout_s: float
 ) -> socket.socket:
     """Connect to a port at an execution's own address."""
-    bridge = bridge_to(executor, address)
+    bridge = find_execution_bridge(executor, address)
     if bridge is None:
-        return executor.tunnel(execution_id, address, port, timeout_s)
-    link = socket_on(bridge)
+        return executor.open_tunnel(execution_id, address, port, timeout_s)
+    link = open_bridge_socket(bridge)
     try:
         link.settimeout(timeout_s)
         link.connect((address, port))
@@ -110,7 +110,7 @@ def connected(
     return link
 
 
-class Wire(io.RawIOBase):
+class BoundedStream(io.RawIOBase):
     """A connected socket as a stream. It ends after `max_bytes`, and raises TimeoutError after the deadline."""
 
     def __init__(self, link: socket.socket, *, deadline: float, max_bytes: int) -> None:
@@ -119,18 +119,18 @@ class Wire(io.RawIOBase):
         self._left = max_bytes
 
     @property
-    def used_up(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Whether `max_bytes` have been read."""
         return self._left <= 0
 
-    def _wait(self) -> None:
+    def _apply_deadline(self) -> None:
         left = self._deadline - time.monotonic()
         if left <= 0:
             raise TimeoutError
         self._socket.settimeout(left)
 
     def send(self, data: bytes) -> None:
-        self._wait()
+        self._apply_deadline()
         self._socket.sendall(data)
 
     def readable(self) -> bool:
@@ -140,7 +140,7 @@ class Wire(io.RawIOBase):
         """Read the available bytes, within the remaining time and number of bytes."""
         if self._left <= 0:
             return 0
-        self._wait()
+        self._apply_deadline()
         view = memoryview(buffer)[: self._left]
         count = self._socket.recv_into(view)
         self._left -= count

@@ -11,52 +11,56 @@ from functools import lru_cache
 from pathlib import Path
 
 from workers.executors.base import Execution, Executor, ExecutorError
-from workers.executors.commands import TookTooLong
+from workers.executors.commands import CommandTimeoutError
 
 # A line of /proc/net/tcp or tcp6 in the state LISTEN. The kernel prints those before all others.
 LISTENING = re.compile(r"^ *\d+: ([0-9A-F]{8}|[0-9A-F]{32}):([0-9A-F]{4}) [0-9A-F:]+ 0A ", re.MULTILINE)
 TABLES = ("tcp", "tcp6")
 TABLE_BYTES = 65_536
-ASKING_S = 2.0
+READ_TIMEOUT_S = 2.0
 # Visitors and checks try a starting service many times a second.
-KNOWN_S = 3.0
+CACHE_S = 3.0
 
 
-def only_loopback(tables: str, port: int) -> str:
+def find_loopback_only_address(tables: str, port: int) -> str:
     """Return the loopback address at which a port listens; empty if it listens elsewhere too, or nowhere."""
-    addresses = [_address(text) for text, number in LISTENING.findall(tables) if int(number, 16) == port]
+    addresses = [
+        _parse_address(text) for text, number in LISTENING.findall(tables) if int(number, 16) == port
+    ]
     return str(addresses[0]) if addresses and all(address.is_loopback for address in addresses) else ""
 
 
-def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+def _parse_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
     words = (int(text[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(text), 8))
     address = ipaddress.ip_address(b"".join(words))
     return (address.ipv4_mapped or address) if isinstance(address, ipaddress.IPv6Address) else address
 
 
-def loopback_advice(executor: Executor, execution_id: str, port: int) -> str:
+def describe_loopback_listener(executor: Executor, execution_id: str, port: int) -> str:
     """Return the words for a port that listens only on its loopback; empty if it does not, or if nobody can tell."""
-    tables = _tables(executor, execution_id, int(time.monotonic() / KNOWN_S))  # type: ignore[arg-type]
-    address = only_loopback(tables, port)
+    tables = _read_socket_tables(executor, execution_id, int(time.monotonic() / CACHE_S))  # type: ignore[arg-type]
+    address = find_loopback_only_address(tables, port)
     return address and f"listens only on {address} inside its container; let the program listen on 0.0.0.0"
 
 
 @lru_cache(maxsize=64)
-def _tables(executor: Executor, execution_id: str, period: int) -> str:
+def _read_socket_tables(executor: Executor, execution_id: str, period: int) -> str:
     """Return the TCP sockets of a container. A new `period` reads them again."""
-    with suppress(ExecutorError, TookTooLong):
+    with suppress(ExecutorError, CommandTimeoutError):
         execution = executor.inspect(execution_id)
         if not execution.pid:
             return ""
-        if tables := _from_outside(execution):
+        if tables := _read_tables_from_host(execution):
             return tables
         command = ["cat", *(f"/proc/net/{name}" for name in TABLES)]
-        _, printed = executor.run_inside(execution_id, command, timeout_s=ASKING_S, max_bytes=TABLE_BYTES)
+        _, printed = executor.run_inside(
+            execution_id, command, timeout_s=READ_TIMEOUT_S, max_bytes=TABLE_BYTES
+        )
         return printed.decode("latin-1")
     return ""
 
 
-def _from_outside(execution: Execution) -> str:
+def _read_tables_from_host(execution: Execution) -> str:
     """Read the tables in this machine's /proc, which needs no program in the image."""
     folder, tables = Path(f"/proc/{execution.pid}/net"), ""
     with suppress(OSError):

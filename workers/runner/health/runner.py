@@ -32,37 +32,37 @@ from deployments.rules.states import HealthState
 from deployments.spec.ensemble.model import HealthcheckSpec
 from deployments.storage.secret.rules.masking import SecretMasks
 from deployments.storage.secret.services import load_masks_by_allocation
-from workers.executors.base import Cause, Executor, ExecutorError, State
-from workers.executors.docker.hooks.pausing import paused_since
-from workers.runner.health.checks import Answer, Asked, ask
-from workers.runtime.threads import Work, in_thread
+from workers.executors.base import Cause, ExecutionState, Executor, ExecutorError
+from workers.executors.docker.hooks.backup_pause import was_paused_since
+from workers.runner.health.checks import HealthCheckResult, HealthCheckTarget, run_health_check
+from workers.runtime.threads import Work, run_in_thread
 
 logger = logging.getLogger(__name__)
 Key = tuple[str, int]
 
 
-class Alarm:
+class HealthWakeup:
     """Wakes the runner when rows have changed or a check has ended."""
 
     def __init__(self) -> None:
         self.event = threading.Event()
         self.news = True
 
-    def rows(self) -> None:
+    def request_reload(self) -> None:
         """Make the runner read the rows again at once."""
         self.news = True
         self.event.set()
 
 
-ALARM = Alarm()
+HEALTH_WAKEUP = HealthWakeup()
 
 
 @dataclass(slots=True)
-class Watched:
+class WatchedAttempt:
     """One attempt of an allocation with a health check. While `busy`, only the thread that checks it may change it."""
 
     row: MonitoredAttempt
-    asked: Asked
+    asked: HealthCheckTarget
     plan: health.HealthCheckPolicy
     health: health.HealthProgress
     due_at: float
@@ -75,24 +75,24 @@ class Watched:
     covers: SecretMasks = SecretMasks()
 
 
-class Runner:
+class HealthCheckRunner:
     """Checks the allocations on one node. `begin` gives a check its thread, and `clock` must be monotonic."""
 
     def __init__(
         self,
         node_id: UUID,
-        having: Mapping[str, Executor],
+        node_executors: Mapping[str, Executor],
         *,
-        begin: Callable[[str, Work], None] = in_thread,
-        alarm: Alarm = ALARM,
+        begin: Callable[[str, Work], None] = run_in_thread,
+        alarm: HealthWakeup = HEALTH_WAKEUP,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._alarm = alarm
         self._node_id = node_id
-        self._executors = having
+        self._executors = node_executors
         self._begin_check = begin
         self._clock = clock
-        self._watched: dict[Key, Watched] = {}
+        self._watched: dict[Key, WatchedAttempt] = {}
         self._rows_at = float("-inf")
 
     def run(self, stop: threading.Event) -> None:
@@ -100,23 +100,23 @@ class Runner:
         while not stop.is_set():
             try:
                 close_old_connections()
-                pause = self.turn()
+                pause = self.dispatch_due_checks()
             except Exception:  # without the database: the next turn reads the rows again before any check
                 logger.exception("health checks; trying again")
                 pause = NUMBERS.health_rows_s
             self._alarm.event.wait(pause)
         close_old_connections()
 
-    def turn(self) -> float:
+    def dispatch_due_checks(self) -> float:
         """Hand the due checks to the threads, and return the seconds until the next one is due."""
         now = self._clock()
         self._alarm.event.clear()
-        if self._alarm.news or now - self._rows_at >= self._rows_every_s():
+        if self._alarm.news or now - self._rows_at >= self._get_reload_interval():
             self._alarm.news = False
-            self._look(now)
+            self._reload_rows(now)
             self._rows_at = now
         busy = Counter(watched.row.owner_id for watched in self._watched.values() if watched.busy)
-        following = self._rows_at + self._rows_every_s()
+        following = self._rows_at + self._get_reload_interval()
         for key, watched in sorted(self._watched.items(), key=lambda item: item[1].due_at):
             if watched.busy:
                 continue
@@ -129,17 +129,17 @@ class Runner:
                 continue
             watched.busy = True
             try:
-                self._begin_check("check", functools.partial(self._ask, key, watched))
+                self._begin_check("check", functools.partial(self._check_and_react, key, watched))
             except RuntimeError:  # the machine has no thread left: the next turn tries again
                 watched.busy = False
                 break
             busy[watched.row.owner_id] += 1
         return max(0.02, following - self._clock())
 
-    def _rows_every_s(self) -> float:
+    def _get_reload_interval(self) -> float:
         return NUMBERS.health_rows_s if self._watched else NUMBERS.health_rows_idle_s
 
-    def _look(self, now: float) -> None:
+    def _reload_rows(self, now: float) -> None:
         """Read the rows: begin to watch new attempts, and forget those that no longer run."""
         rows = {(row.allocation_id, row.attempt): row for row in list_monitored_attempts(self._node_id)}
         self._watched = {key: watched for key, watched in self._watched.items() if key in rows}
@@ -150,42 +150,46 @@ class Runner:
         specs, covers = load_health_check_specs(names), load_masks_by_allocation(names)
         for key in fresh:
             if (spec := specs.get(key[0])) and rows[key].executor in self._executors:
-                self._watched[key] = self._begin(rows[key], spec, now)
+                self._watched[key] = self._start_watching(rows[key], spec, now)
                 self._watched[key].covers = covers.get(key[0], SecretMasks())
 
-    def _begin(self, row: MonitoredAttempt, spec: HealthcheckSpec, now: float) -> Watched:
+    def _start_watching(self, row: MonitoredAttempt, spec: HealthcheckSpec, now: float) -> WatchedAttempt:
         plan = health.HealthCheckPolicy.from_spec(spec)
         age = max(0.0, (timezone.now() - row.started_at).total_seconds()) if row.started_at else 0.0
-        begun = health.build_initial_health(plan, now - age, state=row.health, failures=row.failures)
-        due = health.compute_first_check_at(begun, plan, now=now, name=row.allocation_id)
-        return Watched(row, Asked(row.execution_id, row.name, row.dns_name, spec), plan, begun, due)
+        initial = health.build_initial_health(plan, now - age, state=row.health, failures=row.failures)
+        due = health.compute_first_check_at(initial, plan, now=now, name=row.allocation_id)
+        return WatchedAttempt(
+            row, HealthCheckTarget(row.execution_id, row.name, row.dns_name, spec), plan, initial, due
+        )
 
-    def _ask(self, key: Key, watched: Watched) -> None:
+    def _check_and_react(self, key: Key, watched: WatchedAttempt) -> None:
         """Check one allocation and handle the result. This runs in a thread of its own."""
         began = self._clock()
         try:
             if self._watched.get(key) is not watched:
                 return
             executor = self._executors[watched.row.executor]
-            asked_at = time.time()
-            answer = self._answer(watched, executor)
-            if not answer.good and paused_since(settings.DMS_HOME.root, watched.row.execution_id, asked_at):
-                answer = Answer(None, "not checked: it is paused for a backup")
-            answer = replace(answer, text=watched.covers.mask_text(answer.text))
+            checked_at = time.time()
+            outcome = self._run_check(watched, executor)
+            if not outcome.good and was_paused_since(
+                settings.DMS_HOME.root, watched.row.execution_id, checked_at
+            ):
+                outcome = HealthCheckResult(None, "not checked: it is paused for a backup")
+            outcome = replace(outcome, text=watched.covers.mask_text(outcome.text))
             now = self._clock()
             before = watched.health
-            if answer.good is not None:
-                watched.health = health.apply_check_result(before, watched.plan, good=answer.good, at=now)
-            watched.good = answer.good
-            goes_on = self._note(watched, answer, now)
+            if outcome.good is not None:
+                watched.health = health.apply_check_result(before, watched.plan, good=outcome.good, at=now)
+            watched.good = outcome.good
+            still_running = self._record_result(watched, outcome, now)
             if (
-                goes_on
+                still_running
                 and watched.plan.ends
                 and watched.health.state == HealthState.UNHEALTHY
-                and answer.good is False
+                and outcome.good is False
             ):
                 count = watched.health.failures
-                detail = f"{count} failure{'s' if count > 1 else ''} in a row; {answer.text}"
+                detail = f"{count} failure{'s' if count > 1 else ''} in a row; {outcome.text}"
                 executor.kill(watched.row.execution_id, Cause.UNHEALTHY, detail)
             if watched.health.state != before.state:
                 deployment_advance(watched.row.deployment_id)
@@ -198,33 +202,33 @@ class Runner:
             watched.busy = False
             self._alarm.event.set()
 
-    def _answer(self, watched: Watched, executor: Executor) -> Answer:
+    def _run_check(self, watched: WatchedAttempt, executor: Executor) -> HealthCheckResult:
         if watched.asked.spec.type != "command" and self._clock() >= watched.address_until:
             try:
                 execution = executor.inspect(watched.row.execution_id)
             except ExecutorError as error:
-                return Answer(None, f"not checked: {error.detail}")
-            if execution.state is not State.RUNNING:
-                return Answer(None, "not checked: the allocation does not run")
+                return HealthCheckResult(None, f"not checked: {error.detail}")
+            if execution.state is not ExecutionState.RUNNING:
+                return HealthCheckResult(None, "not checked: the allocation does not run")
             watched.address = execution.priv_addr
             watched.address_until = self._clock() + NUMBERS.health_address_kept_s
-        answer = ask(watched.asked, executor, watched.address, timeout_s=watched.plan.timeout_s)
-        if not answer.good:
+        outcome = run_health_check(watched.asked, executor, watched.address, timeout_s=watched.plan.timeout_s)
+        if not outcome.good:
             watched.address_until = 0.0
-        return answer
+        return outcome
 
-    def _note(self, watched: Watched, answer: Answer, now: float) -> bool:
+    def _record_result(self, watched: WatchedAttempt, outcome: HealthCheckResult, now: float) -> bool:
         """Store a changed result at once, and an unchanged one from time to time.
 
         Return False when the attempt has ended or must stop.
         """
         state = (watched.health.state, watched.health.failures, watched.good)
-        patience = NUMBERS.health_noted_s if watched.good else NUMBERS.health_noted_bad_s
-        if state == watched.noted and now - watched.noted_at < patience:
+        interval_s = NUMBERS.health_noted_s if watched.good else NUMBERS.health_noted_bad_s
+        if state == watched.noted and now - watched.noted_at < interval_s:
             return True
         try:
-            goes_on = record_health_result(
-                watched.row, state=watched.health.state, failures=watched.health.failures, detail=answer.text
+            still_running = record_health_result(
+                watched.row, state=watched.health.state, failures=watched.health.failures, detail=outcome.text
             )
         except DatabaseError as error:
             logger.warning(
@@ -232,4 +236,4 @@ class Runner:
             )
             return True
         watched.noted, watched.noted_at = state, now
-        return goes_on
+        return still_running

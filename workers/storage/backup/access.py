@@ -20,20 +20,20 @@ from workers.storage.backup.restic import Restic
 from workers.storage.files.removal import remove_folder
 
 
-def backup_folder(*parts: str) -> Path:
+def get_backup_work_path(*parts: str) -> Path:
     """Return a path in the folder for the work of backups. It is on the disk of the volumes, and no backup holds it."""
     path: Path = settings.DMS_HOME.path("work", "backups", *parts)
     return path
 
 
-def site_restic() -> Restic:
+def open_site_repository() -> Restic:
     """Return the site's repository. Raises Refusal if backups are not set up."""
-    return Restic(unseal_repository_location(require_backup_repository()), backup_folder("restic"))
+    return Restic(unseal_repository_location(require_backup_repository()), get_backup_work_path("restic"))
 
 
-def repository_open(location: RepositoryLocation) -> str:
+def ensure_repository(location: RepositoryLocation) -> str:
     """Return the id of a repository, and make it first if the address has none."""
-    restic = Restic(location, backup_folder("restic"))
+    restic = Restic(location, get_backup_work_path("restic"))
     # restic never overwrites a repository. To look first would take long: it waits for a missing bucket to appear.
     try:
         restic.init()
@@ -50,20 +50,20 @@ def repository_open(location: RepositoryLocation) -> str:
     )
 
 
-def compared(restic: Restic) -> tuple[list[ListedSnapshot], list[str]]:
+def reconcile_snapshots(restic: Restic) -> tuple[list[ListedSnapshot], list[str]]:
     """Bring the rows of snapshots in line with the repository. Return its snapshots, and a fault if it lacks some."""
     restic.identity()  # this gives up soon, while other commands try a silent server for a quarter of an hour
-    listed_at, listed = timezone.now(), restic.snapshots()
-    gone = sync_snapshot_rows(listed, listed_at=listed_at)
-    return listed, [
-        f"the repository has lost {format_count(gone, 'snapshot')}: find out who deletes there"
-    ] * bool(gone)
+    listed_at, snapshots = timezone.now(), restic.list_snapshots()
+    lost_count = sync_snapshot_rows(snapshots, listed_at=listed_at)
+    return snapshots, [
+        f"the repository has lost {format_count(lost_count, 'snapshot')}: find out who deletes there"
+    ] * bool(lost_count)
 
 
 @contextmanager
-def scratch(name: str) -> Iterator[Path]:
+def use_scratch_folder(name: str) -> Iterator[Path]:
     """Yield an empty private folder for one user at a time. It also deletes what a killed worker has left there."""
-    folder = backup_folder(name)
+    folder = get_backup_work_path(name)
     remove_folder(folder)
     folder.mkdir(mode=0o700, parents=True)
     try:

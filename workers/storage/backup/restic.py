@@ -52,8 +52,8 @@ SSH_OPTIONS: Final = (
     "ServerAliveInterval=30",
 )
 INCOMPLETE: Final = 3  # restic's exit code for a snapshot that lacks some files
-LOOK_S: Final = 0.2
-END_S: Final = 3.0
+POLL_S: Final = 0.2
+STOP_TIMEOUT_S: Final = 3.0
 CHUNK: Final = 1 << 20
 ERRORS_MAX: Final = 1 << 20
 FORGET_AT_ONCE: Final = 500
@@ -62,7 +62,7 @@ STARTED: Final = "started"
 LOCK_RENEWED: Final = timedelta(minutes=30)
 
 
-class Lock(NamedTuple):
+class RepositoryLock(NamedTuple):
     """A lock of the repository: its holder, and when that renewed it."""
 
     host: str
@@ -85,7 +85,7 @@ class Restic:
 
     def identity(self) -> str:
         """Return the repository's id, which shows within a short time that the address and the key are right."""
-        output = self._output("cat", "config", "--no-lock", within_s=NUMBERS.backup_answer_s)
+        output = self._stream_output("cat", "config", "--no-lock", within_s=NUMBERS.backup_answer_s)
         return str(json.loads(b"".join(output))["id"])
 
     def init(self) -> None:
@@ -108,50 +108,50 @@ class Restic:
         """
         options = [
             *(f"--tag={word}" for word in tags.to_restic_tags()),
-            *(f"--exclude={one}" for one in exclude),
+            *(f"--exclude={pattern}" for pattern in exclude),
         ]
         options += [f"--parent={parent}"] if parent else []
         unread: list[str] = []
         arguments = ("backup", "--quiet", f"--host={HOST}", *options, "--", folder.name, *beside)
-        *_, summary = self._documents(*arguments, cwd=folder.parent, unread=unread)
+        *_, summary = self._stream_json(*arguments, cwd=folder.parent, unread=unread)
         numbers = (summary[name] for name in ("total_files_processed", "total_bytes_processed", "data_added"))
         files, size, added = map(int, numbers)
         # A file that its workload has deleted in the meantime is no loss.
         lost = tuple(name for name in dict.fromkeys(unread) if not _is_gone(folder.parent / name))
         return SavedSnapshot(summary["snapshot_id"], folder.name, files, size, added, lost)
 
-    def snapshots(self) -> list[ListedSnapshot]:
+    def list_snapshots(self) -> list[ListedSnapshot]:
         """Return all snapshots, the oldest first."""
-        listed = json.loads(b"".join(self._output("snapshots", "--json", "--no-lock"))) or []
-        found = [
+        documents = json.loads(b"".join(self._stream_output("snapshots", "--json", "--no-lock"))) or []
+        snapshots = [
             ListedSnapshot(
-                one["id"],
-                Path(one["paths"][0]).name,
-                datetime.fromisoformat(one["time"]),
-                SnapshotTags.from_restic_tags(one.get("tags") or ()),
+                document["id"],
+                Path(document["paths"][0]).name,
+                datetime.fromisoformat(document["time"]),
+                SnapshotTags.from_restic_tags(document.get("tags") or ()),
             )
-            for one in listed
+            for document in documents
         ]
-        return sorted(found, key=lambda one: one.at)
+        return sorted(snapshots, key=lambda snapshot: snapshot.at)
 
     def ls(self, snapshot: str, folder: str = "") -> Iterator[SnapshotFile]:
         """Yield all entries of a snapshot, or `folder` (/ROOT/..) and what lies directly in it."""
-        for one in self._documents("ls", "--no-lock", "--", snapshot, *filter(None, [folder])):
-            if "path" in one:
-                size, mode, uid, gid = (int(one.get(name, 0)) for name in ("size", "mode", "uid", "gid"))
+        for document in self._stream_json("ls", "--no-lock", "--", snapshot, *filter(None, [folder])):
+            if "path" in document:
+                size, mode, uid, gid = (int(document.get(name, 0)) for name in ("size", "mode", "uid", "gid"))
                 yield SnapshotFile(
-                    one["path"],
-                    one["type"],
+                    document["path"],
+                    document["type"],
                     size,
                     mode & 0o777,
                     uid,
                     gid,
-                    datetime.fromisoformat(one["mtime"]),
+                    datetime.fromisoformat(document["mtime"]),
                 )
 
     def dump(self, snapshot: str, path: str) -> Generator[bytes, None, None]:
         """Yield the content of a file (/ROOT/..), or a folder as a tar archive."""
-        return self._output("dump", "--", snapshot, path)
+        return self._stream_output("dump", "--", snapshot, path)
 
     def restore(
         self, snapshot: str, target: Path, *, include: Sequence[str] = (), verify: bool = False
@@ -160,8 +160,8 @@ class Restic:
 
         `include` has restic's patterns. With `verify`, restic reads the files again and compares their checksums.
         """
-        options = [f"--include={one}" for one in include] + ["--verify"] * verify
-        options += ["--sparse"] * keeps_holes()
+        options = [f"--include={pattern}" for pattern in include] + ["--verify"] * verify
+        options += ["--sparse"] * can_restore_sparse_files()
         self._run("restore", f"--target={target}", *options, "--", snapshot)
 
     def forget(self, snapshots: Sequence[str]) -> None:
@@ -183,16 +183,16 @@ class Restic:
         self._run("check", f"--read-data-subset={part}/{of}")
 
     def _run(self, *arguments: str, within_s: float | None = None) -> None:
-        for _ in self._output(*arguments, within_s=within_s):
+        for _ in self._stream_output(*arguments, within_s=within_s):
             pass
 
-    def _documents(
+    def _stream_json(
         self, command: str, *arguments: str, cwd: Path | None = None, unread: list[str] | None = None
     ) -> Iterator[dict[str, Any]]:
-        with closing(self._output(command, "--json", *arguments, cwd=cwd, unread=unread)) as output:
-            yield from (json.loads(line) for line in lines_of(output) if line.startswith(b"{"))
+        with closing(self._stream_output(command, "--json", *arguments, cwd=cwd, unread=unread)) as output:
+            yield from (json.loads(line) for line in split_chunks_into_lines(output) if line.startswith(b"{"))
 
-    def _output(
+    def _stream_output(
         self,
         *arguments: str,
         cwd: Path | None = None,
@@ -203,25 +203,27 @@ class Restic:
         until, wait_s = time.monotonic() + NUMBERS.backup_lock_wait_s, 0.0
         while True:
             try:
-                yield from self._once(arguments, cwd, within_s or NUMBERS.backup_step_s, unread)
+                yield from self._run_once(arguments, cwd, within_s or NUMBERS.backup_step_s, unread)
                 return
             except Refusal as refusal:
                 if refusal.code != LOCKED or time.monotonic() > until:
                     raise
             sleep_unless_stopping(wait_s)
             wait_s = min(2 * wait_s + 1, 30)
-            if all(map(self._is_left_over, self._locks())):
+            if all(map(self._is_stale_lock, self._list_locks())):
                 self._run("unlock")
 
-    def _locks(self) -> Iterator[Lock]:
-        for key in b"".join(self._output("list", "locks", "--no-lock")).decode().split():
+    def _list_locks(self) -> Iterator[RepositoryLock]:
+        for key in b"".join(self._stream_output("list", "locks", "--no-lock")).decode().split():
             with suppress(Refusal):  # it has just been renewed or removed
-                found = json.loads(b"".join(self._output("cat", "lock", key, "--no-lock")))
-                yield Lock(
-                    found.get("hostname", ""), found.get("pid", 0), datetime.fromisoformat(found["time"])
+                document = json.loads(b"".join(self._stream_output("cat", "lock", key, "--no-lock")))
+                yield RepositoryLock(
+                    document.get("hostname", ""),
+                    document.get("pid", 0),
+                    datetime.fromisoformat(document["time"]),
                 )
 
-    def _is_left_over(self, lock: Lock) -> bool:
+    def _is_stale_lock(self, lock: RepositoryLock) -> bool:
         """Say whether the holder of a lock has certainly ended.
 
         restic's `unlock` takes any lock with this host name for one of this machine. Many machines are called debian.
@@ -230,86 +232,92 @@ class Restic:
         return datetime.now(UTC) - lock.at > LOCK_RENEWED or (own and not psutil.pid_exists(lock.pid))
 
     @contextmanager
-    def _noted(self, process: subprocess.Popen[bytes]) -> Iterator[None]:
+    def _track_process(self, process: subprocess.Popen[bytes]) -> Iterator[None]:
         """Note that a process is one of this site. The note stays if it fails, because so may its lock."""
-        notes, old = self.folder / STARTED, time.time() - 2 * NUMBERS.backup_step_s
-        notes.mkdir(exist_ok=True)
-        for path in notes.iterdir():
+        markers, old = self.folder / STARTED, time.time() - 2 * NUMBERS.backup_step_s
+        markers.mkdir(exist_ok=True)
+        for path in markers.iterdir():
             with suppress(FileNotFoundError):
                 if path.stat().st_mtime < old:
                     path.unlink()
-        (note := notes / str(process.pid)).touch()
+        (marker := markers / str(process.pid)).touch()
         yield
         if process.returncode == 0:
-            note.unlink(missing_ok=True)
+            marker.unlink(missing_ok=True)
 
-    def _once(
+    def _run_once(
         self, arguments: Sequence[str], cwd: Path | None, within_s: float, unread: list[str] | None
     ) -> Iterator[bytes]:
         raise_if_stopping()
         until = time.monotonic() + within_s
-        with self._command() as (command, variables, log), tempfile.TemporaryFile(dir=self.folder) as errors:
-            started = _started([*command, *arguments], variables, cwd or Path("/"), errors.fileno())
-            with started as process, self._noted(process):
+        with (
+            self._prepare_command() as (command, variables, log),
+            tempfile.TemporaryFile(dir=self.folder) as errors,
+        ):
+            started = _run_process([*command, *arguments], variables, cwd or Path("/"), errors.fileno())
+            with started as process, self._track_process(process):
                 assert process.stdout is not None
-                waiting = select.poll()
-                waiting.register(process.stdout, select.POLLIN)
+                poller = select.poll()
+                poller.register(process.stdout, select.POLLIN)
                 while not (late := time.monotonic() > until):
                     raise_if_stopping()
-                    if not waiting.poll(LOOK_S * 1000):
+                    if not poller.poll(POLL_S * 1000):
                         continue
                     if not (chunk := os.read(process.stdout.fileno(), CHUNK)):
                         process.wait()
                         break
                     yield chunk
             errors.seek(max(0, os.fstat(errors.fileno()).st_size - ERRORS_MAX))
-            said = (errors.read() + (log.read_bytes() if log else b"")).decode(errors="replace")
+            error_output = (errors.read() + (log.read_bytes() if log else b"")).decode(errors="replace")
         if late:
-            raise build_restic_refusal(f"{said}\nit timed out after {within_s:.0f} s", self.location)
+            raise build_restic_refusal(f"{error_output}\nit timed out after {within_s:.0f} s", self.location)
         if unread is not None and process.returncode == INCOMPLETE:
-            unread += _items(said)
+            unread += _parse_failed_paths(error_output)
         elif process.returncode:
             raise_if_stopping()
-            raise build_restic_refusal(said, self.location)
+            raise build_restic_refusal(error_output, self.location)
 
     @contextmanager
-    def _command(self) -> Iterator[tuple[list[str], dict[str, str], Path | None]]:
+    def _prepare_command(self) -> Iterator[tuple[list[str], dict[str, str], Path | None]]:
         """Yield the beginning of a command line, its environment, and the file with the errors of ssh."""
-        given, address = self.location, self.location.validate()
+        location, address = self.location, self.location.validate()
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        command = [*self.wrap, _program("restic", "restic"), *([] if self.locks else ["--no-lock"])]
+        command = [*self.wrap, _require_program("restic", "restic"), *([] if self.locks else ["--no-lock"])]
         variables = {name: value for name, value in os.environ.items() if INHERITED.fullmatch(name)} | {
             "HOME": str(self.folder),
             "RESTIC_CACHE_DIR": str(self.folder / "cache"),
-            "RESTIC_REPOSITORY": given.address,
-            "RESTIC_PASSWORD": given.key,
+            "RESTIC_REPOSITORY": location.address,
+            "RESTIC_PASSWORD": location.key,
         }
         if address.kind is RepositoryKind.S3:
-            variables |= {"AWS_ACCESS_KEY_ID": given.access_key, "AWS_SECRET_ACCESS_KEY": given.secret_key}
-            variables |= {"AWS_DEFAULT_REGION": given.region}
+            variables |= {
+                "AWS_ACCESS_KEY_ID": location.access_key,
+                "AWS_SECRET_ACCESS_KEY": location.secret_key,
+            }
+            variables |= {"AWS_DEFAULT_REGION": location.region}
         if address.kind is not RepositoryKind.SFTP:
             yield command, variables, None
             return
         with tempfile.TemporaryDirectory(prefix="ssh-", dir=self.folder) as private:
-            option = f"--option=sftp.command={_ssh(address, given, Path(private))}"
+            option = f"--option=sftp.command={_write_ssh_script(address, location, Path(private))}"
             yield [*command, option], variables, Path(private, "log")
 
 
 @cache
-def keeps_holes() -> bool:
+def can_restore_sparse_files() -> bool:
     """Say whether restic can restore sparse files as such, which it does since 0.15."""
-    asked = [_program("restic", "restic"), "restore", "--help"]
-    return b"--sparse" in subprocess.run(asked, capture_output=True, check=False).stdout
+    command = [_require_program("restic", "restic"), "restore", "--help"]
+    return b"--sparse" in subprocess.run(command, capture_output=True, check=False).stdout
 
 
-def _ssh(address: RepositoryAddress, given: RepositoryLocation, folder: Path) -> str:
+def _write_ssh_script(address: RepositoryAddress, location: RepositoryLocation, folder: Path) -> str:
     """Return a script that connects to the SFTP server, and believes only the given host key."""
-    options = " ".join(f"-o {one}" for one in (*SSH_OPTIONS, "UserKnownHostsFile=known"))
+    options = " ".join(f"-o {option}" for option in (*SSH_OPTIONS, "UserKnownHostsFile=known"))
     server = f"-p {address.port or 22} -l {address.user} {address.host}"
-    _program("ssh", "openssh-client")
+    _require_program("ssh", "openssh-client")
     texts = {
-        "key": given.ssh_key.replace("\r", "").strip(),
-        "known": f"repository {parse_ssh_host_key(given.host_key)}",
+        "key": location.ssh_key.replace("\r", "").strip(),
+        "known": f"repository {parse_ssh_host_key(location.host_key)}",
         # restic may end before it has passed on why ssh has failed.
         "log": "",
         # ssh and restic each split paths with spaces in their own way.
@@ -321,7 +329,7 @@ def _ssh(address: RepositoryAddress, given: RepositoryLocation, folder: Path) ->
     return f"sh -c '. ~/{folder.name}/connect'"
 
 
-def _program(name: str, package: str) -> str:
+def _require_program(name: str, package: str) -> str:
     if path := shutil.which(name):
         return path
     hint = f"install it on the site's first machine (Debian: apt-get install {package})"
@@ -329,7 +337,7 @@ def _program(name: str, package: str) -> str:
 
 
 @contextmanager
-def _started(
+def _run_process(
     command: list[str], variables: dict[str, str], cwd: Path, errors: int
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Run restic for the time of the block. It removes its lock on SIGINT, which it also gets if this process dies."""
@@ -351,11 +359,11 @@ def _started(
         finally:
             process.send_signal(signal.SIGINT)
             with suppress(subprocess.TimeoutExpired):
-                process.communicate(timeout=END_S)
+                process.communicate(timeout=STOP_TIMEOUT_S)
             process.kill()
 
 
-def lines_of(chunks: Iterable[bytes]) -> Iterator[bytes]:
+def split_chunks_into_lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the lines of an output, without their ends."""
     rest = b""
     for chunk in chunks:
@@ -364,13 +372,13 @@ def lines_of(chunks: Iterable[bytes]) -> Iterator[bytes]:
     yield rest
 
 
-def _items(errors: str) -> list[str]:
+def _parse_failed_paths(errors: str) -> list[str]:
     """Return the paths that the errors of a backup name."""
-    found = []
+    paths = []
     for line in errors.splitlines():
         with suppress(ValueError, KeyError, TypeError):
-            found.append(str(json.loads(line)["item"]))
-    return found
+            paths.append(str(json.loads(line)["item"]))
+    return paths
 
 
 def _is_gone(path: Path) -> bool:

@@ -18,45 +18,45 @@ MESSAGE_MAX_BYTES: Final = 256 << 10
 CLIENT_WAIT_S: Final = 10.0
 
 
-def offer_agent(tree: Tree, say: Callable[[Mapping[str, object]], None]) -> None:
+def serve_ssh_agent(tree: Tree, respond: Callable[[Mapping[str, object]], None]) -> None:
     """Say the path of a new socket that only the user may open, and serve it until the input ends."""
     path = f"/tmp/dms-agent-{os.urandom(8).hex()}"  # noqa: S108 - in the container, and `bind` replaces nothing
-    place = tree.find(path, follow=False)
+    place = tree.resolve(path, follow=False)
     os.umask(0o077)
-    with socket.socket(socket.AF_UNIX) as listener, selectors.DefaultSelector() as waiting:
+    with socket.socket(socket.AF_UNIX) as listener, selectors.DefaultSelector() as selector:
         listener.bind(f"/proc/self/fd/{place.folder}/{place.name}")
         try:
             listener.listen()
-            say({"socket": path})
-            waiting.register(listener, selectors.EVENT_READ)
-            waiting.register(0, selectors.EVENT_READ)
+            respond({"socket": path})
+            selector.register(listener, selectors.EVENT_READ)
+            selector.register(0, selectors.EVENT_READ)
             while True:
-                ready = waiting.select()[0][0].fileobj
+                ready = selector.select()[0][0].fileobj
                 if not isinstance(ready, socket.socket):
                     return  # no answer is due, so this is the end of the input
                 if ready is listener:
-                    waiting.register(listener.accept()[0], selectors.EVENT_READ)
-                elif not _pass_on(ready):
-                    waiting.unregister(ready)
+                    selector.register(listener.accept()[0], selectors.EVENT_READ)
+                elif not _forward_request(ready):
+                    selector.unregister(ready)
                     ready.close()
         finally:
             with suppress(OSError):
                 os.unlink(place.name, dir_fd=place.folder)
 
 
-def _pass_on(client: socket.socket) -> bool:
+def _forward_request(client: socket.socket) -> bool:
     """Carry one request and its answer. Return False if the client has gone."""
     client.settimeout(CLIENT_WAIT_S)
     with suppress(OSError, EOFError):
-        request = memoryview(_message(client.recv))
+        request = memoryview(_read_message(client.recv))
         while request:
             request = request[os.write(1, request) :]
-        client.sendall(_message(lambda size: os.read(0, size)))
+        client.sendall(_read_message(lambda size: os.read(0, size)))
         return True
     return False
 
 
-def _message(read: Callable[[int], bytes]) -> bytes:
+def _read_message(read: Callable[[int], bytes]) -> bytes:
     data, size = b"", 4
     while len(data) < size:
         if size > MESSAGE_MAX_BYTES or not (more := read(size - len(data))):

@@ -12,12 +12,12 @@ import tarfile
 from collections.abc import Iterator
 
 from deployments.spec.formats.archives import extract_subarchive, open_archive_file
-from workers.storage.browse.packer import name_of, read_on
-from workers.storage.browse.program import Output, run
-from workers.storage.browse.tree import FILE, Facts, Fault, Order
+from workers.storage.browse.packer import get_archive_name, read_file_chunks
+from workers.storage.browse.program import ProgramOutput, run_file_program
+from workers.storage.browse.tree import FILE, FileFacts, FileOperationError, FileRequest
 
 
-class Kept:
+class ResultsReader:
     """The entries of an archive. Folders above them may have no entry of their own."""
 
     def __init__(self, path: str) -> None:
@@ -29,92 +29,97 @@ class Kept:
                 tar.members.clear()  # type: ignore[attr-defined] # it would remember them all
                 yield info
 
-    def below(self, path: str) -> tuple[Facts, dict[str, Facts]]:
-        """Return the facts about a path, and those about each entry of a folder. Raise Fault if it is not there."""
-        own: Facts = {}
-        entries: dict[str, Facts] = {}
+    def inspect_path(self, path: str) -> tuple[FileFacts, dict[str, FileFacts]]:
+        """Return the facts about a path, and those about each entry of a folder. Raise FileOperationError if it is not there."""
+        own: FileFacts = {}
+        entries: dict[str, FileFacts] = {}
         sizes: dict[str, int] = {}  # a further name of a file has no size of its own
         for info in self:
-            name = _plain(info.name)
-            sizes[name] = info.size = sizes.get(_plain(info.linkname), 0) if info.islnk() else info.size
+            name = _normalize_path(info.name)
+            sizes[name] = info.size = (
+                sizes.get(_normalize_path(info.linkname), 0) if info.islnk() else info.size
+            )
             if name == path:
-                own = facts_of(info, name)
+                own = build_tar_entry_facts(info, name)
             elif not path or name.startswith(f"{path}/"):
                 first, _, rest = name[len(path) :].strip("/").partition("/")
                 if not rest:
-                    entries[first] = facts_of(info, first)
+                    entries[first] = build_tar_entry_facts(info, first)
                 elif first not in entries:
                     entries[first] = {"name": first, "type": "folder", "size": 0, "mode": 0o755, "changed": 0}
         if not own and not entries:
-            raise Fault("not_found", f"/{path} is not among the results")
+            raise FileOperationError("not_found", f"/{path} is not among the results")
         return own or {"name": path or ".", "type": "folder", "size": 0, "mode": 0o755, "changed": 0}, entries
 
-    def file(self, path: str) -> tarfile.TarInfo:
+    def require_file(self, path: str) -> tarfile.TarInfo:
         """Return the entry with the content of a file."""
         for info in self:
-            if _plain(info.name) == path:
+            if _normalize_path(info.name) == path:
                 if info.isreg():
                     return info
                 if info.islnk():
-                    return self.file(_plain(info.linkname))
-                raise Fault("not_a_file", f"/{path} is no file")
-        self.below(path)
-        raise Fault("not_a_file", f"/{path} is no file")
+                    return self.require_file(_normalize_path(info.linkname))
+                raise FileOperationError("not_a_file", f"/{path} is no file")
+        self.inspect_path(path)
+        raise FileOperationError("not_a_file", f"/{path} is no file")
 
-    def packed(self, path: str, top: str) -> Iterator[bytes]:
+    def pack_path(self, path: str, top: str) -> Iterator[bytes]:
         """Yield an archive of a file or folder, which is called `top` in it."""
         with open_archive_file(self.path) as archive:
             yield from extract_subarchive(archive, os.fsencode(path), os.fsencode(top))
 
 
-def _plain(name: str) -> str:
+def _normalize_path(name: str) -> str:
     return posixpath.normpath(f"/{name}").strip("/")
 
 
-def facts_of(info: tarfile.TarInfo, name: str) -> Facts:
+def build_tar_entry_facts(info: tarfile.TarInfo, name: str) -> FileFacts:
     """Return the facts about an entry, which is called `name` in them."""
     kind = "folder" if info.isdir() else "link" if info.issym() else "file"
-    found: Facts = {
+    facts: FileFacts = {
         "name": name,
         "type": kind,
         "size": info.size,
         "mode": info.mode,
         "changed": int(info.mtime),
     }
-    return found | {"to": info.linkname} if info.issym() else found
+    return facts | {"to": info.linkname} if info.issym() else facts
 
 
-def work(document: Order, out: Output) -> None:
+def serve_results_request(document: FileRequest, out: ProgramOutput) -> None:
     """Do what the document says."""
-    kept, act, words = Kept(document["archive"]), document["act"], document["words"]
-    path, numbers = _plain(words[0]), [int(word) for word in words[1:]]
-    if act == "look":
-        own, entries = kept.below(path)
+    reader, action, arguments = ResultsReader(document["archive"]), document["act"], document["words"]
+    path, numbers = _normalize_path(arguments[0]), [int(word) for word in arguments[1:]]
+    if action == "look":
+        own, entries = reader.inspect_path(path)
         if own["type"] == "folder":
-            first, most = numbers
-            found = sorted(
+            first, limit = numbers
+            sorted_entries = sorted(
                 entries.values(),
-                key=lambda one: (one["type"] != "folder", one["name"].casefold(), one["name"]),
+                key=lambda entry: (entry["type"] != "folder", entry["name"].casefold(), entry["name"]),
             )
-            own |= {"total": len(found), "entries": found[first : first + most]}
-        out.say(own)
-    elif act == "read":
-        info, (first, most) = kept.file(path), numbers
+            own |= {"total": len(sorted_entries), "entries": sorted_entries[first : first + limit]}
+        out.respond(own)
+    elif action == "read":
+        info, (first, limit) = reader.require_file(path), numbers
         size = max(0, info.size - first)
-        size = min(size, most) if most else size
-        handle = os.open(kept.path, FILE)
+        size = min(size, limit) if limit else size
+        handle = os.open(reader.path, FILE)
         os.lseek(handle, info.offset_data + first, os.SEEK_SET)
-        out.say(facts_of(info, posixpath.basename(path)) | {"bytes": size}, read_on(handle, size, path))
-    elif act == "pack":
-        own, _ = kept.below(path)
-        top = name_of(words[0]) if path else "."
-        out.say(own | {"name": top}, kept.packed(path, top))
+        out.respond(
+            build_tar_entry_facts(info, posixpath.basename(path)) | {"bytes": size},
+            read_file_chunks(handle, size, path),
+        )
+    elif action == "pack":
+        own, _ = reader.inspect_path(path)
+        top = get_archive_name(arguments[0]) if path else "."
+        out.respond(own | {"name": top}, reader.pack_path(path, top))
         for text in document.get("missing", ()) if own["type"] == "folder" else ():
-            out.leave_out(text)
+            out.report_omission(text)
     else:
-        raise Fault("ended", "the allocation has ended, so its files can only be read")
+        raise FileOperationError("ended", "the allocation has ended, so its files can only be read")
 
 
 def main() -> int:
     """Do the work of the first argument."""
-    return run(work)
+    return run_file_program(serve_results_request)

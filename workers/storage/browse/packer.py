@@ -14,31 +14,33 @@ from workers.storage.browse.tree import (
     FOLDER,
     MODE_BITS,
     NS,
-    Facts,
-    Fault,
+    FileFacts,
+    FileOperationError,
     FolderEntry,
     Tree,
-    facts,
-    shown,
+    build_file_facts,
+    format_file_name,
 )
 
 TYPES: Final = {"folder": tarfile.DIRTYPE, "file": tarfile.REGTYPE, "link": tarfile.SYMTYPE}
 NO_CONTENT: Final = "is no file, folder or link"
 
 
-def packed(tree: Tree, path: str, leave_out: Callable[[str], None]) -> tuple[Facts, Iterator[bytes]]:
+def pack_tree_path(
+    tree: Tree, path: str, leave_out: Callable[[str], None]
+) -> tuple[FileFacts, Iterator[bytes]]:
     """Return the facts about a file or folder, and an archive of it."""
-    place, name = tree.existing(path), name_of(path)
-    return facts(place) | {"name": name}, Packer(tree, leave_out).pack(place, name)
+    place, name = tree.require_entry(path), get_archive_name(path)
+    return build_file_facts(place) | {"name": name}, Packer(tree, leave_out).pack(place, name)
 
 
-def name_of(path: str) -> str:
+def get_archive_name(path: str) -> str:
     """Return the name that a file or folder has in its archive. `/.` at the end means only what is in it."""
     last = path.rstrip("/").rpartition("/")[2]
     return "." if last in ("", "..") else last
 
 
-def read_on(handle: int, size: int, path: str) -> Iterator[bytes]:
+def read_file_chunks(handle: int, size: int, path: str) -> Iterator[bytes]:
     """Yield the next bytes of an open file. `path` is its name for people.
 
     A Fault ends the whole copy. An archive that went on would put a damaged file in the place of a good one.
@@ -47,9 +49,9 @@ def read_on(handle: int, size: int, path: str) -> Iterator[bytes]:
         try:
             chunk = os.read(handle, min(size, CHUNK_BYTES))
         except OSError as error:
-            raise Fault("not_read", f"{shown(path)}: {error.strerror}") from None
+            raise FileOperationError("not_read", f"{format_file_name(path)}: {error.strerror}") from None
         if not chunk:
-            raise Fault("changed", f"{shown(path)} became shorter while it was read")
+            raise FileOperationError("changed", f"{format_file_name(path)} became shorter while it was read")
         size -= len(chunk)
         yield chunk
 
@@ -68,21 +70,23 @@ class Packer:
         path = name
         while waiting:
             try:
-                found = next(waiting[-1], None)
-                if found is None:
+                next_entry = next(waiting[-1], None)
+                if next_entry is None:
                     waiting.pop()
                     continue
-                one, path = found
-                yield from self._entry(one, path)
-                if one.kind == "folder" and one.status and one.status.st_dev not in self._tree.closed:
-                    waiting.append(self._inside(os.open(one.name, FOLDER, dir_fd=one.folder), path))
+                entry, path = next_entry
+                yield from self._pack_entry(entry, path)
+                if entry.kind == "folder" and entry.status and entry.status.st_dev not in self._tree.closed:
+                    waiting.append(
+                        self._list_children(os.open(entry.name, FOLDER, dir_fd=entry.folder), path)
+                    )
             except FileNotFoundError:
                 continue  # it has just been deleted
             except OSError as error:
-                self._leave_out(f"{shown(path)}: {error.strerror}")
+                self._leave_out(f"{format_file_name(path)}: {error.strerror}")
         yield bytes(tarfile.RECORDSIZE)
 
-    def _inside(self, handle: int, path: str) -> Iterator[tuple[FolderEntry, str]]:
+    def _list_children(self, handle: int, path: str) -> Iterator[tuple[FolderEntry, str]]:
         try:
             for name in sorted(os.listdir(handle)):  # noqa: PTH208
                 with suppress(FileNotFoundError):
@@ -91,12 +95,12 @@ class Packer:
         finally:
             os.close(handle)
 
-    def _entry(self, place: FolderEntry, path: str) -> Iterator[bytes]:
+    def _pack_entry(self, place: FolderEntry, path: str) -> Iterator[bytes]:
         handle, status = -1, place.status
         assert status is not None
         info = tarfile.TarInfo(path)
         if place.kind == "other":
-            self._leave_out(f"{shown(path)} {NO_CONTENT}")
+            self._leave_out(f"{format_file_name(path)} {NO_CONTENT}")
             return
         info.type = TYPES[place.kind]
         if place.kind == "link":
@@ -118,7 +122,7 @@ class Packer:
         try:
             yield info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
             if handle >= 0:
-                yield from read_on(handle, info.size, path)
+                yield from read_file_chunks(handle, info.size, path)
                 yield bytes(-info.size % tarfile.BLOCKSIZE)
         finally:
             if handle >= 0:

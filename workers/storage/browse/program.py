@@ -23,27 +23,27 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import closing, suppress
 from typing import IO, Any, Final
 
-from workers.storage.browse.account import account_of, outer_id
-from workers.storage.browse.agent import offer_agent
-from workers.storage.browse.editor import edit
-from workers.storage.browse.packer import packed, read_on
-from workers.storage.browse.sftp import Server
+from workers.storage.browse.account import map_id_to_host, resolve_container_account
+from workers.storage.browse.agent import serve_ssh_agent
+from workers.storage.browse.editor import serve_edit_requests
+from workers.storage.browse.packer import pack_tree_path, read_file_chunks
+from workers.storage.browse.sftp import SftpServer
 from workers.storage.browse.space import Space, open_space
 from workers.storage.browse.tree import (
     CHUNK_BYTES,
     FOLDER,
-    Facts,
-    Fault,
+    FileFacts,
+    FileOperationError,
+    FileRequest,
     FolderEntry,
-    Order,
     Tree,
-    bottom_up,
-    facts,
-    shown,
+    build_file_facts,
+    format_file_name,
+    walk_bottom_up,
 )
-from workers.storage.browse.unpacker import Rules, unpacked
+from workers.storage.browse.unpacker import UnpackOptions, unpack_into_tree
 
-OF_KERNEL: Final = frozenset(
+KERNEL_FILE_SYSTEMS: Final = frozenset(
     (
         *("binfmt_misc", "bpf", "cgroup", "cgroup2", "configfs", "debugfs", "devpts", "efivarfs", "fusectl"),
         *("mqueue", "proc", "pstore", "securityfs", "selinuxfs", "sysfs", "tracefs"),
@@ -51,187 +51,194 @@ OF_KERNEL: Final = frozenset(
 )
 
 
-def look(tree: Tree, path: str, first: int, most: int) -> Facts:
+def inspect_tree_path(tree: Tree, path: str, first: int, limit: int) -> FileFacts:
     """Return the facts about a file. For a folder, add `total` and some of its entries, folders first."""
-    place = tree.existing(path)
+    place = tree.require_entry(path)
     if place.kind != "folder":
-        return facts(place)
+        return build_file_facts(place)
     handle = os.open(place.name, FOLDER, dir_fd=place.folder)
-    with os.scandir(handle) as found:
+    with os.scandir(handle) as children:
         names = sorted(
-            (not one.is_dir(follow_symlinks=False), one.name.casefold(), one.name) for one in found
+            (not child.is_dir(follow_symlinks=False), child.name.casefold(), child.name) for child in children
         )
     entries = []
-    for _, _, name in names[first : first + most]:
+    for _, _, name in names[first : first + limit]:
         with suppress(FileNotFoundError):  # it has just been deleted
             status = os.stat(name, dir_fd=handle, follow_symlinks=False)  # noqa: PTH116
-            entries.append(facts(FolderEntry(handle, name, status)))
-    return facts(place) | {"total": len(names), "entries": entries}
+            entries.append(build_file_facts(FolderEntry(handle, name, status)))
+    return build_file_facts(place) | {"total": len(names), "entries": entries}
 
 
-def content(tree: Tree, path: str, first: int, most: int) -> tuple[Facts, Iterator[bytes]]:
-    """Return the facts about a file, and at most `most` bytes of its content from `first` on; all if `most` is 0."""
-    place = tree.existing(path)
+def read_file_range(tree: Tree, path: str, first: int, limit: int) -> tuple[FileFacts, Iterator[bytes]]:
+    """Return the facts about a file, and at most `limit` bytes of its content from `first` on; all if `limit` is 0."""
+    place = tree.require_entry(path)
     if place.kind != "file":
-        raise Fault("not_a_file", f"{path} is no file")
+        raise FileOperationError("not_a_file", f"{path} is no file")
     handle = place.open()
     size = max(0, os.fstat(handle).st_size - first)
-    size = min(size, most) if most else size
+    size = min(size, limit) if limit else size
     os.lseek(handle, first, os.SEEK_SET)
-    return facts(place) | {"bytes": size}, read_on(handle, size, path)
+    return build_file_facts(place) | {"bytes": size}, read_file_chunks(handle, size, path)
 
 
-def delete(tree: Tree, path: str) -> Facts:
+def delete_tree_path(tree: Tree, path: str) -> FileFacts:
     """Delete a file, a link, or a folder with its content."""
-    place = tree.existing(path, follow=False)
+    place = tree.require_entry(path, follow=False)
     if place.name == ".":
-        raise Fault("not_deleted", f"{path} cannot be deleted")
-    for entry in bottom_up(place):
+        raise FileOperationError("not_deleted", f"{path} cannot be deleted")
+    for entry in walk_bottom_up(place):
         remove = os.rmdir if entry.kind == "folder" else os.unlink
         remove(entry.name, dir_fd=entry.folder)
-    return facts(place) if place.kind != "link" else {"name": place.name, "type": "link"}
+    return build_file_facts(place) if place.kind != "link" else {"name": place.name, "type": "link"}
 
 
-def make(tree: Tree, path: str) -> Facts:
+def create_tree_folder(tree: Tree, path: str) -> FileFacts:
     """Make a folder, which belongs to the owner of the folder above it."""
-    place = tree.find(path)
+    place = tree.resolve(path)
     if place.status is not None:
-        raise Fault("exists", f"{path} exists")
+        raise FileOperationError("exists", f"{path} exists")
     os.mkdir(place.name, 0o755, dir_fd=place.folder)
     if os.geteuid() == 0:
         above = os.fstat(place.folder)
         os.chown(place.name, above.st_uid, above.st_gid, dir_fd=place.folder, follow_symlinks=False)
-    return facts(tree.existing(path))
+    return build_file_facts(tree.require_entry(path))
 
 
-def tree_of(document: Order) -> Tree:
+def open_requested_tree(document: FileRequest) -> Tree:
     """Open the folder that the document names."""
     if "root" in document:
         return Tree(os.open(document["root"], FOLDER))
     # An open folder of /proc belongs to one process for ever, although another one may get its number.
     process = os.open(f"/proc/{int(document['process'])}", FOLDER)
 
-    def lines(name: str) -> list[str]:
+    def read_proc_lines(name: str) -> list[str]:
         handle = os.open(name, os.O_RDONLY | os.O_CLOEXEC, dir_fd=process)
         with os.fdopen(handle, encoding="utf-8", errors="replace") as file:
             return file.readlines()
 
-    if not any(document["belongs"] in line for line in lines(document.get("belongs_in", "cgroup"))):
-        raise Fault("gone", "it does not run")
+    if not any(document["belongs"] in line for line in read_proc_lines(document.get("belongs_in", "cgroup"))):
+        raise FileOperationError("gone", "it does not run")
     closed = set()
-    for line in lines("mountinfo"):
+    for line in read_proc_lines("mountinfo"):
         mount, _, kind = line.partition(" - ")
-        if kind.partition(" ")[0] in OF_KERNEL:
+        if kind.partition(" ")[0] in KERNEL_FILE_SYSTEMS:
             major, _, minor = mount.split()[2].partition(":")
             closed.add(os.makedev(int(major), int(minor)))
     root = os.open("root", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=process)
     return Tree(root, frozenset(closed))
 
 
-class Output:
+class ProgramOutput:
     """The output of the program: one line with the facts, and then content."""
 
     def __init__(self, file: IO[bytes]) -> None:
         self.file = file
-        self._told = False
+        self._responded = False
         self.code = 0
 
-    def say(self, document: Mapping[str, object], chunks: Iterable[bytes] = ()) -> None:
+    def respond(self, document: Mapping[str, object], chunks: Iterable[bytes] = ()) -> None:
         """Write the first line, and the content after it."""
-        self._told = True
+        self._responded = True
         self.file.write(json.dumps(document).encode() + b"\n")
         self.file.writelines(chunks)
         self.file.flush()
 
-    def leave_out(self, text: str) -> None:
+    def report_omission(self, text: str) -> None:
         """Say that something is missing in the content."""
         self.code = 1
         sys.stderr.write(f"{text}\n")
 
-    def refuse(self, fault: Fault) -> None:
+    def refuse(self, error: FileOperationError) -> None:
         """Say why the work is not possible, or why it ended early."""
-        if self._told:
-            self.leave_out(str(fault))
+        if self._responded:
+            self.report_omission(str(error))
         else:
-            self.say({"error": {"code": fault.code, "detail": str(fault)}})
+            self.respond({"error": {"code": error.code, "detail": str(error)}})
         self.code = 1
 
 
-def work(document: Order, out: Output) -> None:
+def serve_file_request(document: FileRequest, out: ProgramOutput) -> None:
     """Do what the document says."""
     # The socket is out of reach once the program has become the workload's user.
     with closing(open_space(document.get("space_socket", ""), document.get("room"))) as space:
         _dispatch(document, out, space)
 
 
-def _dispatch(document: Order, out: Output, space: Space) -> None:
-    tree = tree_of(document)
+def _dispatch(document: FileRequest, out: ProgramOutput, space: Space) -> None:
+    tree = open_requested_tree(document)
     home = document.get("home", "")
     if "user" in document:
-        account, process = account_of(tree, document["user"]), document["process"]
-        _become(
-            outer_id(process, "uid", account.uid), [outer_id(process, "gid", gid) for gid in account.gids]
+        account, process = resolve_container_account(tree, document["user"]), document["process"]
+        _switch_user(
+            map_id_to_host(process, "uid", account.uid),
+            [map_id_to_host(process, "gid", gid) for gid in account.gids],
         )
         home = home or account.home
     elif ids := document.get("ids"):
-        _become(ids[0], ids[1:])
-    act, words = document["act"], document["words"]
-    path = words[0] if words else "/"
-    numbers = [int(word) for word in words[1:]]
-    if act == "look":
-        out.say(look(tree, path, *numbers))
-    elif act == "read":
-        out.say(*content(tree, path, *numbers))
-    elif act == "pack":
-        out.say(*packed(tree, path, out.leave_out))
-    elif act == "unpack":
+        _switch_user(ids[0], ids[1:])
+    action, arguments = document["act"], document["words"]
+    path = arguments[0] if arguments else "/"
+    numbers = [int(word) for word in arguments[1:]]
+    if action == "look":
+        out.respond(inspect_tree_path(tree, path, *numbers))
+    elif action == "read":
+        out.respond(*read_file_range(tree, path, *numbers))
+    elif action == "pack":
+        out.respond(*pack_tree_path(tree, path, out.report_omission))
+    elif action == "unpack":
         user = (numbers[0], numbers[1]) if numbers[1:] and "root" in document else None  # of a restored file
-        out.say(unpacked(tree, path, sys.stdin.buffer, Rules(space=space, user=user), out.leave_out))
-    elif act == "delete":
-        out.say(delete(tree, path))
-    elif act == "folder":
-        out.say(make(tree, path))
-    elif act == "edit":
-        edit(tree.root, sys.stdin.buffer, out.say)
-    elif act == "sftp":
+        out.respond(
+            unpack_into_tree(
+                tree, path, sys.stdin.buffer, UnpackOptions(space=space, user=user), out.report_omission
+            )
+        )
+    elif action == "delete":
+        out.respond(delete_tree_path(tree, path))
+    elif action == "folder":
+        out.respond(create_tree_folder(tree, path))
+    elif action == "edit":
+        serve_edit_requests(tree.root, sys.stdin.buffer, out.respond)
+    elif action == "sftp":
         os.umask(0o022)
-        out.say({})
-        Server(tree, _folder_or_top(tree, home), space).serve(sys.stdin.buffer, out.file)
-    elif act == "agent":
-        offer_agent(tree, out.say)
+        out.respond({})
+        SftpServer(tree, _choose_start_folder(tree, home), space).serve(sys.stdin.buffer, out.file)
+    elif action == "agent":
+        serve_ssh_agent(tree, out.respond)
     else:
-        raise Fault("unknown_act", f"there is no {act!r}")
+        raise FileOperationError("unknown_act", f"there is no {action!r}")
 
 
-def _become(uid: int, gids: list[int]) -> None:
+def _switch_user(uid: int, gids: list[int]) -> None:
     os.setgroups(gids[1:])
     os.setgid(gids[0])
     os.setuid(uid)
 
 
-def _folder_or_top(tree: Tree, path: str) -> str:
-    with suppress(Fault, OSError):
-        if tree.find(path).kind == "folder":
+def _choose_start_folder(tree: Tree, path: str) -> str:
+    with suppress(FileOperationError, OSError):
+        if tree.resolve(path).kind == "folder":
             return path
     return "/"
 
 
-def run(work: Callable[[Any, Output], None]) -> int:
+def run_file_program(handler: Callable[[Any, ProgramOutput], None]) -> int:
     """Do the work of the first argument, and return the exit code."""
     file = os.fdopen(os.dup(1), "wb", buffering=CHUNK_BYTES)
-    out = Output(file)
+    out = ProgramOutput(file)
     try:
         try:
-            work(json.loads(sys.argv[1]), out)
-        except Fault as fault:
+            handler(json.loads(sys.argv[1]), out)
+        except FileOperationError as fault:
             out.refuse(fault)
         except BrokenPipeError:
             raise
         except OSError as error:
-            said = (
-                f"{shown(str(error.filename))}: {error.strerror}" if error.filename else str(error.strerror)
+            detail = (
+                f"{format_file_name(str(error.filename))}: {error.strerror}"
+                if error.filename
+                else str(error.strerror)
             )
-            out.refuse(Fault("failed", said))
+            out.refuse(FileOperationError("failed", detail))
         file.flush()
     except BrokenPipeError:
         os._exit(1)  # nobody listens
@@ -240,4 +247,4 @@ def run(work: Callable[[Any, Output], None]) -> int:
 
 def main() -> int:
     """Do the work of the first argument."""
-    return run(work)
+    return run_file_program(serve_file_request)

@@ -18,9 +18,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import IO, Final
 
-from workers.storage.browse.account import table
+from workers.storage.browse.account import read_account_table
 from workers.storage.browse.space import Space
-from workers.storage.browse.tree import FOLDER, LINKS_MAX, MODE_BITS, Fault, FolderEntry, Tree
+from workers.storage.browse.tree import FOLDER, LINKS_MAX, MODE_BITS, FileOperationError, FolderEntry, Tree
 
 INIT, VERSION, STATUS, HANDLE, DATA, NAME, ATTRS, EXTENDED, EXTENDED_REPLY = 1, 2, *range(101, 106), 200, 201
 OK, EOF, NO_SUCH_FILE, DENIED, FAILURE, BAD_MESSAGE, UNSUPPORTED = *range(6), 8
@@ -37,7 +37,7 @@ CODES: Final = {
     **dict.fromkeys((errno.EACCES, errno.EPERM, errno.EROFS, "closed"), DENIED),
 }
 # The type of an answer, and what follows its number. None says that all is well.
-Answer = tuple[int, bytes] | None
+SftpResponse = tuple[int, bytes] | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,219 +50,235 @@ class Attributes:
     times: tuple[int, int] | None = None
 
 
-class Request:
+class SftpRequest:
     """Reads the members of a request in turn. A short one raises `struct.error`."""
 
     def __init__(self, data: bytes) -> None:
         self._data, self._at = memoryview(data), 0
 
-    def number(self, form: str = ">I") -> int:
+    def read_number(self, form: str = ">I") -> int:
         """Return the next number."""
         (value,) = struct.unpack_from(form, self._data, self._at)
         self._at += struct.calcsize(form)
         return int(value)
 
-    def data(self) -> memoryview:
+    def read_bytes(self) -> memoryview:
         """Return the next string."""
-        size = self.number()
+        size = self.read_number()
         self._at += size
         if self._at > len(self._data):
             raise struct.error("the request ends early")
         return self._data[self._at - size : self._at]
 
-    def text(self) -> str:
+    def read_text(self) -> str:
         """Return the next string as a name."""
-        return os.fsdecode(bytes(self.data()))
+        return os.fsdecode(bytes(self.read_bytes()))
 
-    def attributes(self) -> Attributes:
+    def read_attributes(self) -> Attributes:
         """Return the next attributes. No file gets a setuid or setgid bit: this program may be the machine's root."""
-        flags = self.number()
+        flags = self.read_number()
         return Attributes(
-            self.number(">Q") if flags & HAS_SIZE else None,
-            (self.number(), self.number()) if flags & HAS_OWNER else None,
-            self.number() & MODE_BITS if flags & HAS_MODE else None,
-            (self.number(), self.number()) if flags & HAS_TIMES else None,
+            self.read_number(">Q") if flags & HAS_SIZE else None,
+            (self.read_number(), self.read_number()) if flags & HAS_OWNER else None,
+            self.read_number() & MODE_BITS if flags & HAS_MODE else None,
+            (self.read_number(), self.read_number()) if flags & HAS_TIMES else None,
         )
 
 
-class Server:
+class SftpServer:
     """One session. Relative paths begin in `home`, and the files may grow within `space`."""
 
     def __init__(self, tree: Tree, home: str, space: Space) -> None:
-        self._whole = self._tree = tree
+        self._root_tree = self._tree = tree
         self._home = home
         self._space = space
         self._files: set[int] = set()
         self._names: dict[int, Iterator[str]] = {}  # the rest of each open folder
         self._users, self._groups = (
-            {int(row[2]): row[0] for row in table(tree, path)} for path in ("/etc/passwd", "/etc/group")
+            {int(row[2]): row[0] for row in read_account_table(tree, path)}
+            for path in ("/etc/passwd", "/etc/group")
         )
-        self._extensions: dict[str, tuple[bytes, Callable[[Request], Answer]]] = {
+        self._extensions: dict[str, tuple[bytes, Callable[[SftpRequest], SftpResponse]]] = {
             "posix-rename@openssh.com": (b"1", lambda request: self._rename(request, replaces=True)),
-            "statvfs@openssh.com": (b"2", self._file_system),
+            "statvfs@openssh.com": (b"2", self._stat_file_system),
             "hardlink@openssh.com": (b"1", self._hard_link),
-            "fsync@openssh.com": (b"1", lambda request: os.fsync(self._handle(request))),
-            "limits@openssh.com": (b"1", _limits),
+            "fsync@openssh.com": (b"1", lambda request: os.fsync(self._read_handle(request))),
+            "limits@openssh.com": (b"1", _report_limits),
             "lsetstat@openssh.com": (b"1", self._set_without_following),
             "expand-path@openssh.com": (b"1", self._expand_path),
             "users-groups-by-id@openssh.com": (b"1", self._look_up_names),
             "copy-data": (b"1", self._copy_data),
         }
-        self._requests: dict[int, Callable[[Request], Answer]] = {
+        self._requests: dict[int, Callable[[SftpRequest], SftpResponse]] = {
             3: self._open,
             4: self._close,
             5: self._read,
             6: self._write,
             7: self._stat_without_following,
-            8: lambda request: (ATTRS, _attributes(os.fstat(self._handle(request)))),
+            8: lambda request: (ATTRS, _encode_attributes(os.fstat(self._read_handle(request)))),
             9: self._set_by_name,
-            10: lambda request: self._set(f"/proc/self/fd/{self._handle(request)}", request.attributes()),
+            10: lambda request: self._set_attributes(
+                f"/proc/self/fd/{self._read_handle(request)}", request.read_attributes()
+            ),
             11: self._open_folder,
             12: self._read_folder,
             13: self._remove,
             14: self._make_folder,
             15: self._remove_folder,
-            16: lambda request: _name(self._resolve_links(self._path(request))),
-            17: lambda request: (ATTRS, _attributes(self._existing(request).status)),
+            16: lambda request: _encode_name(self._resolve_links(self._read_path(request))),
+            17: lambda request: (ATTRS, _encode_attributes(self._require_entry(request).status)),
             18: self._rename,
             19: self._read_link,
             20: self._link,
-            EXTENDED: lambda request: self._extensions.get(request.text(), (b"", _unknown))[1](request),
+            EXTENDED: lambda request: self._extensions.get(request.read_text(), (b"", _refuse_unsupported))[
+                1
+            ](request),
         }
 
-    def serve(self, requests: IO[bytes], answers: IO[bytes]) -> None:
+    def serve(self, requests: IO[bytes], responses: IO[bytes]) -> None:
         """Answer requests until they end."""
         while len(head := requests.read(4)) == 4:
             if not 5 <= (size := int.from_bytes(head, "big")) <= PACKET_MAX_BYTES:
-                raise Fault("malformed", f"a request of SFTP has {size} bytes")
+                raise FileOperationError("malformed", f"a request of SFTP has {size} bytes")
             if len(data := requests.read(size)) < size:
                 return
-            request = Request(data)
-            kind, number = request.number(">B"), request.number()
+            request = SftpRequest(data)
+            kind, number = request.read_number(">B"), request.read_number()
             if kind == INIT:
-                offered = (_string(name.encode()) + _string(one[0]) for name, one in self._extensions.items())
+                offered = (
+                    _encode_string(name.encode()) + _encode_string(extension[0])
+                    for name, extension in self._extensions.items()
+                )
                 kind, number, body = VERSION, 3, b"".join(offered)
             else:
-                kind, body = self._answer(kind, request)
-            answers.writelines((struct.pack(">IBI", len(body) + 5, kind, number), body))
-            answers.flush()
+                kind, body = self._dispatch(kind, request)
+            responses.writelines((struct.pack(">IBI", len(body) + 5, kind, number), body))
+            responses.flush()
 
-    def _answer(self, kind: int, request: Request) -> tuple[int, bytes]:
+    def _dispatch(self, kind: int, request: SftpRequest) -> tuple[int, bytes]:
         try:
-            with self._whole.again() as self._tree:
-                return self._requests.get(kind, _unknown)(request) or _status(OK, "")
-        except Fault as fault:
-            if fault.code == "not_found":  # the client adds the path
-                return _status(NO_SUCH_FILE, "No such file")
-            return _status(CODES.get(fault.code, FAILURE), str(fault))
-        except OSError as fault:
-            return _status(CODES.get(fault.errno or 0, FAILURE), fault.strerror or "")
-        except (struct.error, ValueError, OverflowError) as fault:
-            return _status(BAD_MESSAGE, str(fault))
+            with self._root_tree.duplicate() as self._tree:
+                return self._requests.get(kind, _refuse_unsupported)(request) or _encode_status(OK, "")
+        except FileOperationError as error:
+            if error.code == "not_found":  # the client adds the path
+                return _encode_status(NO_SUCH_FILE, "No such file")
+            return _encode_status(CODES.get(error.code, FAILURE), str(error))
+        except OSError as error:
+            return _encode_status(CODES.get(error.errno or 0, FAILURE), error.strerror or "")
+        except (struct.error, ValueError, OverflowError) as error:
+            return _encode_status(BAD_MESSAGE, str(error))
 
-    def _path(self, request: Request) -> str:
-        return posixpath.join(self._home, request.text())
+    def _read_path(self, request: SftpRequest) -> str:
+        return posixpath.join(self._home, request.read_text())
 
     def _resolve_links(self, path: str) -> str:
         """Return an absolute path without links and dots. Only its last step may be missing."""
-        self._tree.find(path)
+        self._tree.resolve(path)
         resolved, steps, links = "/", path.split("/"), 0
         while steps:
             candidate = posixpath.normpath(posixpath.join(resolved, steps.pop(0)))
-            with self._whole.again() as tree:
-                entry = tree.find(candidate, follow=False)
+            with self._root_tree.duplicate() as tree:
+                entry = tree.resolve(candidate, follow=False)
                 if entry.kind != "link":
                     resolved = candidate
                     continue
                 target = os.readlink(entry.name, dir_fd=entry.folder)  # noqa: PTH115
             if (links := links + 1) > LINKS_MAX:  # the workload may change them meanwhile
-                raise Fault("not_found", f"{path} leads through too many links")
+                raise FileOperationError("not_found", f"{path} leads through too many links")
             if target.startswith("/"):
                 resolved = "/"
             steps[:0] = target.split("/")
         return resolved
 
-    def _expand_path(self, request: Request) -> Answer:
-        path, home = request.text(), self._home
+    def _expand_path(self, request: SftpRequest) -> SftpResponse:
+        path, home = request.read_text(), self._home
         if path.startswith("~"):
             user, _, path = path[1:].partition("/")
-            homes = {row[0]: row[5] for row in table(self._tree, "/etc/passwd") if row[5:]} | {"": home}
+            homes = {row[0]: row[5] for row in read_account_table(self._tree, "/etc/passwd") if row[5:]} | {
+                "": home
+            }
             if user not in homes:
-                raise Fault("no_user", "no such user")
+                raise FileOperationError("no_user", "no such user")
             path, home = path.lstrip("/"), homes[user]
-        return _name(self._resolve_links(posixpath.join(home, path)))
+        return _encode_name(self._resolve_links(posixpath.join(home, path)))
 
-    def _look_up_names(self, request: Request) -> Answer:
-        answer = b""
+    def _look_up_names(self, request: SftpRequest) -> SftpResponse:
+        response = b""
         for names in (self._users, self._groups):
-            ids = struct.iter_unpack(">I", request.data())
-            answer += _string(_texts(*(names.get(number, "")[:NAME_MAX_CHARS] for (number,) in ids)))
-        return EXTENDED_REPLY, answer
+            ids = struct.iter_unpack(">I", request.read_bytes())
+            response += _encode_string(
+                _encode_texts(*(names.get(number, "")[:NAME_MAX_CHARS] for (number,) in ids))
+            )
+        return EXTENDED_REPLY, response
 
-    def _existing(self, request: Request, *, follow: bool = True) -> FolderEntry:
-        path = self._path(request)
-        entry = self._tree.existing(path, follow=follow)
+    def _require_entry(self, request: SftpRequest, *, follow: bool = True) -> FolderEntry:
+        path = self._read_path(request)
+        entry = self._tree.require_entry(path, follow=follow)
         _require_folder_for_slash(path, entry)
         return entry
 
-    def _stat_without_following(self, request: Request) -> Answer:
-        path = self._path(request)
-        entry = self._tree.existing(path, follow=path.endswith("/"))
+    def _stat_without_following(self, request: SftpRequest) -> SftpResponse:
+        path = self._read_path(request)
+        entry = self._tree.require_entry(path, follow=path.endswith("/"))
         _require_folder_for_slash(path, entry)
-        return ATTRS, _attributes(entry.status)
+        return ATTRS, _encode_attributes(entry.status)
 
-    def _new(self, request: Request) -> FolderEntry:
-        return self._tree.find(self._path(request), follow=False)
+    def _resolve_new_entry(self, request: SftpRequest) -> FolderEntry:
+        return self._tree.resolve(self._read_path(request), follow=False)
 
-    def _handle(self, request: Request) -> int:
-        if (handle := int.from_bytes(request.data(), "big")) not in self._files:
-            raise Fault("failed", "no such file is open")
+    def _read_handle(self, request: SftpRequest) -> int:
+        if (handle := int.from_bytes(request.read_bytes(), "big")) not in self._files:
+            raise FileOperationError("failed", "no such file is open")
         return handle
 
-    def _opened(self, handle: int) -> Answer:
+    def _register_handle(self, handle: int) -> SftpResponse:
         if len(self._files) >= HANDLES_MAX:
             os.close(handle)
-            raise Fault("failed", f"{HANDLES_MAX} files are open")
+            raise FileOperationError("failed", f"{HANDLES_MAX} files are open")
         self._files.add(handle)
-        return HANDLE, _string(handle.to_bytes(4, "big"))
+        return HANDLE, _encode_string(handle.to_bytes(4, "big"))
 
-    def _open(self, request: Request) -> Answer:
-        path, wanted, mode = self._path(request), request.number(), request.attributes().mode
-        place = self._tree.find(path) if wanted & CREATES else self._tree.existing(path)
+    def _open(self, request: SftpRequest) -> SftpResponse:
+        path, wanted, mode = self._read_path(request), request.read_number(), request.read_attributes().mode
+        place = self._tree.resolve(path) if wanted & CREATES else self._tree.require_entry(path)
         if path.endswith("/"):
-            raise Fault("not_a_file", f"{path} names a folder")
+            raise FileOperationError("not_a_file", f"{path} names a folder")
         flags = {WRITES: os.O_WRONLY, READS | WRITES: os.O_RDWR}.get(wanted & (READS | WRITES), os.O_RDONLY)
         flags |= (os.O_APPEND if wanted & APPENDS else 0) | (os.O_TRUNC if wanted & TRUNCATES else 0)
         if place.status is None or wanted & EXCLUSIVE:
             self._space.take_entry(place.folder)
             flags |= os.O_CREAT | os.O_EXCL
-            return self._opened(
+            return self._register_handle(
                 os.open(place.name, flags, 0o666 if mode is None else mode, dir_fd=place.folder)
             )
         if place.kind != "file":
-            raise Fault("not_a_file", f"{path} is no file")
-        answer = self._opened(place.open(flags))
+            raise FileOperationError("not_a_file", f"{path} is no file")
+        response = self._register_handle(place.open(flags))
         self._space.release(place.status.st_size if wanted & TRUNCATES else 0)
-        return answer
+        return response
 
-    def _close(self, request: Request) -> None:
-        self._files.remove(handle := self._handle(request))
+    def _close(self, request: SftpRequest) -> None:
+        self._files.remove(handle := self._read_handle(request))
         self._names.pop(handle, None)
         os.close(handle)
 
-    def _read(self, request: Request) -> Answer:
-        handle, offset = self._handle(request), request.number(">Q")
-        data = os.pread(handle, min(request.number(), DATA_MAX_BYTES), offset)
-        return (DATA, _string(data)) if data else _status(EOF, "")
+    def _read(self, request: SftpRequest) -> SftpResponse:
+        handle, offset = self._read_handle(request), request.read_number(">Q")
+        data = os.pread(handle, min(request.read_number(), DATA_MAX_BYTES), offset)
+        return (DATA, _encode_string(data)) if data else _encode_status(EOF, "")
 
-    def _write(self, request: Request) -> None:
-        self._write_at(self._handle(request), request.number(">Q"), request.data())
+    def _write(self, request: SftpRequest) -> None:
+        self._write_at(self._read_handle(request), request.read_number(">Q"), request.read_bytes())
 
-    def _copy_data(self, request: Request) -> None:
-        source, start, length = self._handle(request), request.number(">Q"), request.number(">Q")
-        target, offset = self._handle(request), request.number(">Q")
+    def _copy_data(self, request: SftpRequest) -> None:
+        source, start, length = (
+            self._read_handle(request),
+            request.read_number(">Q"),
+            request.read_number(">Q"),
+        )
+        target, offset = self._read_handle(request), request.read_number(">Q")
         if os.path.sameopenfile(source, target):
-            raise Fault("failed", "a file cannot be copied onto itself")
+            raise FileOperationError("failed", "a file cannot be copied onto itself")
         end = start + length if length else os.fstat(source).st_size
         while start < end and (data := os.pread(source, min(end - start, DATA_MAX_BYTES), start)):
             self._write_at(target, offset, memoryview(data))
@@ -274,24 +290,24 @@ class Server:
             written = os.pwrite(handle, data, offset)
             offset, data = offset + written, data[written:]
 
-    def _set_by_name(self, request: Request) -> None:
-        with self._existing(request).pinned() as path:
-            self._set(path, request.attributes())
+    def _set_by_name(self, request: SftpRequest) -> None:
+        with self._require_entry(request).pin() as path:
+            self._set_attributes(path, request.read_attributes())
 
-    def _set_without_following(self, request: Request) -> None:
-        entry, wanted = self._existing(request, follow=False), request.attributes()
+    def _set_without_following(self, request: SftpRequest) -> None:
+        entry, wanted = self._require_entry(request, follow=False), request.read_attributes()
         if entry.kind != "link":
-            with entry.pinned() as path:
-                self._set(path, wanted)
+            with entry.pin() as path:
+                self._set_attributes(path, wanted)
             return
         if wanted.size is not None or wanted.mode is not None:
-            raise Fault("failed", "a link has no size or mode to set")
+            raise FileOperationError("failed", "a link has no size or mode to set")
         if wanted.times:
             os.utime(entry.name, wanted.times, dir_fd=entry.folder, follow_symlinks=False)
         if wanted.owner:
             os.chown(entry.name, *wanted.owner, dir_fd=entry.folder, follow_symlinks=False)
 
-    def _set(self, path: str, wanted: Attributes) -> None:
+    def _set_attributes(self, path: str, wanted: Attributes) -> None:
         if wanted.size is not None:
             self._resize(path, wanted.size)
         if wanted.mode is not None:
@@ -311,22 +327,28 @@ class Server:
         finally:
             os.close(handle)
 
-    def _open_folder(self, request: Request) -> Answer:
-        place = self._existing(request)
-        answer = self._opened(handle := os.open(place.name, FOLDER, dir_fd=place.folder))
+    def _open_folder(self, request: SftpRequest) -> SftpResponse:
+        place = self._require_entry(request)
+        response = self._register_handle(handle := os.open(place.name, FOLDER, dir_fd=place.folder))
         self._names[handle] = iter([".", "..", *os.listdir(handle)])  # noqa: PTH208
-        return answer
+        return response
 
-    def _read_folder(self, request: Request) -> Answer:
-        handle, found = self._handle(request), []
+    def _read_folder(self, request: SftpRequest) -> SftpResponse:
+        handle, entries = self._read_handle(request), []
         for name in itertools.islice(self._names.get(handle, ()), NAMES_AT_ONCE):
             with suppress(FileNotFoundError):  # it has just been deleted
-                above_root = name == ".." and os.path.sameopenfile(handle, self._whole.root)
+                above_root = name == ".." and os.path.sameopenfile(handle, self._root_tree.root)
                 status = os.lstat("." if above_root else name, dir_fd=handle)
-                found.append(_texts(name, self._line(name, status)) + _attributes(status))
-        return (NAME, struct.pack(">I", len(found)) + b"".join(found)) if found else _status(EOF, "")
+                entries.append(
+                    _encode_texts(name, self._format_long_name(name, status)) + _encode_attributes(status)
+                )
+        return (
+            (NAME, struct.pack(">I", len(entries)) + b"".join(entries))
+            if entries
+            else _encode_status(EOF, "")
+        )
 
-    def _line(self, name: str, status: os.stat_result) -> str:
+    def _format_long_name(self, name: str, status: os.stat_result) -> str:
         """Return the line of `ls -l`, which clients show unchanged."""
         user, group = (
             self._users.get(status.st_uid, status.st_uid),
@@ -334,52 +356,52 @@ class Server:
         )
         recent = 0 <= time.time() - status.st_mtime < HALF_YEAR_S
         changed = time.strftime(
-            "%b %e %H:%M" if recent else "%b %e  %Y", time.gmtime(_seconds(status.st_mtime))
+            "%b %e %H:%M" if recent else "%b %e  %Y", time.gmtime(_clamp_timestamp(status.st_mtime))
         )
         mode = stat.filemode(status.st_mode)
         return f"{mode} {status.st_nlink:4} {user:<8} {group:<8} {status.st_size:8} {changed} {name}"
 
-    def _remove(self, request: Request) -> None:
-        place = self._existing(request, follow=False)
+    def _remove(self, request: SftpRequest) -> None:
+        place = self._require_entry(request, follow=False)
         os.unlink(place.name, dir_fd=place.folder)
         self._space.release(place.status.st_size if place.status and place.status.st_nlink == 1 else 0)
 
-    def _make_folder(self, request: Request) -> None:
-        place, mode = self._new(request), request.attributes().mode
+    def _make_folder(self, request: SftpRequest) -> None:
+        place, mode = self._resolve_new_entry(request), request.read_attributes().mode
         self._space.take_entry(place.folder)
         os.mkdir(place.name, 0o777 if mode is None else mode, dir_fd=place.folder)
 
-    def _remove_folder(self, request: Request) -> None:
-        place = self._existing(request, follow=False)
+    def _remove_folder(self, request: SftpRequest) -> None:
+        place = self._require_entry(request, follow=False)
         os.rmdir(place.name, dir_fd=place.folder)
 
-    def _rename(self, request: Request, *, replaces: bool = False) -> None:
-        old, path = self._existing(request, follow=False), self._path(request)
+    def _rename(self, request: SftpRequest, *, replaces: bool = False) -> None:
+        old, path = self._require_entry(request, follow=False), self._read_path(request)
         _require_folder_for_slash(path, old)
-        new = self._tree.find(path, follow=False)
+        new = self._tree.resolve(path, follow=False)
         if new.status and not replaces:
-            raise Fault("exists", "the new name exists")
+            raise FileOperationError("exists", "the new name exists")
         os.rename(old.name, new.name, src_dir_fd=old.folder, dst_dir_fd=new.folder)
         self._space.release(new.status.st_size if new.status and new.status.st_nlink == 1 else 0)
 
-    def _read_link(self, request: Request) -> Answer:
-        place = self._existing(request, follow=False)
-        return _name(os.readlink(place.name, dir_fd=place.folder))  # noqa: PTH115
+    def _read_link(self, request: SftpRequest) -> SftpResponse:
+        place = self._require_entry(request, follow=False)
+        return _encode_name(os.readlink(place.name, dir_fd=place.folder))  # noqa: PTH115
 
-    def _link(self, request: Request) -> None:
+    def _link(self, request: SftpRequest) -> None:
         to, place = (
-            request.text(),
-            self._new(request),
+            request.read_text(),
+            self._resolve_new_entry(request),
         )  # OpenSSH has them in this order, and all clients follow it
         self._space.take_entry(place.folder)
         os.symlink(to, place.name, dir_fd=place.folder)  # noqa: PTH211
 
-    def _hard_link(self, request: Request) -> None:
-        old, new = self._existing(request, follow=False), self._new(request)
+    def _hard_link(self, request: SftpRequest) -> None:
+        old, new = self._require_entry(request, follow=False), self._resolve_new_entry(request)
         os.link(old.name, new.name, src_dir_fd=old.folder, dst_dir_fd=new.folder, follow_symlinks=False)
 
-    def _file_system(self, request: Request) -> Answer:
-        with self._existing(request).pinned() as path:
+    def _stat_file_system(self, request: SftpRequest) -> SftpResponse:
+        with self._require_entry(request).pin() as path:
             disk = os.statvfs(path)
         free = min(disk.f_bavail, self._space.free_bytes // disk.f_frsize)
         files = (disk.f_files, disk.f_ffree, disk.f_favail)
@@ -400,39 +422,39 @@ def _estimate_growth(handle: int, offset: int, length: int) -> int:
 def _require_folder_for_slash(path: str, entry: FolderEntry) -> None:
     """Refuse a trailing slash on anything but a folder, as the kernel does. A `Tree` ignores it."""
     if path.endswith("/") and entry.kind != "folder":
-        raise Fault("not_found", f"{path} is no folder")
+        raise FileOperationError("not_found", f"{path} is no folder")
 
 
-def _limits(request: Request) -> Answer:
+def _report_limits(request: SftpRequest) -> SftpResponse:
     return EXTENDED_REPLY, struct.pack(">4Q", PACKET_MAX_BYTES, DATA_MAX_BYTES, DATA_MAX_BYTES, HANDLES_MAX)
 
 
-def _unknown(request: Request) -> Answer:
-    return _status(UNSUPPORTED, "this server does not know the request")
+def _refuse_unsupported(request: SftpRequest) -> SftpResponse:
+    return _encode_status(UNSUPPORTED, "this server does not know the request")
 
 
-def _string(data: bytes) -> bytes:
+def _encode_string(data: bytes) -> bytes:
     return struct.pack(">I", len(data)) + data
 
 
-def _texts(*texts: str) -> bytes:
-    return b"".join(_string(os.fsencode(text)) for text in texts)
+def _encode_texts(*texts: str) -> bytes:
+    return b"".join(_encode_string(os.fsencode(text)) for text in texts)
 
 
-def _status(code: int, text: str) -> tuple[int, bytes]:
-    return STATUS, struct.pack(">I", code) + _texts(text, "en")
+def _encode_status(code: int, text: str) -> tuple[int, bytes]:
+    return STATUS, struct.pack(">I", code) + _encode_texts(text, "en")
 
 
-def _name(name: str) -> Answer:
-    return NAME, struct.pack(">I", 1) + _texts(name, name) + struct.pack(">I", 0)
+def _encode_name(name: str) -> SftpResponse:
+    return NAME, struct.pack(">I", 1) + _encode_texts(name, name) + struct.pack(">I", 0)
 
 
-def _attributes(status: os.stat_result | None) -> bytes:
+def _encode_attributes(status: os.stat_result | None) -> bytes:
     assert status is not None
-    times = (_seconds(status.st_atime), _seconds(status.st_mtime))
+    times = (_clamp_timestamp(status.st_atime), _clamp_timestamp(status.st_mtime))
     flags = HAS_SIZE | HAS_OWNER | HAS_MODE | HAS_TIMES
     return struct.pack(">IQ5I", flags, status.st_size, status.st_uid, status.st_gid, status.st_mode, *times)
 
 
-def _seconds(moment: float) -> int:
+def _clamp_timestamp(moment: float) -> int:
     return max(0, min(int(moment), (1 << 32) - 1))

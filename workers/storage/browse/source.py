@@ -13,25 +13,28 @@ from deployments.storage.files.services import load_recorded_results
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import browse
 from workers.executors.docker.folders import ENGINE
-from workers.remote.results import comes
-from workers.storage.browse.here import KEPT, Files, request
-from workers.storage.files.results import results_of
+from workers.remote.results import has_pending_results
+from workers.storage.browse.local_process import RESULTS_PROGRAM, FileProcess, build_program_argument
+from workers.storage.files.results import find_results_archive
 
 
-def in_folder(folder: Path, command: ExecCommand) -> Terminal:
+def open_folder_files(folder: Path, command: ExecCommand) -> Terminal:
     """Work on the files of a volume. A site that is not root may need the engine, because their owner is anybody."""
-    if os.geteuid() == 0 or not ENGINE.availability().available:
-        return Files(request(command, root=str(folder)))
-    return browse.below(ENGINE, folder, command)
+    if os.geteuid() == 0 or not ENGINE.check_availability().available:
+        return FileProcess(build_program_argument(command, root=str(folder)))
+    return browse.browse_host_folder(ENGINE, folder, command)
 
 
-def kept(allocation: Allocation, command: ExecCommand, *said: str) -> Terminal:
-    """Read the results that were kept at the end of an allocation. `said` tells more about what is missing."""
-    if comes(allocation, timezone.now()):
+def open_stored_results(allocation: Allocation, command: ExecCommand, *omissions: str) -> Terminal:
+    """Read the results that were kept at the end of an allocation. `omissions` tells more about what is missing."""
+    if has_pending_results(allocation, timezone.now()):
         detail = f"the results of {allocation} are still on their way to this site: try again in a moment"
-    elif path := results_of(allocation):
+    elif path := find_results_archive(allocation):
         missing = load_recorded_results(allocation).list_losses_below(command.argv[0]) if command.argv else []
-        return Files(request(command, archive=str(path), missing=[*missing, *said]), KEPT)
+        return FileProcess(
+            build_program_argument(command, archive=str(path), missing=[*missing, *omissions]),
+            RESULTS_PROGRAM,
+        )
     elif lost := load_recorded_results(allocation).left_out:
         detail = f"the results of {allocation} are missing: {'; '.join(lost)}"
     else:

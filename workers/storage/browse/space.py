@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from workers.storage.browse.tree import Fault
+from workers.storage.browse.tree import FileOperationError
 
 UNLIMITED: Final = 1 << 62
 # A folder or a long link takes a block, and the size of a file is rounded up to one.
@@ -35,7 +35,7 @@ class SpaceRequest(NamedTuple):
     mount: str = ""
 
 
-class Grant(NamedTuple):
+class SpaceGrant(NamedTuple):
     """The bytes that may be written within `valid_s`, of those that are `free`. `reason` names the tightest limit."""
 
     size: int
@@ -52,12 +52,12 @@ class Space:
         self._reason = reason
 
     def require(self, size: int, handle: int, name: str = "it", expected: int = 0) -> None:
-        """Raise Fault unless `size` more bytes fit where the open file or folder `handle` is."""
+        """Raise FileOperationError unless `size` more bytes fit where the open file or folder `handle` is."""
         if size > self.free_bytes:
-            raise self._no_room(name)
+            raise self._build_no_space_error(name)
 
     def take(self, size: int, handle: int, name: str = "it", expected: int = 0) -> None:
-        """Count bytes that are about to be written, of `expected` ones. Raise Fault if they do not fit."""
+        """Count bytes that are about to be written, of `expected` ones. Raise FileOperationError if they do not fit."""
         self.require(size, handle, name, expected)
         self.free_bytes -= size
 
@@ -71,8 +71,8 @@ class Space:
     def close(self) -> None:
         """End the upload."""
 
-    def _no_room(self, name: str) -> Fault:
-        return Fault("no_room", f"{name} does not fit: {self._reason}")
+    def _build_no_space_error(self, name: str) -> FileOperationError:
+        return FileOperationError("no_room", f"{name} does not fit: {self._reason}")
 
 
 class ReservedSpace(Space):
@@ -96,14 +96,14 @@ class ReservedSpace(Space):
                 return
             # An SFTP client has dozens of writes under way when the first one is refused.
             if not self._granted and size > self.free_bytes:
-                raise self._no_room(name)
+                raise self._build_no_space_error(name)
         self._send(SpaceRequest(self._used, size, expected, mount))
-        grant = Grant(*json.loads(self._read_line()))
+        grant = SpaceGrant(*json.loads(self._read_line()))
         self._mount, self._granted, self._used = mount, grant.size, 0
         self.free_bytes, self._reason = grant.free, grant.reason
         self._expires = time.monotonic() + grant.valid_s
         if size > grant.size:
-            raise self._no_room(name)
+            raise self._build_no_space_error(name)
 
     def take(self, size: int, handle: int, name: str = "it", expected: int = 0) -> None:
         """Use a part of the grant."""
@@ -142,14 +142,16 @@ class ReservedSpace(Space):
             while not select.select([self._connection], [], [], ALIVE_S)[0]:
                 self._alive()
             if not (data := self._connection.recv(1 << 16)):
-                raise Fault("failed", "the node could not reserve disk space; try again")
+                raise FileOperationError("failed", "the node could not reserve disk space; try again")
             line += data
         return line
 
 
-def open_space(address: str, room: tuple[int, str] | None, alive: Callable[[], None] = lambda: None) -> Space:
-    """Connect to the node's socket. With an engine on another machine there is none, and only `room` holds."""
-    fixed = Space(*room) if room else Space()
+def open_space(
+    address: str, limit: tuple[int, str] | None, alive: Callable[[], None] = lambda: None
+) -> Space:
+    """Connect to the node's socket. With an engine on another machine there is none, and only `limit` holds."""
+    fixed = Space(*limit) if limit else Space()
     if not address:
         return fixed
     connection = socket.socket(socket.AF_UNIX)

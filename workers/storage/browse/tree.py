@@ -27,7 +27,7 @@ SHOWN_MAX: Final = 200
 NS: Final = 10**9
 
 
-class Facts(TypedDict, total=False):
+class FileFacts(TypedDict, total=False):
     """A file, as the first line of an answer describes it. `to` is the target of a link."""
 
     name: str
@@ -38,10 +38,10 @@ class Facts(TypedDict, total=False):
     to: str
     bytes: int  # of the content that follows
     total: int  # of the entries of a folder
-    entries: list[Facts]
+    entries: list[FileFacts]
 
 
-class Order(TypedDict, total=False):
+class FileRequest(TypedDict, total=False):
     """The argument of a program that works on files. `program` explains the members."""
 
     act: str
@@ -59,7 +59,7 @@ class Order(TypedDict, total=False):
     missing: list[str]
 
 
-class Fault(Exception):
+class FileOperationError(Exception):
     """The work is not possible. `code` is for programs, the text for people."""
 
     def __init__(self, code: str, detail: str) -> None:
@@ -78,31 +78,34 @@ class FolderEntry:
     @property
     def kind(self) -> str:
         """folder, file, link, or other; empty if nothing is there."""
-        return kind_of(self.status.st_mode) if self.status else ""
+        return classify_file_mode(self.status.st_mode) if self.status else ""
 
     def open(self, flags: int = os.O_RDONLY) -> int:
         """Open the file or folder."""
         if not PIN:
             return os.open(self.name, flags | FILE, dir_fd=self.folder)
-        with self.pinned() as path:
+        with self.pin() as path:
             return os.open(path, flags | os.O_NONBLOCK | os.O_CLOEXEC)
 
     @contextmanager
-    def pinned(self) -> Iterator[str]:
+    def pin(self) -> Iterator[str]:
         """Yield a path that means the file or folder for certain.
 
         A workload may put a device in its place, and root must never open one.
         """
         handle = os.open(self.name, PIN | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=self.folder)
         try:
-            if self.kind not in ("file", "folder") or kind_of(os.fstat(handle).st_mode) != self.kind:
-                raise Fault("changed", f"{shown(self.name)} is being changed")
+            if (
+                self.kind not in ("file", "folder")
+                or classify_file_mode(os.fstat(handle).st_mode) != self.kind
+            ):
+                raise FileOperationError("changed", f"{format_file_name(self.name)} is being changed")
             yield f"/proc/self/fd/{handle}"
         finally:
             os.close(handle)
 
 
-def kind_of(mode: int) -> str:
+def classify_file_mode(mode: int) -> str:
     """Return the name of a type of files."""
     return next((name for test, name in KINDS if test(mode)), "other")
 
@@ -126,60 +129,62 @@ class Tree:
         while self._opened:
             os.close(self._opened.pop())
 
-    def again(self) -> Tree:
+    def duplicate(self) -> Tree:
         """Return the same files as a tree that is closed by itself, for a program that finds many paths."""
         return Tree(os.dup(self.root), self.closed, self._only)
 
-    def find(self, path: str, *, follow: bool = True) -> FolderEntry:
+    def resolve(self, path: str, *, follow: bool = True) -> FolderEntry:
         """Return the place of a path, whose last step need not exist. With `follow`, it is not that of a link.
 
         The folders on the way stay open as long as the tree.
         """
-        steps, above, links = _steps(path), [self.root], 0
+        steps, parents, links = _split_path_reversed(path), [self.root], 0
         while steps:
             step = steps.pop()
             if step == "..":
-                above = above[:-1] or above
+                parents = parents[:-1] or parents
                 continue
-            if self._only and len(above) == 1 and step != self._only:
-                raise Fault("not_found", f"{path} does not exist")
+            if self._only and len(parents) == 1 and step != self._only:
+                raise FileOperationError("not_found", f"{path} does not exist")
             try:
-                status = os.lstat(step, dir_fd=above[-1])
+                status = os.lstat(step, dir_fd=parents[-1])
             except FileNotFoundError:
                 if steps:
-                    raise Fault("not_found", f"{path} does not exist") from None
-                return FolderEntry(above[-1], step, None)
+                    raise FileOperationError("not_found", f"{path} does not exist") from None
+                return FolderEntry(parents[-1], step, None)
             if stat.S_ISLNK(status.st_mode) and (follow or steps):
                 links += 1
                 if links > LINKS_MAX:
-                    raise Fault("not_found", f"{path} leads through too many links")
-                to = os.readlink(step, dir_fd=above[-1])  # noqa: PTH115 - a Path has no open folder
-                above = [self.root] if to.startswith("/") else above
-                steps += _steps(to)
+                    raise FileOperationError("not_found", f"{path} leads through too many links")
+                target = os.readlink(step, dir_fd=parents[-1])  # noqa: PTH115 - a Path has no open folder
+                parents = [self.root] if target.startswith("/") else parents
+                steps += _split_path_reversed(target)
                 continue
             if steps and stat.S_ISDIR(status.st_mode):
-                self._opened.append(os.open(step, PIN | FOLDER, dir_fd=above[-1]))
+                self._opened.append(os.open(step, PIN | FOLDER, dir_fd=parents[-1]))
                 status = os.fstat(self._opened[-1])
             if stat.S_ISDIR(status.st_mode) and status.st_dev in self.closed:
-                raise Fault("closed", f"{path} belongs to the kernel: use a terminal")
+                raise FileOperationError("closed", f"{path} belongs to the kernel: use a terminal")
             if not steps:
-                return FolderEntry(above[-1], step, status)
+                return FolderEntry(parents[-1], step, status)
             if not stat.S_ISDIR(status.st_mode):
-                raise Fault("not_found", f"{path} does not exist: {shown(step)} is no folder")
-            above.append(self._opened[-1])
-        if self._only and len(above) == 1:
-            raise Fault("not_found", f"{path} does not exist")
-        return FolderEntry(above[-1], ".", os.fstat(above[-1]))
+                raise FileOperationError(
+                    "not_found", f"{path} does not exist: {format_file_name(step)} is no folder"
+                )
+            parents.append(self._opened[-1])
+        if self._only and len(parents) == 1:
+            raise FileOperationError("not_found", f"{path} does not exist")
+        return FolderEntry(parents[-1], ".", os.fstat(parents[-1]))
 
-    def existing(self, path: str, *, follow: bool = True) -> FolderEntry:
+    def require_entry(self, path: str, *, follow: bool = True) -> FolderEntry:
         """Return the place of a path; Fault if nothing is there."""
-        place = self.find(path, follow=follow)
+        place = self.resolve(path, follow=follow)
         if place.status is None:
-            raise Fault("not_found", f"{path} does not exist")
+            raise FileOperationError("not_found", f"{path} does not exist")
         return place
 
 
-def bottom_up(top: FolderEntry) -> Iterator[FolderEntry]:
+def walk_bottom_up(top: FolderEntry) -> Iterator[FolderEntry]:
     """Yield an entry and all below it, each folder after its content. Links are not followed.
 
     A workload can nest folders deeper than Python recurses, or than a process has handles. So only one folder is open,
@@ -191,24 +196,24 @@ def bottom_up(top: FolderEntry) -> Iterator[FolderEntry]:
         while names or above:
             if not names:
                 name, expected, names = above.pop()
-                status, handle = os.fstat(handle), _step(handle, "..", PIN)
+                status, handle = os.fstat(handle), _change_folder(handle, "..", PIN)
                 if not os.path.samestat(os.fstat(handle), expected):
-                    raise Fault("changed", f"{shown(name)} is being moved")
+                    raise FileOperationError("changed", f"{format_file_name(name)} is being moved")
                 yield FolderEntry(handle, name, status)
                 continue
             name = names.pop()
             entry = FolderEntry(handle, name, os.lstat(name, dir_fd=handle))
             # An empty folder may lack the right to be entered, and then has no way back.
-            if entry.kind == "folder" and (inside := _names_in(entry)):
+            if entry.kind == "folder" and (inside := _list_names(entry)):
                 above.append((name, os.fstat(handle), names))
-                handle, names = _step(handle, name), inside
+                handle, names = _change_folder(handle, name), inside
             else:
                 yield entry
     finally:
         os.close(handle)
 
 
-def _names_in(entry: FolderEntry) -> list[str]:
+def _list_names(entry: FolderEntry) -> list[str]:
     handle = os.open(entry.name, FOLDER, dir_fd=entry.folder)
     try:
         return os.listdir(handle)  # noqa: PTH208 - a Path has no open folder
@@ -216,27 +221,27 @@ def _names_in(entry: FolderEntry) -> list[str]:
         os.close(handle)
 
 
-def _step(handle: int, name: str, flags: int = 0) -> int:
+def _change_folder(handle: int, name: str, flags: int = 0) -> int:
     """Open a folder in place of the one that has it."""
     opened = os.open(name, FOLDER | flags, dir_fd=handle)
     os.close(handle)
     return opened
 
 
-def shown(name: str) -> str:
+def format_file_name(name: str) -> str:
     """Return a name for messages. A workload chose it, so it must not add lines or steer a terminal."""
     return name if name.isprintable() and len(name) <= SHOWN_MAX else repr(name[:SHOWN_MAX])
 
 
-def _steps(path: str) -> list[str]:
+def _split_path_reversed(path: str) -> list[str]:
     """Return the steps of a path, the last one first."""
     return [step for step in reversed(path.split("/")) if step not in ("", ".")]
 
 
-def facts(place: FolderEntry) -> Facts:
+def build_file_facts(place: FolderEntry) -> FileFacts:
     """Return what is known about a file. A byte of its name that is not UTF-8 is a lone surrogate."""
     assert place.status is not None
-    found: Facts = {
+    details: FileFacts = {
         "name": place.name,
         "type": place.kind,
         "size": place.status.st_size,
@@ -244,5 +249,5 @@ def facts(place: FolderEntry) -> Facts:
         "changed": int(place.status.st_mtime),
     }
     if place.kind == "link":
-        found["to"] = os.readlink(place.name, dir_fd=place.folder)  # noqa: PTH115
-    return found
+        details["to"] = os.readlink(place.name, dir_fd=place.folder)  # noqa: PTH115
+    return details

@@ -17,22 +17,30 @@ from typing import IO, Final, Self
 
 from workers.storage.browse.packer import NO_CONTENT
 from workers.storage.browse.space import Space
-from workers.storage.browse.tree import CHUNK_BYTES, FOLDER, MODE_BITS, NS, Fault, Tree, shown
+from workers.storage.browse.tree import (
+    CHUNK_BYTES,
+    FOLDER,
+    MODE_BITS,
+    NS,
+    FileOperationError,
+    Tree,
+    format_file_name,
+)
 
 ENTRIES_MAX: Final = 2_000_000
 PATH_MAX: Final = 4_096
 # `tarfile` reads the headers that describe an entry into memory.
-DESCRIBING: Final = (b"x", b"X", b"g", b"L", b"K")
+EXTENDED_HEADER_TYPES: Final = (b"x", b"X", b"g", b"L", b"K")
 DESCRIPTION_MAX_BYTES: Final = 1 << 16
 # A copy leaves a hundredth of a disk free, and at most so much.
 SPARE_MAX_BYTES: Final = 256 << 20
 
 # The most bytes to write, and what limits them.
-Room = tuple[int, str]
+SpaceLimit = tuple[int, str]
 
 
 @dataclass(frozen=True, slots=True)
-class Arrival:
+class StagedFile:
     """A whole file or link, called `new` in an open folder, which is about to become `name`. `path` is for people."""
 
     folder: int
@@ -42,7 +50,7 @@ class Arrival:
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class UnpackOptions:
     """Further limits and choices for one archive."""
 
     space: Space = field(default_factory=Space)
@@ -50,7 +58,7 @@ class Rules:
     # Says why a link with this target, so many folders deep in the copy, stays behind; empty if it may come.
     bars_link: Callable[[bytes, int], str] = lambda to, depth: ""
     # Returns the name that an arrival gets; an empty one drops it.
-    names: Callable[[Arrival], str] = lambda arrival: arrival.name
+    names: Callable[[StagedFile], str] = lambda arrival: arrival.name
     # A folder of the archive takes the place of a link. Otherwise the link is a Fault.
     replaces_links: bool = False
     spares_disk: bool = False
@@ -58,8 +66,8 @@ class Rules:
     user: tuple[int, int] | None = None
 
 
-class Header(tarfile.TarInfo):
-    """The header of an entry. `TarFile` takes a broken one for the end of the archive, so this one raises a Fault."""
+class StrictTarInfo(tarfile.TarInfo):
+    """The header of an entry. `TarFile` takes a broken one for the end of the archive, so this one raises a FileOperationError."""
 
     @classmethod
     def frombuf(cls, buf: bytes | bytearray, encoding: str, errors: str) -> Self:
@@ -75,9 +83,9 @@ class Header(tarfile.TarInfo):
         except tarfile.HeaderError as error:
             if buf.count(0) == tarfile.BLOCKSIZE:
                 raise
-            raise _broken(str(error)) from None
-        if header.size < 0 or (header.type in DESCRIBING and header.size > DESCRIPTION_MAX_BYTES):
-            raise _broken(f"a header has the size {header.size}")
+            raise _build_archive_error(str(error)) from None
+        if header.size < 0 or (header.type in EXTENDED_HEADER_TYPES and header.size > DESCRIPTION_MAX_BYTES):
+            raise _build_archive_error(f"a header has the size {header.size}")
         return header
 
 
@@ -88,28 +96,30 @@ class Unpacker:
     files belong to the owner of what they replace, or else of their folder.
     """
 
-    def __init__(self, folder: int, name: str, rules: Rules, leave_out: Callable[[str], None]) -> None:
+    def __init__(
+        self, folder: int, name: str, rules: UnpackOptions, leave_out: Callable[[str], None]
+    ) -> None:
         self.files = self.bytes = 0
         self._top = folder
         self._name = name
         self._rules = rules
         self._leave_out = leave_out
-        self._owned = os.geteuid() == 0
+        self._is_root = os.geteuid() == 0
         self._entries = 0
         self._new = f".dms-{os.urandom(8).hex()}"
         self._at: tuple[list[str], int] = ([], os.dup(folder))
         self._folders: list[tuple[str, int, int]] = []
         self._written: set[int] = set()
-        # The names of those files that `Rules.names` has changed, for their hard links.
+        # The names of those files that `UnpackOptions.names` has changed, for their hard links.
         self._renamed: dict[str, str] = {}
 
-    def unpack(self, archive: IO[bytes], seen: Callable[[int], None] = lambda count: None) -> None:
-        """Read the archive to its end; `seen` hears the number of bytes of each chunk. Fault if it is broken."""
+    def unpack(self, archive: IO[bytes], on_progress: Callable[[int], None] = lambda count: None) -> None:
+        """Read the archive to its end; `on_progress` hears the number of bytes of each chunk. Fault if it is broken."""
         try:
             with tarfile.open(
                 fileobj=archive,
                 mode="r|",  # its own buffer stays small, because it copies all of that for each header
-                tarinfo=Header,
+                tarinfo=StrictTarInfo,
                 encoding="utf-8",
                 errors="surrogateescape",
             ) as tar:
@@ -117,51 +127,57 @@ class Unpacker:
                     # It would remember them all.
                     tar.members.clear()  # type: ignore[attr-defined]
                     tar.pax_headers = {}
-                    self._one(tar, info, seen)
+                    self._unpack_entry(tar, info, on_progress)
             for path, mode, changed in reversed(self._folders):
                 handle = self._enter(path.split("/"))
                 os.fchmod(handle, mode)
                 os.utime(handle, ns=(changed, changed))
         except (tarfile.TarError, ValueError, ArithmeticError, IndexError, RecursionError) as error:
-            raise _broken(shown(str(error))) from None
+            raise _build_archive_error(format_file_name(str(error))) from None
         finally:
             os.close(self._at[1])
         # Read the bytes after the end of the archive, or its sender would wait.
         while archive.read(CHUNK_BYTES):
             continue
 
-    def _one(self, tar: tarfile.TarFile, info: tarfile.TarInfo, seen: Callable[[int], None]) -> None:
-        steps = self._steps(info.name)
+    def _unpack_entry(
+        self, tar: tarfile.TarFile, info: tarfile.TarInfo, on_progress: Callable[[int], None]
+    ) -> None:
+        steps = self._split_path(info.name)
         path = "/".join(steps)
-        self._count()
+        self._count_entry()
         try:
             if info.isdir():
                 # The folder that gets the copy is the caller's, and keeps its mode.
-                theirs = not steps or (steps == [self._name] and _is_folder(self._top, self._name))
+                is_destination = not steps or (steps == [self._name] and _is_folder(self._top, self._name))
                 self._enter(steps)
-                if not theirs:
-                    self._folders.append((path, info.mode & MODE_BITS, _changed(info)))
+                if not is_destination:
+                    self._folders.append((path, info.mode & MODE_BITS, _read_mtime_ns(info)))
             elif not steps:
-                raise _broken("an entry has no name")
+                raise _build_archive_error("an entry has no name")
             elif info.isreg() or info.issym() or info.islnk():
-                self._place(tar, info, steps, seen)
+                self._install_entry(tar, info, steps, on_progress)
             else:
-                self._leave_out(f"{shown(path)} {NO_CONTENT}")
+                self._leave_out(f"{format_file_name(path)} {NO_CONTENT}")
         except OSError as error:
-            raise Fault("not_written", f"{shown(path)}: {error.strerror}") from None
+            raise FileOperationError("not_written", f"{format_file_name(path)}: {error.strerror}") from None
 
-    def _place(
-        self, tar: tarfile.TarFile, info: tarfile.TarInfo, steps: list[str], seen: Callable[[int], None]
+    def _install_entry(
+        self,
+        tar: tarfile.TarFile,
+        info: tarfile.TarInfo,
+        steps: list[str],
+        on_progress: Callable[[int], None],
     ) -> None:
         """Make a file or link under a name of its own, and then give it the right one."""
-        arrival = Arrival(self._enter(steps[:-1]), self._new, steps[-1], "/".join(steps))
-        self._rules.space.take_entry(arrival.folder, shown(arrival.name))
+        arrival = StagedFile(self._enter(steps[:-1]), self._new, steps[-1], "/".join(steps))
+        self._rules.space.take_entry(arrival.folder, format_file_name(arrival.name))
         left_over = True
         try:
             if info.isreg():
-                self._file(tar, info, arrival, seen)
-            elif why := self._link(info, arrival, len(steps) - 1 - bool(self._name)):
-                self._leave_out(f"{shown(arrival.path)} {why}")
+                self._write_file(tar, info, arrival, on_progress)
+            elif reason := self._create_link(info, arrival, len(steps) - 1 - bool(self._name)):
+                self._leave_out(f"{format_file_name(arrival.path)} {reason}")
                 return
             if name := self._rules.names(arrival):
                 os.rename(arrival.new, name, src_dir_fd=arrival.folder, dst_dir_fd=arrival.folder)
@@ -174,19 +190,19 @@ class Unpacker:
                 with suppress(FileNotFoundError):
                     os.unlink(arrival.new, dir_fd=arrival.folder)
 
-    def _link(self, info: tarfile.TarInfo, arrival: Arrival, depth: int) -> str:
+    def _create_link(self, info: tarfile.TarInfo, arrival: StagedFile, depth: int) -> str:
         """Make a link or a further name of a file. Return why it stays behind, if it does."""
         to = info.linkname
         if info.islnk():
-            *above, first = self._steps(to) or [""]
+            *above, first = self._split_path(to) or [""]
             first = self._renamed.get("/".join([*above, first])) or first
-            source = self._opened(above)
+            source = self._open_folders(above)
             try:
                 status = None
                 with suppress(FileNotFoundError):
                     status = os.stat(first, dir_fd=source, follow_symlinks=False)  # noqa: PTH116
                 if status is None or status.st_ino not in self._written:
-                    return f"is another name of {shown(to)}, which has not come"
+                    return f"is another name of {format_file_name(to)}, which has not come"
                 if not stat.S_ISLNK(status.st_mode):
                     os.link(
                         first,
@@ -200,18 +216,22 @@ class Unpacker:
                 to = os.readlink(first, dir_fd=source)  # noqa: PTH115
             finally:
                 os.close(source)
-        if why := self._rules.bars_link(os.fsencode(to), depth):
-            return why
-        changed = _changed(info)
+        if reason := self._rules.bars_link(os.fsencode(to), depth):
+            return reason
+        changed = _read_mtime_ns(info)
         os.symlink(to, arrival.new, dir_fd=arrival.folder)  # noqa: PTH211
         os.utime(arrival.new, ns=(changed, changed), dir_fd=arrival.folder, follow_symlinks=False)
         self._written.add(os.lstat(arrival.new, dir_fd=arrival.folder).st_ino)
         return ""
 
-    def _file(
-        self, tar: tarfile.TarFile, info: tarfile.TarInfo, arrival: Arrival, seen: Callable[[int], None]
+    def _write_file(
+        self,
+        tar: tarfile.TarFile,
+        info: tarfile.TarInfo,
+        arrival: StagedFile,
+        on_progress: Callable[[int], None],
     ) -> None:
-        self._demand_room(arrival, info.size)
+        self._require_space(arrival, info.size)
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         handle = os.open(arrival.new, flags, 0o600, dir_fd=arrival.folder)
         try:
@@ -219,15 +239,15 @@ class Unpacker:
             assert source is not None
             remaining = info.size
             while chunk := source.read(CHUNK_BYTES):
-                self._rules.space.take(len(chunk), handle, shown(arrival.name), expected=remaining)
+                self._rules.space.take(len(chunk), handle, format_file_name(arrival.name), expected=remaining)
                 remaining -= len(chunk)
                 left = memoryview(chunk)
                 while left:
                     left = left[os.write(handle, left) :]
                 self.bytes += len(chunk)
-                seen(len(chunk))
+                on_progress(len(chunk))
             own = os.fstat(handle)
-            if self._owned:
+            if self._is_root:
                 try:
                     status = os.lstat(arrival.name, dir_fd=arrival.folder)
                 except FileNotFoundError:
@@ -235,34 +255,40 @@ class Unpacker:
                 user = self._rules.user or (status.st_uid, status.st_gid)
                 if (own.st_uid, own.st_gid) != user:
                     os.fchown(handle, *user)
-            changed = _changed(info)
+            changed = _read_mtime_ns(info)
             os.fchmod(handle, info.mode & MODE_BITS)
             os.utime(handle, ns=(changed, changed))
             self._written.add(own.st_ino)
         finally:
             os.close(handle)
 
-    def _demand_room(self, arrival: Arrival, size: int) -> None:
+    def _require_space(self, arrival: StagedFile, size: int) -> None:
         if size < 0:
-            raise _broken(f"{shown(arrival.path)} has the size {size}")
-        self._rules.space.require(size, arrival.folder, shown(arrival.name))
+            raise _build_archive_error(f"{format_file_name(arrival.path)} has the size {size}")
+        self._rules.space.require(size, arrival.folder, format_file_name(arrival.name))
         if self._rules.spares_disk and (disk := os.fstatvfs(arrival.folder)).f_blocks:
             free = disk.f_bavail * disk.f_frsize - min(disk.f_blocks * disk.f_frsize // 100, SPARE_MAX_BYTES)
             if size > free:
-                said = f"it has {size:,} bytes, and the disk has room for {max(free, 0):,}"
-                raise Fault("no_room", f"{shown(arrival.name)} does not fit: {said}")
+                detail = f"it has {size:,} bytes, and the disk has room for {max(free, 0):,}"
+                raise FileOperationError(
+                    "no_room", f"{format_file_name(arrival.name)} does not fit: {detail}"
+                )
 
-    def _count(self) -> None:
+    def _count_entry(self) -> None:
         self._entries += 1
         if self._entries > self._rules.entries_max:
-            raise Fault("too_many", f"a copy may have {self._rules.entries_max:,} files and folders")
+            raise FileOperationError(
+                "too_many", f"a copy may have {self._rules.entries_max:,} files and folders"
+            )
 
-    def _steps(self, name: str) -> list[str]:
+    def _split_path(self, name: str) -> list[str]:
         steps = [step for step in name.split("/") if step not in ("", ".")]
         if ".." in steps:
-            raise Fault("broken_archive", f"the archive leaves its folder: {shown(name)}")
+            raise FileOperationError(
+                "broken_archive", f"the archive leaves its folder: {format_file_name(name)}"
+            )
         if len(name) > PATH_MAX:
-            raise _broken(f"a path has more than {PATH_MAX} characters")
+            raise _build_archive_error(f"a path has more than {PATH_MAX} characters")
         if not self._name:
             return steps
         whole = name.startswith("./") or not steps
@@ -271,22 +297,22 @@ class Unpacker:
     def _enter(self, steps: list[str]) -> int:
         """Return a folder, which stays open for the next file."""
         if self._at[0] != steps:
-            before, self._at = self._at[1], (steps, self._opened(steps))
+            before, self._at = self._at[1], (steps, self._open_folders(steps))
             os.close(before)
         return self._at[1]
 
-    def _opened(self, steps: Sequence[str]) -> int:
+    def _open_folders(self, steps: Sequence[str]) -> int:
         """Open a folder below the first one, and make what is missing."""
         handle = os.dup(self._top)
         for number, step in enumerate(steps, 1):
             above = handle
             try:
-                handle = self._below(above, step, listed=number == len(steps))
+                handle = self._open_subfolder(above, step, is_in_archive=number == len(steps))
             finally:
                 os.close(above)
         return handle
 
-    def _below(self, above: int, name: str, *, listed: bool) -> int:
+    def _open_subfolder(self, above: int, name: str, *, is_in_archive: bool) -> int:
         try:
             return os.open(name, FOLDER, dir_fd=above)
         except NotADirectoryError:
@@ -295,48 +321,48 @@ class Unpacker:
             os.unlink(name, dir_fd=above)
         except FileNotFoundError:
             pass
-        if not listed:  # one entry can ask for many folders
-            self._count()
-        self._rules.space.take_entry(above, shown(name))
+        if not is_in_archive:  # one entry can ask for many folders
+            self._count_entry()
+        self._rules.space.take_entry(above, format_file_name(name))
         os.mkdir(name, 0o755, dir_fd=above)
-        if self._owned:
+        if self._is_root:
             status = os.fstat(above)
             os.chown(name, status.st_uid, status.st_gid, dir_fd=above, follow_symlinks=False)
         return os.open(name, FOLDER, dir_fd=above)
 
 
-def unpacked(
+def unpack_into_tree(
     tree: Tree,
     path: str,
     archive: IO[bytes],
-    rules: Rules,
+    rules: UnpackOptions,
     leave_out: Callable[[str], None],
     *,
     only: str = "",
-    seen: Callable[[int], None] = lambda count: None,
+    on_progress: Callable[[int], None] = lambda count: None,
 ) -> dict[str, int]:
     """Unpack an archive into the folder `path`. If it does not exist, the first name in the archive becomes it.
 
     `only` is the one name that the archive may add to an existing folder.
     """
-    place = tree.find(path)
+    place = tree.resolve(path)
     if place.kind in ("", "file") and not path.endswith("/"):
         # The way there may have been opened without the right to read.
         inner, name = ".", place.name
     elif place.kind == "folder":
         inner, name = place.name, only
     else:
-        raise Fault("not_found", f"{path} is no folder")
+        raise FileOperationError("not_found", f"{path} is no folder")
     folder = os.open(inner, FOLDER, dir_fd=place.folder)
     try:
         unpacker = Unpacker(folder, name, rules, leave_out)
-        unpacker.unpack(archive, seen)
+        unpacker.unpack(archive, on_progress)
     finally:
         os.close(folder)
     return {"files": unpacker.files, "bytes": unpacker.bytes}
 
 
-def _changed(info: tarfile.TarInfo) -> int:
+def _read_mtime_ns(info: tarfile.TarInfo) -> int:
     """Return the time of an entry in nanoseconds, which `tarfile` would round."""
     exact = Decimal(info.pax_headers.get("mtime", info.mtime))
     return int(max(min(exact, Decimal(2**33)), Decimal(-(2**31))) * NS)
@@ -349,5 +375,5 @@ def _is_folder(above: int, name: str) -> bool:
         return False
 
 
-def _broken(why: str) -> Fault:
-    return Fault("broken_archive", f"the archive is broken: {why}")
+def _build_archive_error(reason: str) -> FileOperationError:
+    return FileOperationError("broken_archive", f"the archive is broken: {reason}")

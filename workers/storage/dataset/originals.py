@@ -32,84 +32,91 @@ from node.storage.services import drop_stored_group
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import ExecutorError
 from workers.storage.dataset.store import DatasetStore
-from workers.storage.files.packing import Packing
-from workers.storage.transfer.end import plain
-from workers.streams.remote_terminal import ConnectionLost
+from workers.storage.files.bundle_builder import BundleBuilder
+from workers.storage.transfer.endpoint import sanitize_remote_text
+from workers.streams.remote_terminal import ConnectionLostError
 from workers.streams.terminals import AllocationTerminals
 
 State = DatasetVersion.State
-TELL_EVERY_S: Final = 1.0
-NOTED_MAX: Final = 3
+REPORT_EVERY_S: Final = 1.0
+OMISSIONS_SHOWN_MAX: Final = 3
 FACTS_MAX_BYTES: Final = 1 << 16
 
 
-def owners_due() -> set[int]:
+def list_owners_with_dataset_work() -> set[int]:
     """Return the owners whose datasets need work."""
     rows = DatasetVersion.objects.exclude(state=State.READY).select_related("dataset__owner")
     waiting = [version for version in rows if version.state != State.FAILED]
     mounted = list_mounted_digests() if waiting else set()
-    due = [*(version for version in waiting if version.digest not in mounted), *filter(_is_back, rows)]
+    due = [*(version for version in waiting if version.digest not in mounted), *filter(_is_recovered, rows)]
     return {version.dataset.owner_id for version in due}
 
 
-def _is_back(version: DatasetVersion) -> bool:
+def _is_recovered(version: DatasetVersion) -> bool:
     """Say whether the operator has copied an original that a restore lacked. Other failed versions have no digest."""
     lost = version.state == State.FAILED and bool(version.digest)
-    return lost and DatasetStore.originals(version.dataset.owner.did).has_bundle(version.digest)
+    return lost and DatasetStore.for_originals(version.dataset.owner.did).has_bundle(version.digest)
 
 
-def tend(owner_id: int) -> None:
+def process_owner_datasets(owner_id: int) -> None:
     """Do that work. Only one call runs for an owner, so no chunk is deleted while a version is being made."""
     owner = Identity.objects.get(pk=owner_id)
-    store, versions = DatasetStore.originals(owner.did), DatasetVersion.objects.filter(dataset__owner=owner)
+    store, versions = (
+        DatasetStore.for_originals(owner.did),
+        DatasetVersion.objects.filter(dataset__owner=owner),
+    )
     failed = versions.filter(state=State.FAILED)
-    failed.filter(pk__in=[lost.pk for lost in failed if _is_back(lost)]).update(state=State.READY, note="")
+    failed.filter(pk__in=[lost.pk for lost in failed if _is_recovered(lost)]).update(
+        state=State.READY, note=""
+    )
     while (
         version := versions.filter(state=State.PUBLISHING).select_related("dataset", "source__node").first()
     ):
         try:
             _publish(version, owner, store)
-        except (Refusal, OSError, ExecutorError, ConnectionLost) as fault:
+        except (Refusal, OSError, ExecutorError, ConnectionLostError) as error:
             raise_if_stopping()
-            update_publishing_version(version, state=State.FAILED, note=str(fault))
+            update_publishing_version(version, state=State.FAILED, note=str(error))
     versions.filter(state=State.WITHDRAWN).exclude(digest__in=list_mounted_digests()).delete()
     if kept := set(versions.exclude(digest="").values_list("digest", flat=True)):
         store.clean(kept, 0)
     else:
-        if stored := store.stored:
+        if stored := store.site_storage:
             drop_stored_group(stored.group)
         shutil.rmtree(store.root, ignore_errors=True)
     Volume.objects.filter(owner=owner, name=store.root.name).update(measured_at=None)
 
 
 def _publish(version: DatasetVersion, owner: Identity, store: DatasetStore) -> None:
-    volume, began, told_at = _source(version), timezone.now(), time.monotonic()
-    most_bytes, why = compute_dataset_size_limit(owner)
+    volume, started_at, reported_at = _require_source_volume(version), timezone.now(), time.monotonic()
+    max_bytes, reason = compute_dataset_size_limit(owner)
 
-    def grown(size: int) -> None:
-        nonlocal told_at
+    def on_growth(size: int) -> None:
+        nonlocal reported_at
         raise_if_stopping()
-        if time.monotonic() - told_at > TELL_EVERY_S:
-            told_at = time.monotonic()
+        if time.monotonic() - reported_at > REPORT_EVERY_S:
+            reported_at = time.monotonic()
             if not update_publishing_version(version, size_bytes=size):
                 raise Refusal("withdrawn", "it is withdrawn")
-            _demand_unwritten(_source(version), began)  # the row of a writer may be deleted before the end
-        if size > most_bytes:
-            raise Refusal("no_room", f"the dataset does not fit: {why}")
+            _require_unwritten(
+                _require_source_volume(version), started_at
+            )  # the row of a writer may be deleted before the end
+        if size > max_bytes:
+            raise Refusal("no_room", f"the dataset does not fit: {reason}")
 
-    packing = Packing(store, grown)
+    builder = BundleBuilder(store, on_growth)
     with closing(
         AllocationTerminals().open_volume(volume.pk, ExecCommand(files="pack", argv=("/.",)))
     ) as terminal:
         terminal.close_input()
-        packing.add(_archive(terminal, packing.left_out))
-    _demand_unwritten(_source(version), began)
-    bundle = packing.finish()
-    store.tree(bundle.digest)
-    store.thin_out(bundle.digest)  # an earlier version may have had this tree already
+        builder.add(_stream_archive(terminal, builder.left_out))
+    _require_unwritten(_require_source_volume(version), started_at)
+    bundle = builder.finish()
+    store.ensure_tree(bundle.digest)
+    store.drop_unpacked_chunks(bundle.digest)  # an earlier version may have had this tree already
     os.sync()  # people delete the volume next
-    more = len(packing.left_out) - NOTED_MAX
-    note = "; ".join([*packing.left_out[:NOTED_MAX], *([f"{more:,} more"] if more > 0 else [])])
+    more = len(builder.left_out) - OMISSIONS_SHOWN_MAX
+    note = "; ".join([*builder.left_out[:OMISSIONS_SHOWN_MAX], *([f"{more:,} more"] if more > 0 else [])])
     update_publishing_version(
         version,
         state=State.READY,
@@ -119,7 +126,7 @@ def _publish(version: DatasetVersion, owner: Identity, store: DatasetStore) -> N
     )
 
 
-def _source(version: DatasetVersion) -> Volume:
+def _require_source_volume(version: DatasetVersion) -> Volume:
     if (
         volume := Volume.objects.select_related("node", "owner").filter(pk=version.source_id or 0).first()
     ) is None:
@@ -128,7 +135,7 @@ def _source(version: DatasetVersion) -> Volume:
     return volume
 
 
-def _demand_unwritten(volume: Volume, since: datetime) -> None:
+def _require_unwritten(volume: Volume, since: datetime) -> None:
     """Raise Refusal if an allocation, a sync or other work on files may have written to a volume since then."""
     if volume.mounted_at and volume.mounted_at > since:
         rows = Allocation.objects.filter(node=volume.node, owner=volume.owner)
@@ -144,19 +151,20 @@ def _demand_unwritten(volume: Volume, since: datetime) -> None:
         raise Refusal("not_published", f"a sync or an upload has worked on {volume.name} meanwhile")
 
 
-def _archive(terminal: Terminal, left_out: list[str]) -> Iterator[bytes]:
+def _stream_archive(terminal: Terminal, left_out: list[str]) -> Iterator[bytes]:
     """Yield the archive behind the first line of the work on files, and note what it leaves out."""
 
-    def output() -> Iterator[bytes]:
+    def read_output() -> Iterator[bytes]:
         while piece := terminal.read():
             if piece[0] == "stdout":
                 yield piece[1]
             elif len(left_out) < NUMBERS.files_max_count:
-                left_out.extend(map(plain, piece[1].decode(errors="replace").splitlines()))
+                left_out.extend(map(sanitize_remote_text, piece[1].decode(errors="replace").splitlines()))
 
-    with open_chunk_stream(output()) as file:
+    with open_chunk_stream(read_output()) as file:
         if not (facts := file.readline(FACTS_MAX_BYTES)).startswith(b'{"name"'):
             raise Refusal(
-                "not_published", f"the volume cannot be read: {plain(facts.decode(errors='replace'))}"
+                "not_published",
+                f"the volume cannot be read: {sanitize_remote_text(facts.decode(errors='replace'))}",
             )
         yield from iter(file.read1, b"")

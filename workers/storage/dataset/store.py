@@ -23,29 +23,29 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import DatasetVersion
 from deployments.spec.formats.bundle import COPIES_VOLUME, DATASETS_VOLUME, compute_chunk_digest
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES, decode_file_name
-from workers.storage.files.store import INDEX, TREE, Store
-from workers.storage.files.trees import tree_of
-from workers.storage.volume.folders import owner_folder
+from workers.storage.files.store import INDEX, TREE, BundleStore
+from workers.storage.files.trees import ensure_bundle_tree
+from workers.storage.volume.folders import get_owner_folder
 
 PLACES: Final = "places"
 
 
-class DatasetStore(Store):
+class DatasetStore(BundleStore):
     """The datasets in one folder."""
 
     @classmethod
-    def originals(cls, owner_did: str, home: Path | None = None) -> DatasetStore:
+    def for_originals(cls, owner_did: str, home: Path | None = None) -> DatasetStore:
         """Return the store of what an owner has published."""
-        return cls(owner_folder(home or settings.DMS_HOME.root, owner_did) / DATASETS_VOLUME)
+        return cls(get_owner_folder(home or settings.DMS_HOME.root, owner_did) / DATASETS_VOLUME)
 
     @classmethod
-    def copies(cls, site_did: str) -> DatasetStore:
+    def for_copies(cls, site_did: str) -> DatasetStore:
         """Return the store of this machine's copies for a site."""
-        return cls(owner_folder(settings.DMS_HOME.root, site_did) / COPIES_VOLUME)
+        return cls(get_owner_folder(settings.DMS_HOME.root, site_did) / COPIES_VOLUME)
 
-    def tree(self, digest: str) -> Path:
-        """Return the folder of a complete bundle, and keep nothing else of its files. Raise Absent or Unfit."""
-        tree, places = tree_of(self, digest), self.place(digest) / PLACES
+    def ensure_tree(self, digest: str) -> Path:
+        """Return the folder of a complete bundle, and keep nothing else of its files. Raise MissingChunkError or Unfit."""
+        tree, places = ensure_bundle_tree(self, digest), self.get_bundle_folder(digest) / PLACES
         if not places.exists():
             new = places.with_name(f".new-{uuid.uuid4().hex}")
             with closing(sqlite3.connect(new)) as database:
@@ -60,18 +60,18 @@ class DatasetStore(Store):
                 with database:
                     database.executemany("INSERT OR IGNORE INTO place VALUES (?, ?, ?)", rows)
             new.replace(places)
-            self.thin_out(digest)
+            self.drop_unpacked_chunks(digest)
         return tree
 
-    def thin_out(self, digest: str) -> None:
+    def drop_unpacked_chunks(self, digest: str) -> None:
         """Delete the chunks that the tree of a bundle has, too."""
         for entry in self.read_entries(digest):
             for chunk in entry.chunks:
-                self._chunk(chunk).unlink(missing_ok=True)
+                self._get_chunk_path(chunk).unlink(missing_ok=True)
 
-    def _read_here(self, digest: str) -> bytes | None:
+    def _read_local(self, digest: str) -> bytes | None:
         """Return a chunk, from its own file or from a tree."""
-        if (own := super()._read_here(digest)) is not None:
+        if (own := super()._read_local(digest)) is not None:
             return own
         for places in self.root.glob(f"bundles/*/{PLACES}"):
             with (
@@ -88,17 +88,17 @@ class DatasetStore(Store):
     def drop(self, digest: str) -> None:
         """Delete a bundle."""
         self.drop_chunks(digest)
-        (self.place(digest) / INDEX).unlink(missing_ok=True)
-        shutil.rmtree(self.place(digest), ignore_errors=True)
+        (self.get_bundle_folder(digest) / INDEX).unlink(missing_ok=True)
+        shutil.rmtree(self.get_bundle_folder(digest), ignore_errors=True)
 
-    def _count(self, size: int, *, anew: bool = False) -> None:
+    def _record_size(self, size: int, *, anew: bool = False) -> None:
         """Count nothing: the quota and the disk limit these files."""
 
 
-def original_of(digest: str) -> DatasetStore:
+def require_original_store(digest: str) -> DatasetStore:
     """Return the store with the original of a version. Raise Refusal if its files are gone."""
     for did in DatasetVersion.objects.filter(digest=digest).values_list("dataset__owner__did", flat=True):
-        if (store := DatasetStore.originals(did)).has_bundle(digest):
+        if (store := DatasetStore.for_originals(did)).has_bundle(digest):
             return store
     hint = f"its owner can publish it again: {DMS} volume publish NAME"
     raise Refusal(

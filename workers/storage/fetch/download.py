@@ -29,15 +29,15 @@ RECEIPT_ATTRIBUTE: Final = "user.dms.fill"
 _FOLDERS_LOCK: Final = threading.Lock()
 
 
-class Failed(Exception):
+class DownloadError(Exception):
     """The download cannot be completed."""
 
 
-class Interrupted(Failed):
+class TransientDownloadError(DownloadError):
     """A failure after which another try may succeed."""
 
 
-class Body(NamedTuple):
+class ResponseBody(NamedTuple):
     """A response: the content of one `version` of a file, from `offset` on."""
 
     offset: int
@@ -55,7 +55,7 @@ class RemoteFile:
 
     path: str
     origin: str
-    request: Callable[[int, str], AbstractContextManager[Body]]
+    request: Callable[[int, str], AbstractContextManager[ResponseBody]]
     version: str = ""
     size: int | None = None
     sha256: str = ""
@@ -75,7 +75,9 @@ def download_files(
 ) -> None:
     """Download the files that match `include`. Conflicts that the sizes reveal are refused before any is written."""
     downloads = [Download(file, folder, overwrite=overwrite) for file in _select_files(files, include)]
-    if conflicts := [item.remote.path for item in downloads if item.conflicts(item.remote.size)]:
+    if conflicts := [
+        download.remote.path for download in downloads if download.has_conflict(download.remote.size)
+    ]:
         raise _conflict_error(conflicts)
     with ThreadPoolExecutor(PARALLEL_FILES) as pool:
         list(pool.map(Download.run, downloads))
@@ -83,7 +85,7 @@ def download_files(
 
 def _select_files(files: Sequence[RemoteFile], include: Sequence[str]) -> Sequence[RemoteFile]:
     if not files:
-        raise Failed("it has no files")
+        raise DownloadError("it has no files")
     if not include:
         return files
     paths = [file.path for file in files]
@@ -95,7 +97,9 @@ def _select_files(files: Sequence[RemoteFile], include: Sequence[str]) -> Sequen
             print(f"warning: --include {pattern!r} matches no file")
         selected.update(matches)
     if not selected:
-        raise Failed(f"--include matches no file (it is case-sensitive); the source has {_list_names(paths)}")
+        raise DownloadError(
+            f"--include matches no file (it is case-sensitive); the source has {_list_names(paths)}"
+        )
     return [file for file in files if file.path in selected]
 
 
@@ -105,7 +109,7 @@ class Download:
     def __init__(self, remote: RemoteFile, folder: Path, *, overwrite: bool) -> None:
         steps = [step for step in remote.path.split("/") if step not in ("", ".")]
         if not steps or ".." in steps:
-            raise Failed(f"{remote.path!r} leads out of the folder")
+            raise DownloadError(f"{remote.path!r} leads out of the folder")
         self.remote = remote
         self._overwrite = overwrite
         self._origin = _hash_text(remote.origin)
@@ -116,7 +120,7 @@ class Download:
         self._partial = self._target.with_name(f".{name}.part")
         self._note = self._target.with_name(f".{name}.part-of")
 
-    def conflicts(self, size: int | None) -> bool:
+    def has_conflict(self, size: int | None) -> bool:
         """Say whether a download of this size is certain to differ from a file that must stay."""
         if not os.path.lexists(self._target) or self._may_replace():
             return False
@@ -125,7 +129,7 @@ class Download:
     def run(self) -> None:
         """Download the file, unless the folder has this version already."""
         if self._target.is_dir():
-            raise Failed(f"{self.remote.path!r} is a folder in the volume; choose another NAME:/PATH")
+            raise DownloadError(f"{self.remote.path!r} is a folder in the volume; choose another NAME:/PATH")
         if self._is_current():
             return
         _make_folders(self._target.parent)
@@ -133,7 +137,9 @@ class Download:
             try:
                 fcntl.flock(partial, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                raise Failed(f"another download is writing {self.remote.path!r}; wait for its end") from None
+                raise DownloadError(
+                    f"another download is writing {self.remote.path!r}; wait for its end"
+                ) from None
             try:
                 self._receive_with_retries(partial)
             except Exception:
@@ -168,7 +174,7 @@ class Download:
         while True:
             try:
                 self._receive(partial)
-            except Interrupted as error:
+            except TransientDownloadError as error:
                 size = self._partial.stat().st_size
                 failures = 0 if size > furthest else failures + 1
                 furthest = max(furthest, size)
@@ -183,17 +189,19 @@ class Download:
         offset, version = self._find_resume_point()
         with self.remote.request(offset, version) as body:
             size = body.file_size if self.remote.size is None else self.remote.size
-            if self.conflicts(size):
+            if self.has_conflict(size):
                 raise _conflict_error([self.remote.path])
             if body.offset > offset:
-                raise Failed(f"the server sends {self.remote.path!r} from byte {body.offset}, not {offset}")
+                raise DownloadError(
+                    f"the server sends {self.remote.path!r} from byte {body.offset}, not {offset}"
+                )
             partial.truncate(body.offset)
             self._note.write_text(f"{self._origin} {self.remote.version or body.version}")
             for chunk in body.chunks:
                 partial.write(chunk)
                 partial.flush()
         if size not in (None, received := self._partial.stat().st_size):
-            raise Interrupted(f"{received:,} of {size:,} bytes have arrived")
+            raise TransientDownloadError(f"{received:,} of {size:,} bytes have arrived")
 
     def _find_resume_point(self) -> tuple[int, str]:
         with suppress(FileNotFoundError):
@@ -207,7 +215,7 @@ class Download:
         remote = self.remote
         if remote.sha256 and (actual := _hash_file(self._partial)) != remote.sha256:
             self._discard_partial()
-            raise Failed(f"{remote.path!r} has the SHA-256 {actual}, not {remote.sha256}")
+            raise DownloadError(f"{remote.path!r} has the SHA-256 {actual}, not {remote.sha256}")
         if not (self._target.is_file() and filecmp.cmp(self._partial, self._target, shallow=False)):
             if os.path.lexists(self._target):
                 if not self._may_replace():
@@ -227,8 +235,8 @@ class Download:
         self._partial.unlink(missing_ok=True)
 
 
-def _conflict_error(paths: Sequence[str]) -> Failed:
-    return Failed(
+def _conflict_error(paths: Sequence[str]) -> DownloadError:
+    return DownloadError(
         f"the volume already has {_list_names(paths)} with other content; "
         "choose another folder with NAME:/PATH, or give --overwrite"
     )

@@ -11,7 +11,7 @@ from typing import Final
 import certifi
 from packaging.requirements import Requirement
 
-from workers.images.base_files import Layer, libraries
+from workers.images.base_files import BaseImageLayer, list_shared_libraries
 
 CLIENTS: Final = ("httpx", "huggingface-hub", "minio")
 MODULES: Final = ("download.py", "program.py", "s3.py", "web.py")
@@ -25,15 +25,15 @@ exec python3 -u -S -P -m workers.storage.fetch.program "$@"
 """
 
 
-def with_fetch(layer: Layer) -> Layer:
+def add_fetch_command(layer: BaseImageLayer) -> BaseImageLayer:
     """Add the command `fetch`. It trusts the certificates that the machine does."""
     shared = []
-    for package in _with_dependencies(CLIENTS):
+    for package in _collect_distributions(CLIENTS):
         for file in package.files or ():
             if file.parts[0] != ".." and "__pycache__" not in file.parts:
                 layer.copy(source := Path(str(file.locate())), f"{PLACE}/{file}")
                 shared += [source] if file.suffix == ".so" else []
-    for library in libraries(shared):
+    for library in list_shared_libraries(shared):
         layer.copy(library)
     layer.copy(Path(ssl.get_default_verify_paths().cafile or certifi.where()), CERTIFICATES)
     for module in MODULES:
@@ -42,12 +42,16 @@ def with_fetch(layer: Layer) -> Layer:
     return layer
 
 
-def _with_dependencies(names: Iterable[str]) -> Iterable[metadata.Distribution]:
-    found: dict[str, metadata.Distribution] = {}
+def _collect_distributions(names: Iterable[str]) -> Iterable[metadata.Distribution]:
+    packages: dict[str, metadata.Distribution] = {}
     waiting = list(names)
     while waiting:
-        if (package := metadata.distribution(waiting.pop())).name not in found:
-            found[package.name] = package
+        if (package := metadata.distribution(waiting.pop())).name not in packages:
+            packages[package.name] = package
             needed = map(Requirement, package.requires or ())
-            waiting += (one.name for one in needed if not one.marker or one.marker.evaluate({"extra": ""}))
-    return found.values()
+            waiting += (
+                requirement.name
+                for requirement in needed
+                if not requirement.marker or requirement.marker.evaluate({"extra": ""})
+            )
+    return packages.values()

@@ -17,13 +17,13 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from workers.storage.fetch.download import Failed, download_files
+from workers.storage.fetch.download import DownloadError, download_files
 from workers.storage.fetch.web import describe_web_file, list_hub_files, make_client
 
-SAY_EVERY_S: Final = 5.0
+REPORT_EVERY_S: Final = 5.0
 
 
-def from_web(
+def download_from_web(
     url: str, folder: Path, secret: str, include: Sequence[str] = (), *, overwrite: bool = False
 ) -> None:
     """Download one file."""
@@ -31,7 +31,7 @@ def from_web(
         download_files([describe_web_file(client, url)], folder, include, overwrite=overwrite)
 
 
-def from_s3(
+def download_from_s3(
     url: str, folder: Path, secret: str, endpoint: str, include: Sequence[str], *, overwrite: bool = False
 ) -> None:
     """Download an object, or all below a prefix. The secret is `KEY_ID:SECRET_KEY`."""
@@ -40,7 +40,7 @@ def from_s3(
     download_files(list_s3_files(url, secret, endpoint), folder, include, overwrite=overwrite)
 
 
-def from_hub(
+def download_from_hub(
     url: str, folder: Path, secret: str, endpoint: str, include: Sequence[str], *, overwrite: bool = False
 ) -> None:
     """Download a model or a data set."""
@@ -48,7 +48,7 @@ def from_hub(
         download_files(list_hub_files(client, url, secret, endpoint), folder, include, overwrite=overwrite)
 
 
-def _size(folder: Path) -> str:
+def _format_folder_size(folder: Path) -> str:
     total = 0
     for below, _, names in os.walk(folder):
         for name in names:
@@ -57,10 +57,10 @@ def _size(folder: Path) -> str:
     return f"{total / (1 << 20):,.1f} MiB"
 
 
-def _tell_progress(folder: Path) -> None:
+def _report_progress(folder: Path) -> None:
     while True:
-        time.sleep(SAY_EVERY_S)
-        print(f"{_size(folder)} are here")
+        time.sleep(REPORT_EVERY_S)
+        print(f"{_format_folder_size(folder)} are here")
 
 
 def main() -> None:
@@ -70,29 +70,41 @@ def main() -> None:
     parser.add_argument("folder", type=Path)
     parser.add_argument("--endpoint", default="")
     parser.add_argument("--include", action="append", default=[])
-    given, secret = parser.parse_args(), os.environ.pop("FETCH_SECRET", "").strip()
+    options, secret = parser.parse_args(), os.environ.pop("FETCH_SECRET", "").strip()
     signal.signal(
         signal.SIGTERM, lambda number, _: os._exit(128 + number)
     )  # a container's first process ignores it
     overwrite = bool(os.environ.get("FETCH_OVERWRITE"))
-    threading.Thread(target=_tell_progress, args=(given.folder,), daemon=True).start()
+    threading.Thread(target=_report_progress, args=(options.folder,), daemon=True).start()
     try:
-        match urlsplit(given.source).scheme:
+        match urlsplit(options.source).scheme:
             case "https" | "http":
-                from_web(given.source, given.folder, secret, given.include, overwrite=overwrite)
+                download_from_web(
+                    options.source, options.folder, secret, options.include, overwrite=overwrite
+                )
             case "s3":
-                from_s3(
-                    given.source, given.folder, secret, given.endpoint, given.include, overwrite=overwrite
+                download_from_s3(
+                    options.source,
+                    options.folder,
+                    secret,
+                    options.endpoint,
+                    options.include,
+                    overwrite=overwrite,
                 )
             case "hf":
-                from_hub(
-                    given.source, given.folder, secret, given.endpoint, given.include, overwrite=overwrite
+                download_from_hub(
+                    options.source,
+                    options.folder,
+                    secret,
+                    options.endpoint,
+                    options.include,
+                    overwrite=overwrite,
                 )
             case _:
-                raise Failed("the source has to begin with https://, s3:// or hf://")
-    except Exception as fault:  # noqa: BLE001 - each client has exceptions of its own, and people need only the words
-        sys.exit(f"{given.source} was not fetched: {str(fault) or type(fault).__name__}")
-    print(f"done: the folder has {_size(given.folder)}")
+                raise DownloadError("the source has to begin with https://, s3:// or hf://")
+    except Exception as error:  # noqa: BLE001 - each client has exceptions of its own, and people need only the words
+        sys.exit(f"{options.source} was not fetched: {str(error) or type(error).__name__}")
+    print(f"done: the folder has {_format_folder_size(options.folder)}")
 
 
 if __name__ == "__main__":

@@ -21,10 +21,10 @@ from workers.storage.fetch.download import (
     RETRY_STATUSES,
     TIMEOUT_S,
     TRIES,
-    Body,
-    Failed,
-    Interrupted,
+    DownloadError,
     RemoteFile,
+    ResponseBody,
+    TransientDownloadError,
 )
 
 DEFAULT_ENDPOINT: Final = "https://s3.amazonaws.com"
@@ -54,7 +54,7 @@ def list_s3_files(url: str, secret: str, endpoint: str) -> list[RemoteFile]:
             )
         )
     if not files:
-        raise Failed(f"{url} has no such objects")
+        raise DownloadError(f"{url} has no such objects")
     return files
 
 
@@ -68,7 +68,7 @@ def _list_in_any_region(
     """
     key_id, _, key = secret.partition(":")
     if secret and not (key_id and key):
-        raise Failed("the secret for S3 has the form KEY_ID:SECRET_KEY")
+        raise DownloadError("the secret for S3 has the form KEY_ID:SECRET_KEY")
     pool = _make_pool(server)
     regions = [os.environ.get("AWS_REGION") or None]
     while True:
@@ -85,7 +85,7 @@ def _list_in_any_region(
         except S3Error as error:
             region = _read_region(error) or regions[-1] or DEFAULT_REGION
             if region in regions or len(regions) == TRIES:
-                raise Failed(f"{server.netloc} answers {error.code}: {error.message}") from error
+                raise DownloadError(f"{server.netloc} answers {error.code}: {error.message}") from error
             regions.append(region)
 
 
@@ -128,21 +128,21 @@ def _make_pool(server: SplitResult) -> urllib3.PoolManager:
 @contextmanager
 def _request(
     client: Minio, bucket: str, key: str, etag: str | None, offset: int, version: str
-) -> Iterator[Body]:
+) -> Iterator[ResponseBody]:
     try:
         response = client.get_object(
             bucket, key, offset=offset, request_headers={"If-Match": f'"{etag}"'} if etag else None
         )
     except S3Error as error:
         if error.code == "PreconditionFailed":
-            raise Failed(f"{key!r} has changed during the download; repeat the command") from error
-        raise Failed(f"{key!r}: {error.code}: {error.message}") from error
+            raise DownloadError(f"{key!r} has changed during the download; repeat the command") from error
+        raise DownloadError(f"{key!r}: {error.code}: {error.message}") from error
     try:
         # An object that is stored compressed stays so: its size and offsets count the stored bytes.
         chunks = response.stream(CHUNK_BYTES, decode_content=False)
-        yield Body(offset if response.status == 206 else 0, version, chunks)
+        yield ResponseBody(offset if response.status == 206 else 0, version, chunks)
     except urllib3.exceptions.HTTPError as error:
-        raise Interrupted(str(error)) from error
+        raise TransientDownloadError(str(error)) from error
     finally:
         response.close()
         response.release_conn()

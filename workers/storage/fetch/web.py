@@ -12,7 +12,14 @@ from urllib.parse import unquote, urlsplit
 
 import httpx
 
-from workers.storage.fetch.download import RETRY_STATUSES, TIMEOUT_S, Body, Failed, Interrupted, RemoteFile
+from workers.storage.fetch.download import (
+    RETRY_STATUSES,
+    TIMEOUT_S,
+    DownloadError,
+    RemoteFile,
+    ResponseBody,
+    TransientDownloadError,
+)
 
 # The hub serves no more than 50 GB in one response.
 RANGE_MAX_BYTES: Final = 16 << 30
@@ -70,7 +77,7 @@ def list_hub_files(client: httpx.Client, url: str, token: str, endpoint: str) ->
 @contextmanager
 def _request(
     client: httpx.Client, url: str, offset: int, version: str, *, pinned: bool, size: int = 0
-) -> Iterator[Body]:
+) -> Iterator[ResponseBody]:
     """Request a file from `offset` on. The content of a `pinned` one is fixed by a commit or a hash."""
     headers = {}
     if size - offset > RANGE_MAX_BYTES:
@@ -87,7 +94,7 @@ def _request(
         with _request(client, url, 0, "", pinned=pinned, size=size) as body:
             yield body
     except httpx.TransportError as error:
-        raise Interrupted(str(error) or type(error).__name__) from error
+        raise TransientDownloadError(str(error) or type(error).__name__) from error
 
 
 def _is_other_version(response: httpx.Response, version: str) -> bool:
@@ -104,9 +111,9 @@ def _read_version(response: httpx.Response) -> str:
     return str(response.headers.get("Last-Modified", ""))
 
 
-def _read_body(response: httpx.Response, offset: int) -> Body:
+def _read_body(response: httpx.Response, offset: int) -> ResponseBody:
     if not response.is_success:
-        failure = Interrupted if response.status_code in RETRY_STATUSES else Failed
+        failure = TransientDownloadError if response.status_code in RETRY_STATUSES else DownloadError
         raise failure(f"{response.url.host} answers {response.status_code} {response.reason_phrase}")
     size = None
     if response.status_code != httpx.codes.PARTIAL_CONTENT:
@@ -114,4 +121,4 @@ def _read_body(response: httpx.Response, offset: int) -> Body:
     elif span := re.match(r"bytes (\d+)-\d+/(\d+)?", response.headers.get("Content-Range", "")):
         offset, size = int(span[1]), span[2]
     version = response.request.headers.get("If-Range", "") if offset else _read_version(response)
-    return Body(offset, version, response.iter_raw(), int(size) if size else None)
+    return ResponseBody(offset, version, response.iter_raw(), int(size) if size else None)

@@ -19,11 +19,11 @@ from deployments.models import Allocation
 from deployments.spec.formats.entries import ROOT, BundleEntry, decode_file_name
 from deployments.storage.files.services import load_recorded_results
 from node.workers.stopping import raise_if_stopping
-from workers.executors.order import Archive, ExecutionRequest, Inside
-from workers.storage.files.gathering import add_result, get_complete_archive
-from workers.storage.files.packing import Packing
-from workers.storage.files.store import Store
-from workers.storage.files.trees import archive
+from workers.executors.order import ArchiveFactory, ContainerView, ExecutionRequest
+from workers.storage.files.bundle_builder import BundleBuilder
+from workers.storage.files.result_bundles import add_result_to_bundle, get_complete_archive
+from workers.storage.files.store import BundleStore
+from workers.storage.files.trees import stream_bundle_archive
 
 
 def pack_checkpoint(instance: Allocation) -> tuple[str | None, str]:
@@ -35,18 +35,20 @@ def pack_checkpoint(instance: Allocation) -> tuple[str | None, str]:
     results = get_complete_archive(instance, left)
     if results is None or not any(left.places):
         return None, "; ".join(["it left no results for the next attempt", *left.left_out])
-    packing = Packing(Store.of(settings.DMS_HOME.root, instance.owner.did), lambda size: raise_if_stopping())
+    builder = BundleBuilder(
+        BundleStore.for_owner(settings.DMS_HOME.root, instance.owner.did), lambda size: raise_if_stopping()
+    )
     for position, place in enumerate(left.places[: len(instance.parsed_spec.results)]):
         if place:
-            add_result(packing, instance, results, place, str(position))
+            add_result_to_bundle(builder, instance, results, place, str(position))
     # Tools leave links to their own logs beside a checkpoint. Those must not cost the training.
-    skipped = "; ".join(packing.left_out)
-    return packing.finish().digest, skipped and f"the next attempt does not get all entries: {skipped}"
+    skipped = "; ".join(builder.left_out)
+    return builder.finish().digest, skipped and f"the next attempt does not get all entries: {skipped}"
 
 
 def list_checkpoint_copies(
-    request: ExecutionRequest, store: Store, digest: str, paths: Sequence[str]
-) -> Iterator[tuple[str, Archive]]:
+    request: ExecutionRequest, store: BundleStore, digest: str, paths: Sequence[str]
+) -> Iterator[tuple[str, ArchiveFactory]]:
     """Yield the copies that put a checkpoint at the `paths` of a task's results."""
     mounted = [mount.destination for mount in request.mounts]
     for position, path in enumerate(paths):
@@ -54,7 +56,7 @@ def list_checkpoint_copies(
 
 
 def _build_archive(
-    store: Store, digest: str, position: int, path: str, mounted: Sequence[str], inside: Inside
+    store: BundleStore, digest: str, position: int, path: str, mounted: Sequence[str], inside: ContainerView
 ) -> Iterator[bytes]:
     destination = posixpath.normpath(posixpath.join(inside.working_directory, path))
 
@@ -66,4 +68,4 @@ def _build_archive(
             if top == os.fsencode(str(position)) and not any(map(place.is_relative_to, mounted)):
                 yield replace(entry, path=below or ROOT)
 
-    return archive(store, digest, destination, inside, select_entries(), own=True)
+    return stream_bundle_archive(store, digest, destination, inside, select_entries(), own=True)

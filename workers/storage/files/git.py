@@ -36,18 +36,18 @@ from deployments.spec.formats.entries import (
 from deployments.spec.formats.repository import Repository
 from deployments.storage.files.services import load_build_ignore_rules
 from node.machine.rules.quantities import format_byte_size
-from workers.storage.files.packing import bundle_of
-from workers.storage.files.store import Store
-from workers.storage.files.web import header, may_carry_login, opened
+from workers.storage.files.bundle_builder import store_folder_bundle
+from workers.storage.files.store import BundleStore
+from workers.storage.files.web import can_send_login, get_response_header, open_public_url
 
 SERVICE: Final = "git-upload-pack"
 COMMIT: Final = re.compile(r"[0-9a-f]{40}", re.ASCII)
 # The answer is a list of lines, each after its length in four hex digits. 0000 ends a list.
-HEAD, END, DATA, FAULT = 4, b"0000", 1, 3
+HEAD, END, DATA, ERROR = 4, b"0000", 1, 3
 HIDDEN: Final = (401, 403, 404)
 MODES: Final = {"100644": 0o644, "100664": 0o644, "100755": 0o755}
 # Settings of the machine and of its users do not count, and nothing is fetched later.
-SHIELDED: Final = {
+ISOLATED_ENV: Final = {
     "GIT_CONFIG_NOSYSTEM": "1",
     "GIT_CONFIG_GLOBAL": os.devnull,
     "GIT_ALLOW_PROTOCOL": "",
@@ -57,7 +57,7 @@ SHIELDED: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Fetched:
+class FetchedCommit:
     """The files of a commit; `left_out` names what cannot travel."""
 
     bundle: Bundle
@@ -65,101 +65,109 @@ class Fetched:
     left_out: tuple[str, ...]
 
 
-def fetched(store: Store, repository: Repository) -> Fetched:
+def fetch_git_commit(store: BundleStore, repository: Repository) -> FetchedCommit:
     """Store the files that `repository` names. Raise Refusal if the server does not give them."""
     try:
-        commit, login = _commit_and_login(repository)
+        commit, login = _resolve_commit_and_login(repository)
         with tempfile.TemporaryDirectory(prefix="dms-git-") as folder:
             git = _Git(Path(folder))
             with (Path(folder) / "pack").open("w+b") as pack:
-                _pack(repository, commit, pack, login)
+                _download_pack(repository, commit, pack, login)
                 pack.seek(0)
                 git.run("index-pack", "--stdin", "--fix-thin", stdin=pack)
-            return _stored(store, git, repository, commit)
-    except (httpcore.NetworkError, httpcore.TimeoutException, httpcore.ProtocolError) as fault:
-        raise _failed(repository, str(fault) or type(fault).__name__) from fault
+            return _store_commit(store, git, repository, commit)
+    except (httpcore.NetworkError, httpcore.TimeoutException, httpcore.ProtocolError) as error:
+        raise _build_refusal(repository, str(error) or type(error).__name__) from error
 
 
-def _commit_and_login(repository: Repository) -> tuple[str, str]:
+def _resolve_commit_and_login(repository: Repository) -> tuple[str, str]:
     """Return the commit, and the Authorization header that the server has needed for it.
 
     The first request has none, because servers refuse an expired token also for a public repository.
     """
-    if commit := _commit(repository, ""):
+    if commit := _resolve_commit(repository, ""):
         return commit, ""
     if not repository.login:
-        raise _failed(repository, "there is no public repository", repository.login_hint)
+        raise _build_refusal(repository, "there is no public repository", repository.login_hint)
     pair = repository.login if b":" in repository.login else b"git:" + repository.login
     login = f"Basic {base64.b64encode(pair).decode()}"
-    if commit := _commit(repository, login):
+    if commit := _resolve_commit(repository, login):
         return commit, login
-    if not may_carry_login(repository.url):
-        raise _failed(repository, "a login is not sent without encryption", "write https://")
-    raise _failed(repository, "the server shows no repository to the login", repository.login_hint)
+    if not can_send_login(repository.url):
+        raise _build_refusal(repository, "a login is not sent without encryption", "write https://")
+    raise _build_refusal(repository, "the server shows no repository to the login", repository.login_hint)
 
 
-def _commit(repository: Repository, login: str) -> str:
+def _resolve_commit(repository: Repository, login: str) -> str:
     """Ask the server for the commit that the branch or tag names; empty if it hides the repository, or has none."""
-    with opened(f"{repository.url}/info/refs?service={SERVICE}", {}, login=login) as answer:
-        if answer.status in HIDDEN:
+    with open_public_url(f"{repository.url}/info/refs?service={SERVICE}", {}, login=login) as response:
+        if response.status in HIDDEN:
             return ""
-        if answer.status != 200 or header(answer, "content-type") != f"application/x-{SERVICE}-advertisement":
-            raise _failed(repository, f"there is no repository (the server answers {answer.status})")
-        known = {}
-        for line in _lines(answer.iter_stream()):
+        if (
+            response.status != 200
+            or get_response_header(response, "content-type") != f"application/x-{SERVICE}-advertisement"
+        ):
+            raise _build_refusal(repository, f"there is no repository (the server answers {response.status})")
+        refs = {}
+        for line in _parse_pkt_lines(response.iter_stream()):
             commit, _, name = line.partition(b"\0")[0].strip().partition(b" ")
             if name:
-                known[name.decode("utf-8", "replace")] = commit.decode("ascii", "replace")
+                refs[name.decode("utf-8", "replace")] = commit.decode("ascii", "replace")
     ref = repository.ref
     names = (f"refs/heads/{ref}", f"refs/tags/{ref}^{{}}", f"refs/tags/{ref}", ref) if ref else ("HEAD",)
-    found = next((known[name] for name in names if name in known), ref if COMMIT.fullmatch(ref) else "")
-    if not COMMIT.fullmatch(found):
-        raise _failed(repository, f"it has no branch or tag {ref!r}" if ref else "it is empty")
-    return found
+    commit_id = next((refs[name] for name in names if name in refs), ref if COMMIT.fullmatch(ref) else "")
+    if not COMMIT.fullmatch(commit_id):
+        raise _build_refusal(repository, f"it has no branch or tag {ref!r}" if ref else "it is empty")
+    return commit_id
 
 
-def _pack(repository: Repository, commit: str, pack: IO[bytes], login: str) -> None:
+def _download_pack(repository: Repository, commit: str, pack: IO[bytes], login: str) -> None:
     """Write the objects of one commit to `pack`, without those of earlier commits."""
-    asked = [f"want {commit} side-band-64k ofs-delta no-progress agent=dmsweb\n", "deepen 1\n", "", "done\n"]
-    body = b"".join(f"{len(line) + HEAD:04x}{line}".encode() if line else END for line in asked)
+    request_lines = [
+        f"want {commit} side-band-64k ofs-delta no-progress agent=dmsweb\n",
+        "deepen 1\n",
+        "",
+        "done\n",
+    ]
+    body = b"".join(f"{len(line) + HEAD:04x}{line}".encode() if line else END for line in request_lines)
     headers = {
         "Content-Type": f"application/x-{SERVICE}-request",
         "Accept": f"application/x-{SERVICE}-result",
     }
     size = 0
-    with opened(f"{repository.url}/{SERVICE}", headers, body, login=login) as answer:
-        if answer.status != 200:
-            raise _failed(repository, f"the server answers {answer.status}")
-        for line in _lines(answer.iter_stream()):
+    with open_public_url(f"{repository.url}/{SERVICE}", headers, body, login=login) as response:
+        if response.status != 200:
+            raise _build_refusal(repository, f"the server answers {response.status}")
+        for line in _parse_pkt_lines(response.iter_stream()):
             if line[0] == DATA:
                 size += pack.write(line[1:])
-                _demand_size(repository, size)
-            elif line[0] == FAULT or line.startswith(b"ERR "):
-                raise _failed(repository, line[1:].decode("utf-8", "replace").strip())
+                _require_size_within_limit(repository, size)
+            elif line[0] == ERROR or line.startswith(b"ERR "):
+                raise _build_refusal(repository, line[1:].decode("utf-8", "replace").strip())
     if not size:
-        raise _failed(repository, "the server sends no files")
+        raise _build_refusal(repository, "the server sends no files")
 
 
-def _lines(blocks: Iterator[bytes]) -> Iterator[bytes]:
+def _parse_pkt_lines(blocks: Iterator[bytes]) -> Iterator[bytes]:
     """Yield the lines of an answer."""
-    held = bytearray()
+    buffer = bytearray()
     for block in blocks:
-        held += block
+        buffer += block
         at = 0
-        while len(held) >= at + HEAD:
+        while len(buffer) >= at + HEAD:
             try:
-                length = int(held[at : at + HEAD], 16)
+                length = int(buffer[at : at + HEAD], 16)
             except ValueError:
                 raise httpcore.RemoteProtocolError("this is no answer of a Git server") from None
             if length <= HEAD:
                 at += HEAD
                 continue
-            if len(held) < at + length:
+            if len(buffer) < at + length:
                 break
-            yield bytes(held[at + HEAD : at + length])
+            yield bytes(buffer[at + HEAD : at + length])
             at += length
-        del held[:at]
-    if held:
+        del buffer[:at]
+    if buffer:
         raise httpcore.RemoteProtocolError("the answer ends in the middle")
 
 
@@ -170,19 +178,19 @@ class _Git:
         self.place = folder / "repository"
         self.run("init", "--quiet", "--bare", "--template=", str(self.place), inside=False)
 
-    def words(self, *words: str, inside: bool = True) -> list[str]:
+    def build_command(self, *arguments: str, inside: bool = True) -> list[str]:
         """Return the command."""
-        return ["git", *([f"--git-dir={self.place}"] if inside else []), *words]
+        return ["git", *([f"--git-dir={self.place}"] if inside else []), *arguments]
 
-    def run(self, *words: str, stdin: IO[bytes] | None = None, inside: bool = True) -> bytes:
+    def run(self, *arguments: str, stdin: IO[bytes] | None = None, inside: bool = True) -> bytes:
         """Run a command and return its output."""
         try:
-            done = subprocess.run(
-                self.words(*words, inside=inside),
+            process = subprocess.run(
+                self.build_command(*arguments, inside=inside),
                 stdin=stdin or subprocess.DEVNULL,
                 capture_output=True,
                 timeout=NUMBERS.files_lost_s,
-                env=os.environ | SHIELDED,
+                env=os.environ | ISOLATED_ENV,
                 check=False,
             )
         except FileNotFoundError:
@@ -194,42 +202,42 @@ class _Git:
             ) from None
         except subprocess.TimeoutExpired:
             raise Refusal("git_failed", "reading the repository takes too long", status=504) from None
-        if done.returncode:
-            said = done.stderr.decode("utf-8", "replace").strip()
-            raise Refusal("git_failed", f"the repository cannot be read: {said[-300:]}", status=502)
-        return done.stdout
+        if process.returncode:
+            stderr = process.stderr.decode("utf-8", "replace").strip()
+            raise Refusal("git_failed", f"the repository cannot be read: {stderr[-300:]}", status=502)
+        return process.stdout
 
 
-def _stored(store: Store, git: _Git, repository: Repository, commit: str) -> Fetched:
+def _store_commit(store: BundleStore, git: _Git, repository: Repository, commit: str) -> FetchedCommit:
     """Store the files of a commit, and the list of them."""
     tree = f"{commit}:{repository.folder}"
     try:
-        listed = git.run("ls-tree", "-r", "-t", "-z", "-l", tree).split(b"\0")
+        listing = git.run("ls-tree", "-r", "-t", "-z", "-l", tree).split(b"\0")
     except Refusal:
-        raise _failed(repository, f"it has no folder {repository.folder!r}") from None
-    rows = [(row.partition(b"\t")[2], row.partition(b"\t")[0].decode().split()) for row in listed if row]
-    _demand_size(repository, sum(int(facts[3]) for _, facts in rows if facts[1] == "blob"))
+        raise _build_refusal(repository, f"it has no folder {repository.folder!r}") from None
+    rows = [(row.partition(b"\t")[2], row.partition(b"\t")[0].decode().split()) for row in listing if row]
+    _require_size_within_limit(repository, sum(int(facts[3]) for _, facts in rows if facts[1] == "blob"))
     if len(rows) >= NUMBERS.files_max_count:
-        raise _failed(repository, f"it has more than {NUMBERS.files_max_count} files")
+        raise _build_refusal(repository, f"it has more than {NUMBERS.files_max_count} files")
     entries, left_out = [BundleEntry(ROOT, FOLDER, 0o755)], []
     outward: list[BundleEntry] = []
     with subprocess.Popen(
-        git.words("cat-file", "--batch"),
+        git.build_command("cat-file", "--batch"),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
-        env=os.environ | SHIELDED,
+        env=os.environ | ISOLATED_ENV,
     ) as objects:
         for path, (mode, kind, name, _) in sorted(rows, key=lambda row: row[0].split(b"/")):
             if kind == "tree":
                 entry = BundleEntry(path, FOLDER, 0o755)
             elif kind == "blob" and mode in MODES:
                 size, chunks = 0, []
-                for chunk in _content(objects, name):
+                for chunk in _read_object(objects, name):
                     size += len(chunk)
                     chunks.append(store.add(chunk))
                 entry = BundleEntry(path, FILE, MODES[mode], size, tuple(chunks))
             elif kind == "blob":
-                entry = BundleEntry(path, LINK, to=b"".join(_content(objects, name)))
+                entry = BundleEntry(path, LINK, to=b"".join(_read_object(objects, name)))
             else:
                 left_out.append(f"{decode_file_name(path)} is a repository of its own")
                 continue
@@ -241,25 +249,27 @@ def _stored(store: Store, git: _Git, repository: Repository, commit: str) -> Fet
                     outward.append(entry)
                 else:
                     left_out.append(unfit.detail)
-    bundle = bundle_of(store, entries, repository)
+    bundle = store_folder_bundle(store, entries, repository)
     if repository.dockerfile is not None:  # a node of an earlier release would put everything into the image
         ignored = load_build_ignore_rules(store, bundle.digest, repository.dockerfile)
         kept = ignored.filter_entries(sorted([*entries, *outward], key=lambda entry: entry.path_segments))
-        bundle = bundle_of(store, _listed_apart(list(kept), set(outward)), repository)
-    return Fetched(store.commit_bundle(bundle.digest), commit, tuple(left_out))
+        bundle = store_folder_bundle(store, _separate_outward_links(list(kept), set(outward)), repository)
+    return FetchedCommit(store.commit_bundle(bundle.digest), commit, tuple(left_out))
 
 
-def _listed_apart(entries: list[BundleEntry], outward: set[BundleEntry]) -> list[BundleEntry]:
+def _separate_outward_links(entries: list[BundleEntry], outward: set[BundleEntry]) -> list[BundleEntry]:
     """Return the entries with each link that leads out in the `links` of its folder."""
     links: defaultdict[tuple[bytes, ...], list[tuple[bytes, bytes]]] = defaultdict(list)
     for link in filter(outward.__contains__, entries):
         links[link.path_segments[:-1]].append((link.path_segments[-1], link.to))
     return [
-        replace(one, links=tuple(links.get(one.path_segments, ()))) for one in entries if one not in outward
+        replace(entry, links=tuple(links.get(entry.path_segments, ())))
+        for entry in entries
+        if entry not in outward
     ]
 
 
-def _content(objects: subprocess.Popen[bytes], name: str) -> Iterator[bytes]:
+def _read_object(objects: subprocess.Popen[bytes], name: str) -> Iterator[bytes]:
     """Yield the content of an object in chunks."""
     assert objects.stdin is not None and objects.stdout is not None
     objects.stdin.write(f"{name}\n".encode())
@@ -274,13 +284,13 @@ def _content(objects: subprocess.Popen[bytes], name: str) -> Iterator[bytes]:
     objects.stdout.read(1)
 
 
-def _demand_size(repository: Repository, size: int) -> None:
+def _require_size_within_limit(repository: Repository, size: int) -> None:
     if size > NUMBERS.files_beside_max_bytes:
-        most = format_byte_size(NUMBERS.files_beside_max_bytes)
-        raise _failed(repository, f"it is larger than {most} (DMS_FILES_BESIDE_MAX_BYTES)")
+        limit = format_byte_size(NUMBERS.files_beside_max_bytes)
+        raise _build_refusal(repository, f"it is larger than {limit} (DMS_FILES_BESIDE_MAX_BYTES)")
 
 
-def _failed(repository: Repository, why: str, hint: str = Repository.HINT) -> Refusal:
+def _build_refusal(repository: Repository, reason: str, hint: str = Repository.HINT) -> Refusal:
     if token := repository.login.rpartition(b":")[2].decode("utf-8", "replace"):
-        why = why.replace(token, "***")  # these may be words of the server
-    return Refusal("repository_failed", f"{repository.url}: {why}", status=422, hint=hint)
+        reason = reason.replace(token, "***")  # these may be words of the server
+    return Refusal("repository_failed", f"{repository.url}: {reason}", status=422, hint=hint)

@@ -12,7 +12,7 @@ from pathlib import Path
 def remove_folder(path: Path) -> str:
     """Delete a folder and its content. Return the first error if something is left, else an empty text."""
     try:
-        return _remove_opened(path)
+        return _force_remove_tree(path)
     except RecursionError:  # Python before 3.13 calls itself for each level of folders
         if os.geteuid():
             subprocess.run(["chmod", "-R", "u+rwX", "--", path], capture_output=True, check=False)
@@ -20,25 +20,25 @@ def remove_folder(path: Path) -> str:
         return removing.stderr.decode(errors="replace").partition("\n")[0][-500:]
 
 
-def _remove_opened(path: Path) -> str:
-    left = _remove_tree(path)
-    if not left or not os.geteuid():
-        return left
+def _force_remove_tree(path: Path) -> str:
+    error = _remove_tree(path)
+    if not error or not os.geteuid():
+        return error
     # The modes that a workload has given its folders keep a site without root out.
-    _open_up(path)
+    _make_accessible(path)
     for above, names, _ in os.walk(path):
         for name in names:
-            _open_up(Path(above, name))
+            _make_accessible(Path(above, name))
     return _remove_tree(path)
 
 
-def _open_up(folder: Path) -> None:
+def _make_accessible(folder: Path) -> None:
     with suppress(OSError):  # that of another user stays, and the rest is deleted
         if not folder.is_symlink():
             folder.chmod(0o700)
 
 
 def _remove_tree(path: Path) -> str:
-    faults: list[str] = []
-    shutil.rmtree(path, onerror=lambda _, where, told: faults.append(f"{where}: {told[1]}"))
-    return faults[0] if path.exists() and faults else ""
+    errors: list[str] = []
+    shutil.rmtree(path, onerror=lambda _, where, exc_info: errors.append(f"{where}: {exc_info[1]}"))
+    return errors[0] if path.exists() and errors else ""

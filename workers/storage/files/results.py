@@ -37,10 +37,10 @@ from deployments.spec.formats.results import AttemptResults, describe_retained_p
 from deployments.storage.files.services import record_results
 from node.machine.rules.quantities import format_byte_size
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
-from workers.executors.base import Cause, Executor, ExecutorError, State, Streams
-from workers.storage.files.held import size_of
-from workers.storage.site.attempts import results_fetch
-from workers.streams.log.storage import RESULTS, attempt_folder, kept_attempts
+from workers.executors.base import Cause, ExecutionState, Executor, ExecutorError, Streams
+from workers.storage.files.held_executions import measure_held_execution
+from workers.storage.site.attempts import fetch_stored_results
+from workers.streams.log.storage import RESULTS, get_attempt_folder, list_local_log_attempts
 
 logger = logging.getLogger(__name__)
 # The task of the host node that brings the results of another node home, and fills the site's storage.
@@ -48,26 +48,26 @@ KEEP_RESULTS: Final = "workers.tasks.streams.keep_results"
 # An engine that does not answer is asked so often.
 TRIES: Final = 3
 PAUSE_S: Final = 2.0
-LOOK_S: Final = 1.0
+CHECK_EVERY_S: Final = 1.0
 # The engine sends the holes of a file as zeros, which could take days to skip.
 SKIPPED_MAX_BYTES: Final = 128 << 30
 
 
-def results_of(allocation: Allocation) -> Path | None:
+def find_results_archive(allocation: Allocation) -> Path | None:
     """Return the archive with the results of the newest attempt that has any; None if they are not on this node.
 
     Those that only the site's storage has come from there. Raise Refusal if it does not give them.
     """
-    results_fetch(allocation)
-    for attempt in reversed(kept_attempts(allocation)):
-        path = attempt_folder(allocation, attempt) / RESULTS
+    fetch_stored_results(allocation)
+    for attempt in reversed(list_local_log_attempts(allocation)):
+        path = get_attempt_folder(allocation, attempt) / RESULTS
         # The instances of an allocation share their folder, so later attempts are those of a successor.
         if path.exists() and (allocation.current or attempt <= allocation.attempt):
             return path
     return None
 
 
-def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[str], None]) -> bool:
+def store_attempt_results(allocation: Allocation, executor: Executor, alive: Callable[[str], None]) -> bool:
     """Store the results of the current attempt, and mark its execution as held if some are missing.
 
     Return False while the engine does not answer; no other error prevents the end of the attempt. `alive` is called
@@ -78,22 +78,22 @@ def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[st
     ran = allocation.status == Allocation.Status.RUNNING
     directory = allocation.workload.working_directory
     paths = [posixpath.join(directory, path) for path in allocation.parsed_spec.results]
-    archive = attempt_folder(allocation, allocation.attempt) / RESULTS
+    archive = get_attempt_folder(allocation, allocation.attempt) / RESULTS
     for unfinished in archive.parent.glob(f".{RESULTS}*"):
         unfinished.unlink(missing_ok=True)
     new = archive.with_name(f".{RESULTS}-new")
     try:
-        if executor.inspect(allocation.execution_id).state is State.GONE:
+        if executor.inspect(allocation.execution_id).state is ExecutionState.GONE:
             return True
-        left, lacking = _store(allocation.execution_id, executor, paths, new, alive)
+        left, lacking = _write_archive(allocation.execution_id, executor, paths, new, alive)
         if lacking:
             executor.inspect(allocation.execution_id)  # raises if the engine has gone away meanwhile
-    except ExecutorError as fault:
-        if ran and fault.transient:
+    except ExecutorError as error:
+        if ran and error.transient:
             return False
-        left, lacking = AttemptResults(left_out=(f"they could not be stored: {fault}",)), paths
+        left, lacking = AttemptResults(left_out=(f"they could not be stored: {error}",)), paths
     lacking = lacking if ran else []
-    allocation.held_bytes = size_of(allocation, executor) if lacking else 0
+    allocation.held_bytes = measure_held_execution(allocation, executor) if lacking else 0
     Allocation.objects.filter(pk=allocation.pk).update(held_bytes=allocation.held_bytes)
     # A reader that finds the archive needs its paths from the timeline.
     record_results(
@@ -105,28 +105,28 @@ def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[st
     return True
 
 
-def _store(
+def _write_archive(
     execution_id: str, executor: Executor, paths: list[str], target: Path, alive: Callable[[str], None]
 ) -> tuple[AttemptResults, list[str]]:
     """Write the archive. Return what it has, and the paths that are not whole in it."""
     lacking = []
     try:
         target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        with Archive(target, alive) as archive:
+        with ResultsWriter(target, alive) as archive:
             for path in paths:
-                known = len(archive.left_out)
+                omissions_before = len(archive.left_out)
                 archive.add(executor, execution_id, path)
-                if list_lost_results(archive.left_out[known:]):
+                if list_lost_results(archive.left_out[omissions_before:]):
                     lacking.append(archive.places[-1] or path)
-    except OSError as fault:
-        logger.warning("storing the results of %s: %s", execution_id, fault)
+    except OSError as error:
+        logger.warning("storing the results of %s: %s", execution_id, error)
         with suppress(OSError):
             target.unlink()
-        return AttemptResults(left_out=(f"they could not be stored: {fault}",)), paths
+        return AttemptResults(left_out=(f"they could not be stored: {error}",)), paths
     return AttemptResults(archive.size, tuple(archive.places), tuple(archive.left_out), sifted=True), lacking
 
 
-def part_of(results: Path, place: str) -> Iterator[bytes]:
+def stream_result_path(results: Path, place: str) -> Iterator[bytes]:
     """Return an archive with one file or folder of the results, called by the last part of its path.
 
     Its first chunk raises KeyError if the results do not have it.
@@ -136,11 +136,11 @@ def part_of(results: Path, place: str) -> Iterator[bytes]:
         yield from coalesce_chunks(extract_subarchive(archive, wanted, wanted.rpartition(b"/")[2]))
 
 
-class TooMuch(Exception):
+class ResultsLimitError(Exception):
     """The rest of a file or folder is not read."""
 
 
-class Archive:
+class ResultsWriter:
     """Writes an archive with the results of one attempt; `places` and `left_out` are those of `AttemptResults`."""
 
     def __init__(self, path: Path, alive: Callable[[str], None]) -> None:
@@ -150,8 +150,8 @@ class Archive:
         self._path = path
         self._file = path.open("wb", buffering=BUFFER_BYTES)
         self._alive = alive
-        self._looked = 0.0
-        self._full = ""
+        self._disk_checked_at = 0.0
+        self._limit_reason = ""
         self._count = self._missing = self._skipped = 0
 
     def __enter__(self) -> Self:
@@ -169,29 +169,29 @@ class Archive:
         start, size, count = self._file.tell(), self.size, self._count
         for number in range(TRIES):
             try:
-                place, chunks = executor.packed(execution_id, path)
-                with closing(chunks), open_chunk_stream(self._watched(chunks)) as archive:
+                place, chunks = executor.open_archive(execution_id, path)
+                with closing(chunks), open_chunk_stream(self._stream_with_progress(chunks)) as archive:
                     self._add(place, archive)
                 self.places.append(place)
                 return
-            except ExecutorError as fault:
+            except ExecutorError as error:
                 self._file.seek(start)
                 self._file.truncate()
                 self.size, self._count = size, count
-                if not fault.transient or number == TRIES - 1:
+                if not error.transient or number == TRIES - 1:
                     self.places.append("")
-                    self.left_out.append(fault.detail)
+                    self.left_out.append(error.detail)
                     return
             self._alive("waiting for the engine, to store its results")
             sleep_unless_stopping(PAUSE_S)
 
-    def _watched(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    def _stream_with_progress(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
         """Yield the chunks, and show meanwhile that the copy is alive: one file may take minutes."""
-        told = -LOOK_S
+        reported_at = -CHECK_EVERY_S
         for chunk in chunks:
             raise_if_stopping()
-            if (now := time.monotonic()) - told > LOOK_S:
-                told = now
+            if (now := time.monotonic()) - reported_at > CHECK_EVERY_S:
+                reported_at = now
                 self._alive(f"storing its results: {format_byte_size(self.size)}")
             yield chunk
 
@@ -199,47 +199,47 @@ class Archive:
         self._missing = 0
         try:
             for data in ArchiveFilter(
-                make_root_renamer(os.fsencode(place.lstrip("/"))), fits=self._fits
+                make_root_renamer(os.fsencode(place.lstrip("/"))), fits=self._admit_entry
             ).filter_entries(archive):
                 self.size += self._file.write(data)
-        except InvalidArchiveError as fault:
-            raise ExecutorError(Cause.START_FAILED, f"{place}: {fault}", transient=True) from None
-        except TooMuch:
-            self.left_out.append(f"the rest of {place} is missing: {self._full}")
+        except InvalidArchiveError as error:
+            raise ExecutorError(Cause.START_FAILED, f"{place}: {error}", transient=True) from None
+        except ResultsLimitError:
+            self.left_out.append(f"the rest of {place} is missing: {self._limit_reason}")
             return
         try:
             archive.read()
-        except ExecutorError as fault:  # the entries so far are whole
-            self.left_out.append(fault.detail)
+        except ExecutorError as error:  # the entries so far are whole
+            self.left_out.append(error.detail)
         if self._missing:
-            few = "1 file of {} is" if self._missing == 1 else f"{self._missing} files of {{}} are"
-            self.left_out.append(f"{few.format(place)} missing: {self._full}")
+            template = "1 file of {} is" if self._missing == 1 else f"{self._missing} files of {{}} are"
+            self.left_out.append(f"{template.format(place)} missing: {self._limit_reason}")
 
-    def _fits(self, size: int) -> bool:
-        """Say whether the next entry goes into the archive. Raise TooMuch if it is no use to read on."""
+    def _admit_entry(self, size: int) -> bool:
+        """Say whether the next entry goes into the archive. Raise ResultsLimitError if it is no use to read on."""
         self._count += 1
         if self._count > NUMBERS.results_max_count:
-            self._full = f"results may have {NUMBERS.results_max_count:,} files and folders"
-            raise TooMuch
-        if self._has_room(size):
+            self._limit_reason = f"results may have {NUMBERS.results_max_count:,} files and folders"
+            raise ResultsLimitError
+        if self._has_space(size):
             return True
         self._missing += 1
         self._skipped += size
         if self._skipped > SKIPPED_MAX_BYTES:
-            raise TooMuch
+            raise ResultsLimitError
         return False
 
-    def _has_room(self, size: int) -> bool:
-        most = NUMBERS.results_max_bytes
-        if self.size + size > most:
-            self._full = f"results may have {format_byte_size(most)}"
+    def _has_space(self, size: int) -> bool:
+        max_bytes = NUMBERS.results_max_bytes
+        if self.size + size > max_bytes:
+            self._limit_reason = f"results may have {format_byte_size(max_bytes)}"
             return False
         now = time.monotonic()
-        if size > BUFFER_BYTES or now - self._looked > LOOK_S:
-            self._looked = now
+        if size > BUFFER_BYTES or now - self._disk_checked_at > CHECK_EVERY_S:
+            self._disk_checked_at = now
             free = measure_free_bytes(self._path.parent)
             if free is not None and free - size < NUMBERS.home_min_free_bytes:
-                self._full = "the disk of the node is full"
+                self._limit_reason = "the disk of the node is full"
                 return False
         return True
 
@@ -247,8 +247,8 @@ class Archive:
 def _drop_oldest(allocation: Allocation) -> None:
     """Delete the results of earlier attempts if all together are larger than those of one may be."""
     total = 0
-    for attempt in reversed(kept_attempts(allocation)):
-        path = attempt_folder(allocation, attempt) / RESULTS
+    for attempt in reversed(list_local_log_attempts(allocation)):
+        path = get_attempt_folder(allocation, attempt) / RESULTS
         if path.exists():
             total += path.stat().st_size
             if total > NUMBERS.results_max_bytes and attempt < allocation.attempt:

@@ -13,10 +13,10 @@ from itertools import chain, takewhile
 from pathlib import Path
 
 from deployments.spec.formats.entries import BundleEntry, is_digest
-from workers.storage.files.store import Store, written
-from workers.storage.volume.folders import seed_of
+from workers.storage.files.store import BundleStore, open_atomic_file
+from workers.storage.volume.folders import get_seed_path
 
-User = tuple[int, int]
+UidGid = tuple[int, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +26,7 @@ class Seed:
     record: Path
     at: int
     digest: str
-    user: User
+    user: UidGid
 
     def entries(self) -> Iterator[BundleEntry]:
         """Yield the entries of the bundle; raise Unfit if the record is damaged."""
@@ -39,26 +39,28 @@ def _is_entry(line: bytes) -> bool:
     return line.startswith(b"{")
 
 
-def seeds_of(volume: Path) -> list[Seed]:
+def read_volume_seeds(volume: Path) -> list[Seed]:
     """Return the bundles whose files a volume may have, the latest last; none without a record that makes sense."""
-    record, found, at = seed_of(volume), [], 0
+    record, seeds, offset = get_seed_path(volume), [], 0
     try:
         with record.open("rb") as file:
             for line in file:
-                at += len(line)
+                offset += len(line)
                 if not _is_entry(line):
                     digest, uid, gid = (*line.decode().split(), "0", "0")[:3]
-                    found.append(Seed(record, at, digest, (int(uid), int(gid))))
+                    seeds.append(Seed(record, offset, digest, (int(uid), int(gid))))
     except (FileNotFoundError, ValueError):
         return []
-    return found if all(is_digest(seed.digest) for seed in found) else []
+    return seeds if all(is_digest(seed.digest) for seed in seeds) else []
 
 
-def seed_note(volume: Path, store: Store, digest: str, user: User, *, beside: bool = False) -> None:
-    """Note that a volume has the files of a bundle. `beside`: it may also have those that the record names now."""
+def record_volume_seed(
+    volume: Path, store: BundleStore, digest: str, user: UidGid, *, append: bool = False
+) -> None:
+    """Note that a volume has the files of a bundle. `append`: it may also have those that the record names now."""
     head = f"{digest} {user[0]} {user[1]}\n".encode()
-    before = seed_of(volume).read_bytes() if beside else b""
-    with written(seed_of(volume)) as handle, os.fdopen(handle, "wb", closefd=False) as file:
-        file.writelines(chain([before, head], map(store.read, store.bundle(digest).list)))
+    before = get_seed_path(volume).read_bytes() if append else b""
+    with open_atomic_file(get_seed_path(volume)) as handle, os.fdopen(handle, "wb", closefd=False) as file:
+        file.writelines(chain([before, head], map(store.read, store.read_bundle(digest).list)))
         file.flush()
         os.fsync(handle)

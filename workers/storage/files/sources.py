@@ -13,11 +13,11 @@ from deployments.rules.paths import build_ensemble_path
 from node.hosts.selectors import get_leader_node
 from node.models import Peer
 from node.peers.services.sending import PeerRequest, ask_many
-from workers.streams.node import read_stream
-from workers.streams.questions import Chunks
+from workers.streams.node import read_node_stream
+from workers.streams.stream_requests import Chunks
 
 
-class Source(Protocol):
+class ChunkSource(Protocol):
     """Gives chunks of a bundle."""
 
     name: str
@@ -40,22 +40,22 @@ class OrchestratorSource:
         """Yield the chunks that the site sends; raise its refusal if it sends none."""
         if self._peer is None:
             raise Refusal("not_found", f"{self.name} is no longer known")
-        asks = [
+        requests = [
             PeerRequest(
                 self._peer, self._behavior, {"Epoch": self._epoch, "Bundle": digest, "Parts": list(group)}
             )
             for group in groups
         ]
         refused: Refusal | None = None
-        came = False
-        for _, answer in ask_many(asks, timeout_s=NUMBERS.files_answer_s):
-            if isinstance(answer, Refusal):
-                refused = answer
+        received = False
+        for _, response in ask_many(requests, timeout_s=NUMBERS.files_answer_s):
+            if isinstance(response, Refusal):
+                refused = response
                 continue
-            for chunk in (answer.payload or {}).get("Parts") or ():
-                came = True
+            for chunk in (response.payload or {}).get("Parts") or ():
+                received = True
                 yield base64.b64decode(chunk)
-        if refused is not None and not came:
+        if refused is not None and not received:
             raise refused
 
 
@@ -70,4 +70,4 @@ class HostSource:
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
         """Yield the chunks that the host node sends."""
         chunks = tuple(chunk for group in groups for chunk in group)
-        return read_stream(get_leader_node(), Chunks(self._allocation, digest, chunks))
+        return read_node_stream(get_leader_node(), Chunks(self._allocation, digest, chunks))

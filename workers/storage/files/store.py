@@ -40,14 +40,14 @@ from deployments.spec.formats.entries import (
 from node.volume.person_keys import split_keeper_id
 from node.workers.stopping import raise_if_stopping
 from workers.storage.site.chunks import StoredChunks
-from workers.storage.volume.folders import owner_folder
+from workers.storage.volume.folders import get_owner_folder
 
 INDEX, TREE = "index", "tree"
-RAW = 32
+DIGEST_BYTES = 32
 Index = mmap.mmap | bytes
 
 
-class Absent(Refusal):
+class MissingChunkError(Refusal):
     """A chunk is not in the store, or was damaged there."""
 
     def __init__(self, digest: str) -> None:
@@ -59,102 +59,106 @@ class Absent(Refusal):
         )
 
 
-class Store:
+class BundleStore:
     """The store of one owner. Several processes may use it at the same time."""
 
-    def __init__(self, root: Path, of_owner: Path | None = None) -> None:
+    def __init__(self, root: Path, owner_root: Path | None = None) -> None:
         self.root = root
         # The store beside the volumes. For a person of another site that is the one of the whole site.
-        self._of_owner = of_owner or root
+        self._owner_root = owner_root or root
         # The last shared chunk: the next small file lies in it, too.
         self._shared = ("", b"")
 
     @classmethod
-    def of(cls, home: Path, owner_did: str) -> Store:
+    def for_owner(cls, home: Path, owner_did: str) -> BundleStore:
         """Return the store of an owner, which may have no files yet."""
         own, whole = (
-            owner_folder(home, did) / FILES_VOLUME for did in (owner_did, split_keeper_id(owner_did)[0])
+            get_owner_folder(home, did) / FILES_VOLUME for did in (owner_did, split_keeper_id(owner_did)[0])
         )
         return cls(own, whole)
 
     @property
-    def stored(self) -> StoredChunks | None:
+    def site_storage(self) -> StoredChunks | None:
         """Its part of the site's storage. A move may begin at any time, so each call asks anew."""
-        return StoredChunks.behind(self.root)
+        return StoredChunks.find_for_folder(self.root)
 
     @property
-    def web(self) -> Path:
+    def downloads_folder(self) -> Path:
         """The folder of downloaded files."""
         return self.root / "web"
 
     @property
     def size(self) -> int:
         """The bytes that count for the owner's limit."""
-        return _size_in(self.root) + self._size_of_others()
+        return _read_store_size(self.root) + self._sum_sibling_sizes()
 
-    def _size_of_others(self) -> int:
+    def _sum_sibling_sizes(self) -> int:
         """Return the size of the stores of the owning site's other people: the limit counts for all of them."""
-        owner = self._of_owner.parent
-        stores = {self._of_owner, *owner.parent.glob(f"{owner.name}-*/{self.root.name}")} - {self.root}
-        return sum(map(_size_in, stores))
+        owner = self._owner_root.parent
+        stores = {self._owner_root, *owner.parent.glob(f"{owner.name}-*/{self.root.name}")} - {self.root}
+        return sum(map(_read_store_size, stores))
 
     @classmethod
-    def having(cls, home: Path, owner_did: str, digest: str, node_did: str) -> Store:
+    def for_bundle(cls, home: Path, owner_did: str, digest: str, node_did: str) -> BundleStore:
         """Return the store that has a bundle for an owner: their own, or the one of this node, which all share."""
-        own, shared = cls.of(home, owner_did), cls.of(home, node_did)
+        own, shared = cls.for_owner(home, owner_did), cls.for_owner(home, node_did)
         return shared if not own.has_bundle(digest) and shared.has_bundle(digest) else own
 
     def list_missing_chunks(self, digests: Iterable[str]) -> list[str]:
         """Return those chunks that are not here. The others stay for a while, even if nothing refers to them yet."""
-        found = []
+        missing = []
         for digest in dict.fromkeys(digests):
             try:
-                os.utime(self._chunk(digest))
+                os.utime(self._get_chunk_path(digest))
             except FileNotFoundError:
-                found.append(digest)
-        there = stored.sizes(found) if found and (stored := self.stored) else {}
-        return [digest for digest in found if digest not in there]
+                missing.append(digest)
+        stored_sizes = stored.load_chunk_sizes(missing) if missing and (stored := self.site_storage) else {}
+        return [digest for digest in missing if digest not in stored_sizes]
 
     def add(self, data: bytes, wanted: Collection[str] | None = None) -> str:
         """Store a chunk and return its digest. With `wanted`, other chunks are dropped, and the result is empty."""
         digest = compute_chunk_digest(data)
         if wanted is not None and digest not in wanted:
             return ""
-        self._keep({digest: data})
+        self._write_chunks({digest: data})
         return digest
 
     def add_all(self, chunks: Sequence[bytes]) -> list[str]:
         """Store chunks and return their digests. If the owner has no room for all, none is stored."""
         digests = [compute_chunk_digest(data) for data in chunks]
         named = dict(zip(digests, chunks, strict=True))
-        self._keep(named)
-        if named and (stored := self.stored):
+        self._write_chunks(named)
+        if named and (stored := self.site_storage):
             stored.add(named, named.__getitem__)
         return digests
 
-    def _keep(self, chunks: Mapping[str, bytes]) -> None:
+    def _write_chunks(self, chunks: Mapping[str, bytes]) -> None:
         if (size := max(map(len, chunks.values()), default=0)) > BUNDLE_CHUNK_BYTES:
             raise Refusal("part_too_large", f"a chunk has at most {BUNDLE_CHUNK_BYTES} bytes, not {size}")
-        new = {place: data for digest, data in chunks.items() if not (place := self._chunk(digest)).exists()}
+        new = {
+            place: data
+            for digest, data in chunks.items()
+            if not (place := self._get_chunk_path(digest)).exists()
+        }
         if new:
-            self._count(sum(map(len, new.values())))
+            self._record_size(sum(map(len, new.values())))
         for place, data in new.items():
-            with written(place) as file:
+            with open_atomic_file(place) as file:
                 _write(file, data)
 
     def read(self, digest: str) -> bytes:
-        """Return a chunk; raise Absent if it is missing. A damaged one is deleted, so that it is fetched again."""
+        """Return a chunk; raise MissingChunkError if it is missing. A damaged one is deleted, so that it is fetched again."""
         raise_if_stopping()  # every long copy of files passes here
-        data = self._read_here(digest)
-        if data is None and (stored := self.stored) and (data := stored.read(digest)) is not None:
-            with written(self._chunk(digest)) as file:
+        data = self._read_local(digest)
+        if data is None and (stored := self.site_storage) and (data := stored.read(digest)) is not None:
+            with open_atomic_file(self._get_chunk_path(digest)) as file:
                 _write(file, data)
         if data is None:
-            raise Absent(digest)
+            raise MissingChunkError(digest)
         return data
 
-    def _read_here(self, digest: str) -> bytes | None:
-        place = self._chunk(digest)
+    def _read_local(self, digest: str) -> bytes | None:
+        place = self._get_chunk_path(digest)
         try:
             data = place.read_bytes()
         except FileNotFoundError:
@@ -164,65 +168,65 @@ class Store:
             return None
         return data
 
-    def bundle(self, digest: str) -> Bundle:
-        """Return the first document of a bundle; raise Absent or Unfit."""
+    def read_bundle(self, digest: str) -> Bundle:
+        """Return the first document of a bundle; raise MissingChunkError or Unfit."""
         return Bundle.parse(self.read(digest))
 
     def read_entries(self, digest: str) -> Iterator[BundleEntry]:
-        """Yield the entries of a bundle; raise Absent or Unfit."""
-        return self.bundle(digest).read_entries(
+        """Yield the entries of a bundle; raise MissingChunkError or Unfit."""
+        return self.read_bundle(digest).read_entries(
             self.read, most=NUMBERS.files_max_count, most_bytes=NUMBERS.files_max_bytes
         )
 
     def commit_bundle(self, digest: str) -> Bundle:
-        """Check that a bundle is here with all its chunks, and keep it. Raise Absent or Unfit."""
-        bundle, stored = self.bundle(digest), self.stored
+        """Check that a bundle is here with all its chunks, and keep it. Raise MissingChunkError or Unfit."""
+        bundle, stored = self.read_bundle(digest), self.site_storage
         elsewhere: dict[str, int] = {}
         names = {bytes.fromhex(name) for name in (digest, *bundle.list)}
         for chunk, size in iter_chunk_sizes(self.read_entries(digest)):
             names.add(bytes.fromhex(chunk))
             try:
-                status = self._chunk(chunk).stat()
+                status = self._get_chunk_path(chunk).stat()
             except FileNotFoundError:
                 if stored is None:
-                    raise Absent(chunk) from None
+                    raise MissingChunkError(chunk) from None
                 elsewhere[chunk] = size
                 continue
             if status.st_size != size:
-                self._chunk(chunk).unlink(missing_ok=True)
-                raise Absent(chunk)
+                self._get_chunk_path(chunk).unlink(missing_ok=True)
+                raise MissingChunkError(chunk)
         index = b"".join(sorted(names))
         if stored:
-            sizes = stored.sizes(elsewhere)
+            sizes = stored.load_chunk_sizes(elsewhere)
             for chunk, size in elsewhere.items():
                 if sizes.get(chunk) != size:
-                    raise Absent(chunk)
-            self._share(stored, digest, index)
-        with written(self.place(digest) / INDEX) as file:
+                    raise MissingChunkError(chunk)
+            self._upload_bundle(stored, digest, index)
+        with open_atomic_file(self.get_bundle_folder(digest) / INDEX) as file:
             _write(file, index)
         if stored is None:
-            self.share(digest)  # a move that has begun meanwhile may have passed this store
+            self.upload_to_site_storage(digest)  # a move that has begun meanwhile may have passed this store
         return bundle
 
-    def share(self, digest: str, *, again: bool = False) -> None:
+    def upload_to_site_storage(self, digest: str, *, again: bool = False) -> None:
         """Give the site's storage a complete bundle that it lacks. `again`: also look for each chunk of one it has."""
-        if (stored := self.stored) and (again or not stored.lists(digest)):
-            with _index(self.place(digest) / INDEX) as index:
+        if (stored := self.site_storage) and (again or not stored.has_bundle_row(digest)):
+            with _open_index(self.get_bundle_folder(digest) / INDEX) as index:
                 if index:
-                    self._share(stored, digest, index[:], used=False)
+                    self._upload_bundle(stored, digest, index[:], used=False)
 
-    def _share(self, stored: StoredChunks, digest: str, index: bytes, *, used: bool = True) -> None:
-        stored.add(_names(index), self.read)
-        if not (stored.has(digest) if used else stored.lists(digest)):
+    def _upload_bundle(self, stored: StoredChunks, digest: str, index: bytes, *, used: bool = True) -> None:
+        stored.add(_list_chunk_digests(index), self.read)
+        if not (stored.touch_bundle(digest) if used else stored.has_bundle_row(digest)):
             stored.add_bundle(digest, index)
 
     def verify(self, digest: str) -> None:
-        """Read all chunks of a bundle; raise Absent for the first that is missing or damaged."""
+        """Read all chunks of a bundle; raise MissingChunkError for the first that is missing or damaged."""
         for chunk, _ in iter_chunk_sizes(self.read_entries(digest)):
             self.read(chunk)
 
     def content(self, entry: BundleEntry) -> Iterator[bytes]:
-        """Yield the content of a file; raise Absent if a chunk is missing."""
+        """Yield the content of a file; raise MissingChunkError if a chunk is missing."""
         if entry.within is None:
             yield from map(self.read, entry.chunks)
             return
@@ -231,77 +235,79 @@ class Store:
             self._shared = (digest, self.read(digest))
         yield self._shared[1][at : at + entry.size]
 
-    def file(self, digest: str, path: str, most_bytes: int) -> bytes | None:
-        """Return the content of a file in a bundle; None if there is none, or it has more than `most_bytes`."""
+    def file(self, digest: str, path: str, max_bytes: int) -> bytes | None:
+        """Return the content of a file in a bundle; None if there is none, or it has more than `max_bytes`."""
         wanted = posixpath.normpath(path)
         for entry in self.read_entries(digest):
             if entry.type == FILE and decode_file_name(entry.path) == wanted:
-                return None if entry.size > most_bytes else b"".join(self.content(entry))
+                return None if entry.size > max_bytes else b"".join(self.content(entry))
         return None
 
     def has_bundle(self, digest: str) -> bool:
         """Say whether a complete bundle is here, and keep it for a while."""
-        is_stored = bool((stored := self.stored) and stored.has(_named(digest)))
+        is_stored = bool((stored := self.site_storage) and stored.touch_bundle(_validate_digest(digest)))
         try:
-            os.utime(self.place(digest) / INDEX)
+            os.utime(self.get_bundle_folder(digest) / INDEX)
         except FileNotFoundError:
-            return is_stored and self._index_fetch(digest)
+            return is_stored and self._fetch_index(digest)
         return True
 
-    def _index_fetch(self, digest: str) -> bool:
+    def _fetch_index(self, digest: str) -> bool:
         """Bring the index of a bundle from the site's storage; its chunks come when somebody reads them."""
-        if not (stored := self.stored) or not (index := stored.index(digest)):
+        if not (stored := self.site_storage) or not (index := stored.read_index(digest)):
             return False
-        with written(self.place(digest) / INDEX) as file:
+        with open_atomic_file(self.get_bundle_folder(digest) / INDEX) as file:
             _write(file, index)
         return True
 
-    def files_of(self, digest: str) -> list[Path]:
+    def list_bundle_files(self, digest: str) -> list[Path]:
         """Return the files that make up a bundle in this store; none if it is not here with all its chunks."""
-        place = self.place(digest) / INDEX
-        with _index(place) as index:
-            chunks = [self._chunk(name) for name in _names(index)]
+        place = self.get_bundle_folder(digest) / INDEX
+        with _open_index(place) as index:
+            chunks = [self._get_chunk_path(name) for name in _list_chunk_digests(index)]
         return [*chunks, place] if chunks and all(chunk.exists() for chunk in chunks) else []
 
     def is_chunk_in_bundle(self, digest: str, chunk: str) -> bool:
         """Say whether a chunk belongs to a complete bundle."""
-        with _index(self.place(digest) / INDEX) as index:
-            return _lists(index, chunk)
+        with _open_index(self.get_bundle_folder(digest) / INDEX) as index:
+            return _has_chunk(index, chunk)
 
-    def place(self, digest: str) -> Path:
+    def get_bundle_folder(self, digest: str) -> Path:
         """Return the folder of a bundle."""
-        return self.root / "bundles" / _named(digest)
+        return self.root / "bundles" / _validate_digest(digest)
 
-    def trees(self) -> list[Path]:
+    def list_trees(self) -> list[Path]:
         """Return the trees of the bundles, the last used first."""
-        names = sorted(self.digests(), key=lambda name: -_asked_at(self.place(name) / INDEX))
-        return [tree for name in names if (tree := self.place(name) / TREE).exists()]
+        names = sorted(
+            self.list_bundle_digests(), key=lambda name: -_read_last_use(self.get_bundle_folder(name) / INDEX)
+        )
+        return [tree for name in names if (tree := self.get_bundle_folder(name) / TREE).exists()]
 
     def drop_chunks(self, digest: str) -> None:
         """Delete the chunks of a bundle that no other bundle has: a node that got it elsewhere needs only its tree."""
         with ExitStack() as stack:
-            others = self._indexes(stack, but=digest)
-            own = stack.enter_context(_index(self.place(digest) / INDEX))
-            for at in range(0, len(own), RAW):
-                chunk = own[at : at + RAW].hex()
-                if not any(_lists(other, chunk) for other in others):
-                    self._chunk(chunk).unlink(missing_ok=True)
+            others = self._open_indexes(stack, exclude=digest)
+            own = stack.enter_context(_open_index(self.get_bundle_folder(digest) / INDEX))
+            for at in range(0, len(own), DIGEST_BYTES):
+                chunk = own[at : at + DIGEST_BYTES].hex()
+                if not any(_has_chunk(other, chunk) for other in others):
+                    self._get_chunk_path(chunk).unlink(missing_ok=True)
 
     def import_bundle(self, other: Path, digest: str) -> None:
         """Get a complete bundle from the store in the folder `other`. Both then share the chunks on the disk."""
-        store = Store(other)
+        store = BundleStore(other)
         store.has_bundle(digest)  # only the site's storage may have its index
-        with _index(store.place(digest) / INDEX) as index:
-            names = _names(index)
+        with _open_index(store.get_bundle_folder(digest) / INDEX) as index:
+            names = _list_chunk_digests(index)
         for chunk in names:
-            place = self._chunk(chunk)
+            place = self._get_chunk_path(chunk)
             if not place.exists():
-                if not store._chunk(chunk).exists():
+                if not store._get_chunk_path(chunk).exists():
                     store.read(chunk)  # from the site's storage
-                self._count(store._chunk(chunk).stat().st_size)
+                self._record_size(store._get_chunk_path(chunk).stat().st_size)
                 place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 with suppress(FileExistsError):
-                    place.hardlink_to(store._chunk(chunk))
+                    place.hardlink_to(store._get_chunk_path(chunk))
         self.commit_bundle(digest)
 
     def clean(self, used: Collection[str], older_s: float) -> None:
@@ -309,70 +315,70 @@ class Store:
 
         `older_s`: for how many seconds.
         """
-        before, stored = time.time() - older_s, self.stored
+        before, stored = time.time() - older_s, self.site_storage
         if stored:
-            used = {*used, *self._stored_bundles_clean(stored, used, before)}
-        for name in self.digests():
-            if name not in used and _asked_at(self.place(name) / INDEX) < before:
-                (self.place(name) / INDEX).unlink(missing_ok=True)
-                shutil.rmtree(self.place(name), ignore_errors=True)
-        for path in self.web.glob("*-*"):
-            if path.name.partition(".")[0].replace("-", ":") not in used and _asked_at(path) < before:
+            used = {*used, *self._clean_site_bundles(stored, used, before)}
+        for name in self.list_bundle_digests():
+            if name not in used and _read_last_use(self.get_bundle_folder(name) / INDEX) < before:
+                (self.get_bundle_folder(name) / INDEX).unlink(missing_ok=True)
+                shutil.rmtree(self.get_bundle_folder(name), ignore_errors=True)
+        for path in self.downloads_folder.glob("*-*"):
+            if path.name.partition(".")[0].replace("-", ":") not in used and _read_last_use(path) < before:
                 path.unlink(missing_ok=True)
         size = 0
         with ExitStack() as stack:
-            kept = self._indexes(stack)
+            kept = self._open_indexes(stack)
             for path in (self.root / "parts").glob("*/*"):
                 with suppress(FileNotFoundError):
                     status = path.stat()
-                    needed = is_digest(path.name) and any(_lists(index, path.name) for index in kept)
+                    needed = is_digest(path.name) and any(_has_chunk(index, path.name) for index in kept)
                     if status.st_mtime >= before or needed:
                         size += status.st_size
                     else:
                         path.unlink()
             if stored:
-                stored.drop_chunks(lambda chunk: any(_lists(index, chunk) for index in kept), before)
+                stored.drop_chunks(lambda chunk: any(_has_chunk(index, chunk) for index in kept), before)
         if self.root.exists():
-            self._count(max(size, stored.size_bytes) if stored else size, anew=True)
+            self._record_size(max(size, stored.size_bytes) if stored else size, anew=True)
 
-    def _stored_bundles_clean(self, stored: StoredChunks, used: Collection[str], before: float) -> list[str]:
+    def _clean_site_bundles(self, stored: StoredChunks, used: Collection[str], before: float) -> list[str]:
         """Drop unused bundles from the site's storage. Return the others, whose indexes are here afterwards."""
         staying = []
-        for name, asked_at in stored.bundles().items():
-            index = self.place(name) / INDEX
-            if name in used or _asked_at(index) >= before or not stored.drop_bundle(name, before):
+        for name, used_at in stored.load_bundle_use_times().items():
+            index = self.get_bundle_folder(name) / INDEX
+            if name in used or _read_last_use(index) >= before or not stored.drop_bundle(name, before):
                 staying.append(name)
-                if not index.exists() and self._index_fetch(name):
-                    os.utime(index, (asked_at, asked_at))
+                if not index.exists() and self._fetch_index(name):
+                    os.utime(index, (used_at, used_at))
         return staying
 
-    def _indexes(self, stack: ExitStack, but: str = "") -> list[Index]:
-        names = [name for name in self.digests() if name != but]
-        return [stack.enter_context(_index(self.place(name) / INDEX)) for name in names]
+    def _open_indexes(self, stack: ExitStack, exclude: str = "") -> list[Index]:
+        names = [name for name in self.list_bundle_digests() if name != exclude]
+        return [stack.enter_context(_open_index(self.get_bundle_folder(name) / INDEX)) for name in names]
 
-    def digests(self) -> list[str]:
+    def list_bundle_digests(self) -> list[str]:
         """Return the bundles that are here, whole or not."""
         try:
             return [path.name for path in (self.root / "bundles").iterdir() if is_digest(path.name)]
         except FileNotFoundError:
             return []
 
-    def _chunk(self, digest: str) -> Path:
-        return self.root.joinpath("parts", _named(digest)[:2], digest)
+    def _get_chunk_path(self, digest: str) -> Path:
+        return self.root.joinpath("parts", _validate_digest(digest)[:2], digest)
 
-    def _count(self, size: int, *, anew: bool = False) -> None:
+    def _record_size(self, size: int, *, anew: bool = False) -> None:
         """Add to the size of all chunks. Raise Refusal if the owner may not store more."""
         self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
         file = os.open(self.root / "size", os.O_RDWR | os.O_CREAT, 0o600)
         try:
             fcntl.flock(file, fcntl.LOCK_EX)
             before = 0 if anew else int(os.pread(file, 20, 0) or self._stored_bytes())
-            held = before + self._size_of_others()
+            held = before + self._sum_sibling_sizes()
             if not anew and held + size > NUMBERS.files_of_owner_max_bytes:
-                most = NUMBERS.files_of_owner_max_bytes
+                max_bytes = NUMBERS.files_of_owner_max_bytes
                 raise Refusal(
                     "files_full",
-                    f"your files on this site have {held} bytes; with this chunk they have more than {most}",
+                    f"your files on this site have {held} bytes; with this chunk they have more than {max_bytes}",
                     status=413,
                     hint=f"delete the volume {FILES_VOLUME}, or wait until unused files are deleted",
                 )
@@ -382,16 +388,16 @@ class Store:
 
     def _stored_bytes(self) -> int:
         """Return what counts for the owner's limit in a home that has none of their files yet."""
-        return stored.size_bytes if (stored := self.stored) else 0
+        return stored.size_bytes if (stored := self.site_storage) else 0
 
 
-def stores(home: Path) -> list[Path]:
+def list_store_folders(home: Path) -> list[Path]:
     """Return the folders of all stores on this machine."""
     return list((home / "work" / "volumes").glob(f"*/{FILES_VOLUME}"))
 
 
 @contextmanager
-def _index(path: Path) -> Iterator[Index]:
+def _open_index(path: Path) -> Iterator[Index]:
     """Give the sorted names of a bundle's chunks; none if the bundle is not complete."""
     try:
         file = path.open("rb")
@@ -402,18 +408,20 @@ def _index(path: Path) -> Iterator[Index]:
         yield names
 
 
-def _names(index: Index) -> list[str]:
-    return [index[at : at + RAW].hex() for at in range(0, len(index), RAW)]
+def _list_chunk_digests(index: Index) -> list[str]:
+    return [index[at : at + DIGEST_BYTES].hex() for at in range(0, len(index), DIGEST_BYTES)]
 
 
-def _lists(index: Index, chunk: str) -> bool:
-    wanted, count = bytes.fromhex(chunk), len(index) // RAW
-    at = bisect_left(range(count), wanted, key=lambda number: index[number * RAW : (number + 1) * RAW])
-    return at < count and index[at * RAW : (at + 1) * RAW] == wanted
+def _has_chunk(index: Index, chunk: str) -> bool:
+    wanted, count = bytes.fromhex(chunk), len(index) // DIGEST_BYTES
+    at = bisect_left(
+        range(count), wanted, key=lambda number: index[number * DIGEST_BYTES : (number + 1) * DIGEST_BYTES]
+    )
+    return at < count and index[at * DIGEST_BYTES : (at + 1) * DIGEST_BYTES] == wanted
 
 
 @contextmanager
-def written(place: Path) -> Iterator[int]:
+def open_atomic_file(place: Path) -> Iterator[int]:
     """Give a new file that takes its place when it is complete. A missing folder is made."""
     new, flags = place.with_name(f".new-{uuid.uuid4().hex}"), os.O_RDWR | os.O_CREAT | os.O_EXCL
     try:
@@ -437,20 +445,20 @@ def _write(file: int, data: bytes) -> None:
         view = view[os.write(file, view) :]
 
 
-def _size_in(root: Path) -> int:
+def _read_store_size(root: Path) -> int:
     try:
         return int((root / "size").read_bytes() or 0)
     except FileNotFoundError:
         return 0
 
 
-def _named(digest: str) -> str:
+def _validate_digest(digest: str) -> str:
     if not is_digest(digest):
         raise Refusal("invalid_request", f"{digest[:80]!r} is no digest", hint="64 hex digits in lower case")
     return digest
 
 
-def _asked_at(path: Path) -> float:
+def _read_last_use(path: Path) -> float:
     try:
         return path.stat().st_mtime
     except FileNotFoundError:

@@ -25,40 +25,40 @@ from deployments.spec.formats.entries import (
 )
 from node.workers.locks import hold_file_lock_if_free
 from node.workers.stopping import sleep_unless_stopping
-from workers.executors.order import BEGINS, Inside
-from workers.storage.files.seeds import User, seed_note
-from workers.storage.files.store import TREE, Store
+from workers.executors.order import VOLUME_SEED_PATH, ContainerView
+from workers.storage.files.seeds import UidGid, record_volume_seed
+from workers.storage.files.store import TREE, BundleStore
 
-TURN_PAUSE_S = 0.1
+LOCK_RETRY_S = 0.1
 TYPES = {FILE: tarfile.REGTYPE, FOLDER: tarfile.DIRTYPE, LINK: tarfile.SYMTYPE}
 
 
-def readable(mode: int) -> int:
+def make_mode_world_readable(mode: int) -> int:
     """Return the mode with which everybody in a container can read what its owner can read."""
     return mode | (mode >> 6 & 0o5) * 0o11
 
 
-def tree_of(store: Store, digest: str) -> Path:
-    """Return the file or folder of a complete bundle, made when it is first needed. Raise Absent or Unfit.
+def ensure_bundle_tree(store: BundleStore, digest: str) -> Path:
+    """Return the file or folder of a complete bundle, made when it is first needed. Raise MissingChunkError or Unfit.
 
     It is mounted read-only, so all containers share it. Of starts that begin together, only one unpacks it.
     """
-    place = store.place(digest) / TREE
+    place = store.get_bundle_folder(digest) / TREE
     while not place.exists():
         with hold_file_lock_if_free(place.with_name(".unpacking")) as free:
             if not free:
-                sleep_unless_stopping(TURN_PAUSE_S)
+                sleep_unless_stopping(LOCK_RETRY_S)
             elif not place.exists():
                 _unpack(store, digest, place)
     return place
 
 
-def _unpack(store: Store, digest: str, place: Path) -> None:
+def _unpack(store: BundleStore, digest: str, place: Path) -> None:
     top = Path(tempfile.mkdtemp(dir=place.parent, prefix=".new-"))
     new = top / TREE
     try:
         folders: list[tuple[Path, BundleEntry]] = []
-        single = store.bundle(digest).type == FILE
+        single = store.read_bundle(digest).type == FILE
         for entry in store.read_entries(digest):
             path = new if single or not entry.path_segments else new / decode_file_name(entry.path)
             if entry.type == FOLDER:
@@ -69,44 +69,44 @@ def _unpack(store: Store, digest: str, place: Path) -> None:
                 path.symlink_to(decode_file_name(entry.to))
             else:
                 _write(store, entry, path)
-                path.chmod(_given(path, entry))
-            _date(path, entry)
+                path.chmod(_apply_owner(path, entry))
+            _set_mtime(path, entry)
         for path, entry in reversed(folders):
             # A site that is not root must be able to delete it again.
-            path.chmod(_given(path, entry) | (0o700 if os.geteuid() else 0))
-            _date(path, entry)
+            path.chmod(_apply_owner(path, entry) | (0o700 if os.geteuid() else 0))
+            _set_mtime(path, entry)
         new.rename(place)
     finally:
         shutil.rmtree(top, ignore_errors=True)
 
 
-def archive(
-    store: Store,
+def stream_bundle_archive(
+    store: BundleStore,
     digest: str,
     destination: str,
-    inside: Inside,
+    inside: ContainerView,
     entries: Iterable[BundleEntry] | None = None,
     *,
     own: bool = False,
 ) -> Iterator[bytes]:
     """Return a tar archive that puts the bundle, or some `entries` of it, at the absolute path `destination`.
 
-    The files belong to `owner_of`, and with `own` to the container's user.
+    The files belong to `resolve_entry_owner`, and with `own` to the container's user.
     """
-    return coalesce_chunks(_entries(store, digest, destination, inside, entries, own=own))
+    return coalesce_chunks(_stream_tar_entries(store, digest, destination, inside, entries, own=own))
 
 
-def _entries(
-    store: Store,
+def _stream_tar_entries(
+    store: BundleStore,
     digest: str,
     destination: str,
-    inside: Inside,
+    inside: ContainerView,
     entries: Iterable[BundleEntry] | None,
     *,
     own: bool,
 ) -> Iterator[bytes]:
     top = posixpath.normpath(destination).strip("/")
-    single, now = store.bundle(digest).type == FILE, str(int(time.time()))
+    single, now = store.read_bundle(digest).type == FILE, str(int(time.time()))
     for entry in store.read_entries(digest) if entries is None else entries:
         # A single file gets the name of the destination, not its own.
         info = tarfile.TarInfo(
@@ -116,42 +116,46 @@ def _entries(
         set_entry_mtime(info, entry.modified or now)
         info.mode = 0o777 if entry.type == LINK else entry.mode
         info.linkname = decode_file_name(entry.to)
-        info.uid, info.gid = inside.user if own else owner_of(entry, inside.user)
+        info.uid, info.gid = inside.user if own else resolve_entry_owner(entry, inside.user)
         yield info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
         yield from store.content(entry)
         yield b"\0" * (-entry.size % tarfile.BLOCKSIZE)
     yield b"\0" * tarfile.RECORDSIZE
 
 
-def owner_of(entry: BundleEntry, user: User) -> User:
+def resolve_entry_owner(entry: BundleEntry, user: UidGid) -> UidGid:
     """Return the owner that an entry names. Without one: root for what everybody may read, and else the `user`."""
     if entry.owner is not None:
         return entry.owner
     return (0, 0) if entry.mode & 0o004 or entry.type == LINK else user
 
 
-def beginning(store: Store, digest: str, volume: Path, inside: Inside) -> Iterator[bytes]:
+def stream_seed_archive(
+    store: BundleStore, digest: str, volume: Path, inside: ContainerView
+) -> Iterator[bytes]:
     """Yield the archive for a new volume, and note which bundle the volume has."""
-    yield from archive(store, digest, BEGINS, inside)
-    seed_note(volume, store, digest, inside.user)
+    yield from stream_bundle_archive(store, digest, VOLUME_SEED_PATH, inside)
+    record_volume_seed(volume, store, digest, inside.user)
 
 
-def chunks_in(tree: Path, entries: Iterable[BundleEntry], wanted: Callable[[str], bool]) -> Iterator[bytes]:
+def read_chunks_from_tree(
+    tree: Path, entries: Iterable[BundleEntry], wanted: Callable[[str], bool]
+) -> Iterator[bytes]:
     """Yield guesses at the `wanted` chunks of these entries, from the same paths in the tree of another bundle."""
     shared, data = "", bytearray()
     for entry in entries:
         if entry.within is None:
             if any(map(wanted, entry.chunks)):
-                yield from _pieces(tree, entry)
+                yield from _read_file_chunks(tree, entry)
         elif wanted(entry.within[0]):
             if entry.within[0] != shared:
                 yield bytes(data)
                 shared, data = entry.within[0], bytearray()
-            data[entry.within[1] :] = b"".join(_pieces(tree, entry))
+            data[entry.within[1] :] = b"".join(_read_file_chunks(tree, entry))
     yield bytes(data)
 
 
-def _pieces(tree: Path, entry: BundleEntry) -> Iterator[bytes]:
+def _read_file_chunks(tree: Path, entry: BundleEntry) -> Iterator[bytes]:
     path = tree / decode_file_name(entry.path) if tree.is_dir() else tree
     with suppress(OSError):
         if path.stat().st_size == entry.size:
@@ -159,21 +163,21 @@ def _pieces(tree: Path, entry: BundleEntry) -> Iterator[bytes]:
                 yield from iter(partial(file.read, BUNDLE_CHUNK_BYTES), b"")
 
 
-def _date(path: Path, entry: BundleEntry) -> None:
+def _set_mtime(path: Path, entry: BundleEntry) -> None:
     if entry.modified:
         os.utime(path, ns=(parse_mtime_ns(entry.modified),) * 2, follow_symlinks=False)
 
 
-def _write(store: Store, entry: BundleEntry, path: Path) -> None:
+def _write(store: BundleStore, entry: BundleEntry, path: Path) -> None:
     with path.open("xb") as file:
         for data in store.content(entry):
             file.write(data)
 
 
-def _given(path: Path, entry: BundleEntry) -> int:
+def _apply_owner(path: Path, entry: BundleEntry) -> int:
     """Give a file or folder to its owner, and return its mode. If the site cannot, everybody may read it."""
     if entry.owner is not None:
         with suppress(OSError):
             os.chown(path, *entry.owner)
             return entry.mode
-    return readable(entry.mode)
+    return make_mode_world_readable(entry.mode)

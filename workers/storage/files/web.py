@@ -18,7 +18,7 @@ import httpcore
 
 from capabilities.rules.hosts import is_public
 from capabilities.rules.refusal import Refusal
-from workers.transport.https import traced
+from workers.transport.https import track_new_connection
 
 # Names of hosts, separated by commas, that may have private addresses.
 ALLOWED_VARIABLE: Final = "DMS_DOWNLOAD_HOSTS"
@@ -31,13 +31,13 @@ def _is_allowed(host: str) -> bool:
     return host.lower() in map(str.strip, os.environ.get(ALLOWED_VARIABLE, "").lower().split(","))
 
 
-def may_carry_login(url: str) -> bool:
+def can_send_login(url: str) -> bool:
     """Say whether a request may have a login: it is encrypted, or goes to a host that the node's owner has named."""
     parts = urlsplit(url)
     return parts.scheme == "https" or bool(parts.hostname and _is_allowed(parts.hostname))
 
 
-class Guarded(httpcore.SyncBackend):
+class PublicAddressBackend(httpcore.SyncBackend):
     """Connects to the address that it has checked, so that a second answer of the name server changes nothing."""
 
     def connect_tcp(
@@ -51,14 +51,16 @@ class Guarded(httpcore.SyncBackend):
         """Return a connection; raise Refusal if the host has no public address."""
         try:
             rows = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        except (OSError, UnicodeError) as fault:
-            raise httpcore.ConnectError(f"the name {host} does not resolve: {fault}") from fault
-        found = list(dict.fromkeys(str(row[4][0]) for row in rows))
-        usable = found if _is_allowed(host) else [one for one in found if is_public(one)]
+        except (OSError, UnicodeError) as error:
+            raise httpcore.ConnectError(f"the name {host} does not resolve: {error}") from error
+        addresses = list(dict.fromkeys(str(row[4][0]) for row in rows))
+        usable = (
+            addresses if _is_allowed(host) else [candidate for candidate in addresses if is_public(candidate)]
+        )
         if not usable:
             raise Refusal(
                 "private_address",
-                f"{host} has the address {found[0]}, which is not public",
+                f"{host} has the address {addresses[0]}, which is not public",
                 status=403,
                 hint=f"the node's owner can allow it: {ALLOWED_VARIABLE}={host}",
             )
@@ -71,7 +73,7 @@ class Guarded(httpcore.SyncBackend):
 
 
 @contextmanager
-def opened(
+def open_public_url(
     url: str, headers: Mapping[str, str], body: bytes | None = None, *, login: str = ""
 ) -> Iterator[httpcore.Response]:
     """Give the answer to a GET request, or to a POST of `body`, after all redirections. It is not read yet.
@@ -79,26 +81,32 @@ def opened(
     `login` is an Authorization header. Only the host and port of `url` get it.
     """
     server = urlsplit(url).netloc.lower()
-    with httpcore.ConnectionPool(ssl_context=ssl.create_default_context(), network_backend=Guarded()) as pool:
+    with httpcore.ConnectionPool(
+        ssl_context=ssl.create_default_context(), network_backend=PublicAddressBackend()
+    ) as pool:
         for _ in range(REDIRECTIONS_MAX):
-            asked = [("User-Agent", "dmsweb"), *headers.items()]
-            if login and urlsplit(url).netloc.lower() == server and may_carry_login(url):
-                asked.append(("Authorization", login))
+            request_headers = [("User-Agent", "dmsweb"), *headers.items()]
+            if login and urlsplit(url).netloc.lower() == server and can_send_login(url):
+                request_headers.append(("Authorization", login))
             method = "GET" if body is None else "POST"
             with pool.stream(
-                method, url, headers=asked, content=body, extensions={"timeout": TIMEOUTS, "trace": traced}
-            ) as answer:
-                if answer.status not in REDIRECTIONS:
-                    yield answer
+                method,
+                url,
+                headers=request_headers,
+                content=body,
+                extensions={"timeout": TIMEOUTS, "trace": track_new_connection},
+            ) as response:
+                if response.status not in REDIRECTIONS:
+                    yield response
                     return
-                url = urljoin(url, header(answer, "location"))
+                url = urljoin(url, get_response_header(response, "location"))
                 if urlsplit(url).scheme not in ("http", "https"):
                     raise Refusal("download_failed", f"it leads to {url[:200]!r}, which is no web address")
     raise Refusal("download_failed", f"it leads to more than {REDIRECTIONS_MAX} other addresses")
 
 
-def header(answer: httpcore.Response, name: str) -> str:
+def get_response_header(response: httpcore.Response, name: str) -> str:
     """Return a header of an answer; an empty text if there is none."""
     return next(
-        (value.decode("latin-1") for key, value in answer.headers if key.lower() == name.encode()), ""
+        (value.decode("latin-1") for key, value in response.headers if key.lower() == name.encode()), ""
     )

@@ -10,8 +10,13 @@ from typing import Final
 from capabilities.config.numbers import NUMBERS
 from deployments.storage.volume.disk_limits import DiskLimit
 from node.machine.rules.quantities import format_byte_size
-from workers.storage.browse.space import Grant, SpaceRequest
-from workers.storage.reservation.store import Reservation, edit_reservations, find_measured, load_reservations
+from workers.storage.browse.space import SpaceGrant, SpaceRequest
+from workers.storage.reservation.store import (
+    Reservation,
+    edit_reservations,
+    list_measured_reservations,
+    load_reservations,
+)
 from workers.storage.reservation.targets import UploadTarget
 from workers.storage.volume.services import PAUSE_FACTOR
 
@@ -25,7 +30,7 @@ RETRY_S: Final = 0.5
 KEEP_S: Final = 60.0
 
 
-class Grants:
+class UploadGrants:
     """The node's side of one upload."""
 
     def __init__(self, target: UploadTarget) -> None:
@@ -33,7 +38,7 @@ class Grants:
         self._target = target
         self._key = uuid.uuid4().hex
 
-    def renew(self, request: SpaceRequest) -> Grant:
+    def renew(self, request: SpaceRequest) -> SpaceGrant:
         """Settle the last grant, and return the next one. Its size is 0 if the needed bytes do not fit.
 
         Reservations overestimate: a part of them is measured already, or never written. So a refusal comes only after
@@ -68,21 +73,21 @@ class Grants:
 
     def _try_grant(
         self, target: UploadTarget, request: SpaceRequest, *, thorough: bool
-    ) -> tuple[Grant, bool]:
+    ) -> tuple[SpaceGrant, bool]:
         """Return a grant, and whether the request would fit without any reservations."""
-        began = time.monotonic()
+        started_at = time.monotonic()
         target.measure_volumes(thorough=thorough)
         # In this order, bytes that are written meanwhile may count twice, but never go uncounted.
         earlier = load_reservations()
-        measured = find_measured(earlier)
+        measured = list_measured_reservations(earlier)
         limits = target.read_limits()
         valid_s = min(
-            max(NUMBERS.upload_grant_s, (time.monotonic() - began) * PAUSE_FACTOR), NUMBERS.disk_check_s
+            max(NUMBERS.upload_grant_s, (time.monotonic() - started_at) * PAUSE_FACTOR), NUMBERS.disk_check_s
         )
         with edit_reservations() as reservations:
             pending = [
-                item
-                for key, item in (earlier | reservations).items()
+                reservation
+                for key, reservation in (earlier | reservations).items()
                 if key not in measured and key != self._key
             ]
             tightest = min(_subtract_reserved(limit, pending) for limit in limits)
@@ -95,12 +100,14 @@ class Grants:
             for key in measured:
                 if earlier[key].until < time.time() - KEEP_S:
                     reservations.pop(key, None)
-        grant = Grant(size, tightest.left, valid_s if size else NUMBERS.upload_grant_s, tightest.reason)
+        grant = SpaceGrant(size, tightest.left, valid_s if size else NUMBERS.upload_grant_s, tightest.reason)
         return grant, request.needed <= min(limits).left
 
 
 def _subtract_reserved(limit: DiskLimit, pending: Collection[Reservation]) -> DiskLimit:
-    reserved = min(limit.left, sum(item.size for item in pending if limit.scope in item.scopes))
+    reserved = min(
+        limit.left, sum(reservation.size for reservation in pending if limit.scope in reservation.scopes)
+    )
     if not reserved:
         return limit
     reason = f"uploads have reserved {format_byte_size(reserved)}, and without them {limit.reason}"

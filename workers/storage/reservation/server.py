@@ -16,9 +16,9 @@ from django.conf import settings
 from capabilities.config.numbers import NUMBERS
 from capabilities.connections import close_database_connection
 from deployments.access.worker_interfaces import ExecCommand, Terminal
-from workers.runtime.threads import in_thread
+from workers.runtime.threads import run_in_thread
 from workers.storage.browse.space import SpaceRequest
-from workers.storage.reservation.grants import Grants
+from workers.storage.reservation.grants import UploadGrants
 from workers.storage.reservation.targets import UploadTarget
 
 
@@ -29,7 +29,7 @@ def start_upload(
     target.measure_volumes()
     tightest = min(target.read_limits())
     command = replace(command, room=(tightest.left, tightest.reason))
-    grants = Grants(target)
+    grants = UploadGrants(target)
     path = settings.DMS_HOME.socket(f"upload-{uuid.uuid4().hex[:12]}")
     with ExitStack() as cleanup:
         listener = cleanup.enter_context(socket.socket(socket.AF_UNIX))
@@ -45,11 +45,11 @@ def start_upload(
         listener.listen()
         listener.settimeout(NUMBERS.docker_timeout_s)
         terminal = start(replace(command, space_socket=str(path)))
-        in_thread("upload-space", partial(_serve, listener, cleanup.pop_all(), grants))
+        run_in_thread("upload-space", partial(_serve, listener, cleanup.pop_all(), grants))
     return terminal
 
 
-def _serve(listener: socket.socket, cleanup: ExitStack, grants: Grants) -> None:
+def _serve(listener: socket.socket, cleanup: ExitStack, grants: UploadGrants) -> None:
     try:
         with cleanup:
             connection, _ = listener.accept()

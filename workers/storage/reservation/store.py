@@ -43,19 +43,27 @@ def edit_reservations() -> Iterator[dict[str, Reservation]]:
         cache.set(KEY, reservations, CACHE_S)
 
 
-def find_measured(reservations: Mapping[str, Reservation]) -> set[str]:
+def list_measured_reservations(reservations: Mapping[str, Reservation]) -> set[str]:
     """Return the keys of those whose bytes are part of any usage that is read from now on."""
     now = time.time()
-    volume_ids = {item.volume_id for item in reservations.values() if item.volume_id}
+    volume_ids = {reservation.volume_id for reservation in reservations.values() if reservation.volume_id}
     rows = Volume.objects.filter(pk__in=volume_ids).values_list("pk", "measured_at")
     measured_at: dict[int | None, float] = {
         key: moment.timestamp() if moment else 0.0 for key, moment in rows
     }
-    return {key for key, item in reservations.items() if item.until < measured_at.get(item.volume_id, now)}
+    return {
+        key
+        for key, reservation in reservations.items()
+        if reservation.until < measured_at.get(reservation.volume_id, now)
+    }
 
 
 def find_unmeasured_volumes() -> set[int]:
     """Return the ids of the volumes to which uploads may have written since their last measurement."""
     reservations = load_reservations()
-    measured = find_measured(reservations)
-    return {item.volume_id for key, item in reservations.items() if item.volume_id and key not in measured}
+    measured = list_measured_reservations(reservations)
+    return {
+        reservation.volume_id
+        for key, reservation in reservations.items()
+        if reservation.volume_id and key not in measured
+    }

@@ -21,14 +21,14 @@ from node.models import Node, Volume
 from node.selectors import find_onboarded_resources
 from node.volume.services import sum_charges_by_allocation
 from workers.executors.base import ExecutorError
-from workers.runner.disks import measure_disk, offered_disk_bytes
+from workers.runner.disks import compute_offered_disk, measure_disk
 from workers.storage.browse.space import UNLIMITED
 from workers.storage.reservation.store import find_unmeasured_volumes
-from workers.storage.volume.folders import folder_of
-from workers.storage.volume.limits import most_of
-from workers.storage.volume.services import SIZES, written_by
+from workers.storage.volume.folders import get_volume_folder
+from workers.storage.volume.limits import compute_allocation_limits
+from workers.storage.volume.services import VOLUME_METER, list_charged_volumes
 
-RAISE: Final = "delete files, or deploy it again with a larger resources.disk.size"
+DISK_LIMIT_HINT: Final = "delete files, or deploy it again with a larger resources.disk.size"
 # Uploads leave a workload a hundredth of its limit, and at most so much. Else its next write would end it.
 HEADROOM_MAX_BYTES: Final = 64 << 20
 NO_LIMIT: Final = DiskLimit(UNLIMITED, "", "")
@@ -49,7 +49,7 @@ class UploadTarget:
             return {}
         allocation = Allocation.objects.get(pk=self.allocation_id)
         mounts = {}
-        for volume in written_by(allocation):
+        for volume in list_charged_volumes(allocation):
             paths = [
                 item.mount_destination
                 for item in allocation.parsed_spec.volumes
@@ -61,7 +61,7 @@ class UploadTarget:
 
     def measure_volumes(self, *, thorough: bool = False) -> None:
         """Update the sizes on which the limits depend. Only a `thorough` measurement waits for large volumes."""
-        volumes = {row.pk: row for writer in self._list_writers() for row in written_by(writer)}
+        volumes = {row.pk: row for writer in self._list_writers() for row in list_charged_volumes(writer)}
         if volume := self._load_volume():
             volumes[volume.pk] = volume
             if thorough:  # they share the quota
@@ -72,10 +72,10 @@ class UploadTarget:
             if len(row.charges) > 1:
                 continue  # only the worker knows which of several allocations has written
             if thorough:
-                SIZES.measure(row)
+                VOLUME_METER.measure(row)
             elif row.incoming_at or row.pk in self._slow_volumes:
                 continue  # a service that moves is down while its last pass waits
-            elif not SIZES.measure(row, within_s=NUMBERS.volume_walk_s):
+            elif not VOLUME_METER.measure(row, within_s=NUMBERS.volume_walk_s):
                 self._slow_volumes.add(row.pk)
 
     def read_limits(self) -> list[DiskLimit]:
@@ -84,14 +84,16 @@ class UploadTarget:
         usage = {writer: _read_usage(writer, charges.get(writer.pk, 0)) for writer in self._list_writers()}
         limits = [NO_LIMIT, *self._read_offer_limit(usage)]
         for writer, used in usage.items():
-            left = max(0, _subtract_headroom(most_of(writer).disk_bytes) - used)
-            reason = f"the disk limit of {writer} leaves room for {format_byte_size(left)}; {RAISE}"
+            left = max(0, _subtract_headroom(compute_allocation_limits(writer).disk_bytes) - used)
+            reason = f"the disk limit of {writer} leaves room for {format_byte_size(left)}; {DISK_LIMIT_HINT}"
             limits.append(DiskLimit(left, reason, f"allocation:{writer.pk}"))
         if volume := self._load_volume():
             if not usage:
                 limits += list_owner_limits(self.node, volume.owner)
             if (
-                free := measure_free_bytes(folder_of(settings.DMS_HOME.root, volume.folder, volume.name))
+                free := measure_free_bytes(
+                    get_volume_folder(settings.DMS_HOME.root, volume.folder, volume.name)
+                )
             ) is not None:
                 left = max(0, free - NUMBERS.home_min_free_bytes)
                 reason = f"the disk of {self.node.name} has room for {format_byte_size(left)}"
@@ -99,7 +101,7 @@ class UploadTarget:
         return limits
 
     def _read_offer_limit(self, usage: Mapping[Allocation, int]) -> Iterator[DiskLimit]:
-        """Yield what is left before `relieve_disk` ends an allocation that uses more than it has reserved."""
+        """Yield what is left before `evict_for_disk_pressure` ends an allocation that uses more than it has reserved."""
         if find_onboarded_resources(self.node) is None or (
             usage and not any(map(_may_exceed_reservation, usage))
         ):
@@ -109,7 +111,7 @@ class UploadTarget:
             return
         used = sum(usage[row] if row in usage else _read_last_sample(row) for row in running)
         promised = min((writer.resources.disk_bytes - size for writer, size in usage.items()), default=0)
-        left = max(0, promised, _subtract_headroom(offered_disk_bytes(ledger(self.node))) - used)
+        left = max(0, promised, _subtract_headroom(compute_offered_disk(ledger(self.node))) - used)
         reason = f"the work on {self.node.name} leaves room for {format_byte_size(left)}"
         yield DiskLimit(left, reason, f"offer:{self.node.pk}")
 
@@ -133,7 +135,7 @@ class UploadTarget:
 
 
 def _may_exceed_reservation(allocation: Allocation) -> bool:
-    return most_of(allocation).disk_bytes > allocation.resources.disk_bytes
+    return compute_allocation_limits(allocation).disk_bytes > allocation.resources.disk_bytes
 
 
 def _subtract_headroom(limit: int) -> int:

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 
 from deployments.spec.ensemble.model import KeySpec
-from workers.executors.order import Archive, Inside
+from workers.executors.order import ArchiveFactory, ContainerView
 
 SSH = "ssh"
 # Programs refuse keys in folders that others may enter.
@@ -22,56 +22,58 @@ PRIVATE_FOLDERS = frozenset({".ssh", ".gnupg"})
 Key = tuple[str, str, bytes]
 
 
-def copies_of(keys: Iterable[KeySpec], values: Mapping[str, bytes]) -> tuple[tuple[str, Archive], ...]:
+def build_key_copies(
+    keys: Iterable[KeySpec], values: Mapping[str, bytes]
+) -> tuple[tuple[str, ArchiveFactory], ...]:
     """Return what puts the keys into a container, with the values of secrets."""
-    found = [
+    key_files = [
         (key.type, key.dest, values[key.secret] if key.secret else key.file.encode())
         for key in keys
         # Earlier releases accepted the path of a file, which no node can read.
         if key.secret or len(key.file.split()) > 1
     ]
-    return ((SSH, partial(_archive, found)),) if found else ()
+    return ((SSH, partial(_build_archive, key_files)),) if key_files else ()
 
 
-def _archive(keys: list[Key], inside: Inside) -> Iterator[bytes]:
+def _build_archive(keys: list[Key], inside: ContainerView) -> Iterator[bytes]:
     """Return a tar archive to unpack at `/`.
 
     The engine cannot read from a container while it unpacks an archive there. So this reads everything first.
     """
     passwd = b"".join(inside.read("/etc/passwd") or ()).decode(errors="replace")
-    home = home_of(inside.user[0], passwd)
+    home = resolve_user_home(inside.user[0], passwd)
     logins = posixpath.join(home, ".ssh", "authorized_keys")
     files = {posixpath.normpath(place): data for _, place, data in keys if place}
     if lines := [data.strip() for _, place, data in keys if not place]:
-        there = b"".join(inside.read(logins) or ()).strip()
+        existing = b"".join(inside.read(logins) or ()).strip()
         # A home in a volume has them from the container before.
-        lines = [line for key in lines for line in key.splitlines() if line not in there.splitlines()]
-        files[logins] = b"\n".join([*([there] if there else []), *lines]) + b"\n"
+        lines = [line for key in lines for line in key.splitlines() if line not in existing.splitlines()]
+        files[logins] = b"\n".join([*([existing] if existing else []), *lines]) + b"\n"
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
         folders = {posixpath.dirname(place) for place in files}
-        for folder in sorted(one for one in folders if posixpath.basename(one) in PRIVATE_FOLDERS):
-            entry = _entry(folder, inside, 0o700)
+        for folder in sorted(path for path in folders if posixpath.basename(path) in PRIVATE_FOLDERS):
+            entry = _build_tar_entry(folder, inside, 0o700)
             entry.type = tarfile.DIRTYPE
             archive.addfile(entry)
         for place, data in files.items():
-            entry = _entry(place, inside, 0o600)
+            entry = _build_tar_entry(place, inside, 0o600)
             entry.size = len(data)
             archive.addfile(entry, io.BytesIO(data))
     return iter((buffer.getvalue(),))
 
 
-def _entry(place: str, inside: Inside, mode: int) -> tarfile.TarInfo:
+def _build_tar_entry(place: str, inside: ContainerView, mode: int) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(place.strip("/"))
     entry.mode, entry.mtime = mode, int(time.time())
     entry.uid, entry.gid = inside.user
     return entry
 
 
-def home_of(uid: int, passwd: str) -> str:
+def resolve_user_home(uid: int, passwd: str) -> str:
     """Return the home of a user by the container's /etc/passwd; else /root for root, and / for others."""
     rows = [row.split(":") for row in passwd.splitlines()]
-    found = next(
+    home = next(
         (row[5] for row in rows if len(row) > 5 and row[2] == str(uid) and row[5].startswith("/")), ""
     )
-    return found or ("/" if uid else "/root")
+    return home or ("/" if uid else "/root")

@@ -25,63 +25,65 @@ if TYPE_CHECKING:
     from workers.storage.site.s3 import S3Storage
 
 Backend: TypeAlias = "FolderStorage | S3Storage"
-Job: TypeAlias = Callable[[Backend], object]
+StorageOperation: TypeAlias = Callable[[Backend], object]
 # A mount point without its share lacks this file, and must not get files in the share's place.
-MARK: Final = "in-use"
-LOOK_S: Final = 0.2
+MARKER_FILE: Final = "in-use"
+POLL_S: Final = 0.2
 # Threads that hang in a folder cannot be ended, so their number has a limit.
 _THREADS: Final = threading.BoundedSemaphore(16 * NUMBERS.storage_calls_at_once)
 
 
-class Unavailable(Refusal):
+class StorageUnavailableError(Refusal):
     """The storage is silent, or refuses."""
 
-    def __init__(self, why: str) -> None:
+    def __init__(self, reason: str) -> None:
         hint = f"try again later; an operator sees its state with {DMS} site storage"
-        super().__init__(UNAVAILABLE, f"the site's storage cannot be used: {why}", status=503, hint=hint)
-        self.why = why
+        super().__init__(UNAVAILABLE, f"the site's storage cannot be used: {reason}", status=503, hint=hint)
+        self.reason = reason
 
 
-def call(storage: SiteStorage, jobs: Sequence[Job], *, size_bytes: int = 0) -> None:
-    """Run jobs on a storage, several at a time. `size_bytes`: how much they move. Raise Unavailable."""
-    backend = _backend(storage.address, storage.folder, bytes(storage.sealed))
+def run_storage_operations(
+    storage: SiteStorage, operations: Sequence[StorageOperation], *, size_bytes: int = 0
+) -> None:
+    """Run jobs on a storage, several at a time. `size_bytes`: how much they move. Raise StorageUnavailableError."""
+    backend = _get_backend(storage.address, storage.folder, bytes(storage.sealed))
     if isinstance(backend, FolderStorage):
-        _run(backend, [demand_mark], NUMBERS.storage_answer_s)
-    _run(backend, jobs, NUMBERS.storage_answer_s * 2 + size_bytes / NUMBERS.storage_least_bytes_per_s)
+        _run(backend, [require_storage_marker], NUMBERS.storage_answer_s)
+    _run(backend, operations, NUMBERS.storage_answer_s * 2 + size_bytes / NUMBERS.storage_least_bytes_per_s)
 
 
-def demand_mark(backend: Backend) -> None:
+def require_storage_marker(backend: Backend) -> None:
     """Raise OSError unless this is the place to which the site has written."""
-    if not backend.exists(MARK):
+    if not backend.exists(MARKER_FILE):
         raise OSError("the site's files are not there; a folder may not be mounted")
 
 
-def storage_try(storage: SiteStorage) -> None:
+def verify_storage_access(storage: SiteStorage) -> None:
     """Write, read and delete a file in a storage, and mark a new one. Raise Refusal if any of that fails."""
 
     def attempt(backend: Backend) -> None:
         if storage.pk:
-            demand_mark(backend)
-        name = backend.save(f"{MARK}-trial", ContentFile(b"trial"))
+            require_storage_marker(backend)
+        name = backend.save(f"{MARKER_FILE}-trial", ContentFile(b"trial"))
         with backend.open(name) as file:
             if file.read() != b"trial":
                 raise OSError("it returns other bytes than it was given")
         backend.delete(name)
         if not storage.pk:
-            backend.save(MARK, ContentFile(b"A dmsweb site keeps its files here.\n"))
+            backend.save(MARKER_FILE, ContentFile(b"A dmsweb site keeps its files here.\n"))
 
     try:
-        backend = _backend(storage.address, storage.folder, bytes(storage.sealed))
+        backend = _get_backend(storage.address, storage.folder, bytes(storage.sealed))
         _run(backend, [attempt], NUMBERS.storage_answer_s * 2)
-    except Unavailable as fault:
+    except StorageUnavailableError as error:
         hint = "the folder or the bucket must exist, and the site must be allowed to write, read and delete there"
         raise Refusal(
-            fault.code, f"{storage.address} cannot be used: {fault.why}", status=409, hint=hint
+            error.code, f"{storage.address} cannot be used: {error.reason}", status=409, hint=hint
         ) from None
 
 
 @lru_cache(maxsize=4)
-def _backend(address: str, folder: str, sealed: bytes) -> Backend:
+def _get_backend(address: str, folder: str, sealed: bytes) -> Backend:
     """Return the client of a storage, which keeps its connections."""
     place = parse_storage_address(address)
     if place.kind is StorageKind.FOLDER:
@@ -91,39 +93,43 @@ def _backend(address: str, folder: str, sealed: bytes) -> Backend:
     return S3Storage(unseal_storage_credentials(SiteStorage(sealed=sealed)), folder)
 
 
-def _run(backend: Backend, jobs: Sequence[Job], patience_s: float) -> None:
-    """Wait for the jobs, until one fails or none has ended for `patience_s`."""
-    waiting, ended = deque(jobs), threading.Semaphore(0)
-    faults: list[Exception] = []
+def _run(backend: Backend, operations: Sequence[StorageOperation], timeout_s: float) -> None:
+    """Wait for the jobs, until one fails or none has ended for `timeout_s`."""
+    waiting, ended = deque(operations), threading.Semaphore(0)
+    errors: list[Exception] = []
 
     def work() -> None:
         try:
-            while not faults:
+            while not errors:
                 try:
-                    job = waiting.popleft()
+                    operation = waiting.popleft()
                 except IndexError:
                     return
                 try:
-                    job(backend)
-                except Exception as fault:  # noqa: BLE001 - the waiting thread raises it
-                    faults.append(fault)
+                    operation(backend)
+                except Exception as error:  # noqa: BLE001 - the waiting thread raises it
+                    errors.append(error)
                 ended.release()
         finally:
             _THREADS.release()
 
     try:
-        for number in range(min(len(jobs), NUMBERS.storage_calls_at_once)):
+        for number in range(min(len(operations), NUMBERS.storage_calls_at_once)):
             if _THREADS.acquire(timeout=0 if number else NUMBERS.storage_answer_s):
                 threading.Thread(target=work, name="storage", daemon=True).start()
             elif not number:
-                raise Unavailable("it does not answer")
-        for _ in jobs:
-            until = time.monotonic() + patience_s
-            while not ended.acquire(timeout=LOOK_S):
+                raise StorageUnavailableError("it does not answer")
+        for _ in operations:
+            deadline = time.monotonic() + timeout_s
+            while not ended.acquire(timeout=POLL_S):
                 raise_if_stopping()
-                if time.monotonic() > until:
-                    raise Unavailable("it does not answer")
-            for fault in faults:
-                raise Unavailable(fault.strerror or str(fault)) if isinstance(fault, OSError) else fault
+                if time.monotonic() > deadline:
+                    raise StorageUnavailableError("it does not answer")
+            for error in errors:
+                raise (
+                    StorageUnavailableError(error.strerror or str(error))
+                    if isinstance(error, OSError)
+                    else error
+                )
     finally:
         waiting.clear()

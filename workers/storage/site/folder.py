@@ -40,7 +40,7 @@ class FolderStorage(FileSystemStorage):
             for above in Path(name).parents:
                 (self._folder / above).rmdir()
 
-    def names(self) -> Iterator[str]:
+    def list_names(self) -> Iterator[str]:
         """Yield the names of all files. A folder that cannot be read raises OSError, and does not look empty."""
         waiting = [""]
         while waiting:

@@ -26,7 +26,12 @@ from node.storage.models import SiteStorage, StoredFile
 from node.storage.rules import build_object_key
 from node.storage.selectors import find_current_storage, list_stored_files
 from node.storage.services import drop_stored_files
-from workers.storage.site.access import Backend, Unavailable, call, demand_mark
+from workers.storage.site.access import (
+    Backend,
+    StorageUnavailableError,
+    require_storage_marker,
+    run_storage_operations,
+)
 
 State = StoredFile.State
 ROWS_AT_ONCE: Final = 500
@@ -34,7 +39,7 @@ COPY_BYTES: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Item:
+class ObjectUpload:
     """A file on its way to the storage. See `StoredFile` for the other members."""
 
     name: str
@@ -48,73 +53,79 @@ class Item:
         return len(self.content) if isinstance(self.content, bytes) else self.content.seek(0, os.SEEK_END)
 
 
-def put(group: str, items: Sequence[Item], *, copy_of: Sequence[StoredFile] = ()) -> None:
-    """Store files in the place of those with their names. Raise Unavailable. Without a current storage, do nothing.
+def upload_objects(
+    group: str, uploads: Sequence[ObjectUpload], *, copy_of: Sequence[StoredFile] = ()
+) -> None:
+    """Store files in the place of those with their names. Raise StorageUnavailableError. Without a current storage, do nothing.
 
     `copy_of` has the row of each item in a former storage. The copy of one that was dropped meanwhile is dropped, too.
     """
-    if not items or (storage := find_current_storage()) is None:
+    if not uploads or (storage := find_current_storage()) is None:
         return
     token = secrets.token_hex(8)
     rows = [
         StoredFile(
             storage=storage,
             group=group,
-            name=item.name,
+            name=upload.name,
             token=token,
-            size_bytes=item.size_bytes,
-            modified_ns=item.modified_ns,
-            digest=item.digest,
+            size_bytes=upload.size_bytes,
+            modified_ns=upload.modified_ns,
+            digest=upload.digest,
         )
-        for item in items
+        for upload in uploads
     ]
     try:
         with transaction.atomic():
             # The rows come first, so that a killed process leaves no object that nobody knows.
             StoredFile.objects.bulk_create(rows)
     except IntegrityError:
-        raise Unavailable("it has just been replaced by another") from None
+        raise StorageUnavailableError("it has just been replaced by another") from None
     own = StoredFile.objects.filter(pk__in=[row.pk for row in rows], state=State.WRITING)
-    jobs = [partial(_write, key(row), item) for row, item in zip(rows, items, strict=True)]
+    operations = [
+        partial(_write, format_object_key(row), upload) for row, upload in zip(rows, uploads, strict=True)
+    ]
     size_bytes = max(row.size_bytes for row in rows)
     if size_bytes > COPY_BYTES:
-        call(storage, [demand_mark])  # a large file has much time, which a silent storage must not get
-    call(storage, jobs, size_bytes=size_bytes)
+        run_storage_operations(
+            storage, [require_storage_marker]
+        )  # a large file has much time, which a silent storage must not get
+    run_storage_operations(storage, operations, size_bytes=size_bytes)
     with transaction.atomic():
         sources = list_stored_files().filter(pk__in=[row.pk for row in copy_of]).select_for_update()
         obsolete = {row.name for row in copy_of} - {row.name for row in sources} if copy_of else set()
         if own.update(state=State.STORED) != len(rows):
-            raise Unavailable("it has just been replaced by another")
-        named = list_stored_files(group).filter(name__in=[item.name for item in items])
+            raise StorageUnavailableError("it has just been replaced by another")
+        named = list_stored_files(group).filter(name__in=[upload.name for upload in uploads])
         drop_stored_files(
             named.exclude(token=token).exclude(name__in=obsolete)
             | named.filter(token=token, name__in=obsolete)
         )
 
 
-def _write(name: str, item: Item, backend: Backend) -> None:
-    file = io.BytesIO(item.content) if isinstance(item.content, bytes) else item.content
+def _write(name: str, upload: ObjectUpload, backend: Backend) -> None:
+    file = io.BytesIO(upload.content) if isinstance(upload.content, bytes) else upload.content
     content = File(file, name)
     content.size = file.seek(0, os.SEEK_END)
     file.seek(0)
     backend.save(name, content)
 
 
-def key(row: StoredFile) -> str:
+def format_object_key(row: StoredFile) -> str:
     """Return the name of a row's object."""
     return build_object_key(row.group, row.name, row.token)
 
 
-def fetch(group: str, name: str, target: IO[bytes]) -> StoredFile | None:
-    """Copy a file into `target`, and return its row; None if the storage does not have it. Raise Unavailable."""
+def download_object(group: str, name: str, target: IO[bytes]) -> StoredFile | None:
+    """Copy a file into `target`, and return its row; None if the storage does not have it. Raise StorageUnavailableError."""
     # A move may take the object away after its row was read. Then another row has it.
     while row := list_stored_files(group).filter(name=name).select_related("storage").last():
-        if fetch_all([row], [target]):
+        if download_objects([row], [target]):
             return row
     return None
 
 
-def fetch_all(rows: Sequence[StoredFile], targets: Sequence[IO[bytes]]) -> list[StoredFile]:
+def download_objects(rows: Sequence[StoredFile], targets: Sequence[IO[bytes]]) -> list[StoredFile]:
     """Copy files of one storage, and return the rows of those that came. The storage has lost the others."""
     lost: list[int] = []
 
@@ -122,10 +133,10 @@ def fetch_all(rows: Sequence[StoredFile], targets: Sequence[IO[bytes]]) -> list[
         target.seek(0)
         target.truncate()
         try:
-            with backend.open(key(row)) as file:
+            with backend.open(format_object_key(row)) as file:
                 shutil.copyfileobj(file, target, COPY_BYTES)
         except FileNotFoundError:
-            demand_mark(backend)
+            require_storage_marker(backend)
             lost.append(row.pk)
         else:
             if target.tell() != row.size_bytes:
@@ -133,27 +144,27 @@ def fetch_all(rows: Sequence[StoredFile], targets: Sequence[IO[bytes]]) -> list[
         target.flush()
         target.seek(0)
 
-    jobs = [partial(read, row, target) for row, target in zip(rows, targets, strict=True)]
-    call(rows[0].storage, jobs, size_bytes=max(row.size_bytes for row in rows))
+    operations = [partial(read, row, target) for row, target in zip(rows, targets, strict=True)]
+    run_storage_operations(rows[0].storage, operations, size_bytes=max(row.size_bytes for row in rows))
     if lost:
-        lose(lost)
+        mark_objects_lost(lost)
     return [row for row in rows if row.pk not in lost]
 
 
-def lose(keys: Sequence[int]) -> None:
+def mark_objects_lost(keys: Sequence[int]) -> None:
     """Drop the rows of missing or damaged objects. The next comparison stores them again if the home has them."""
     if drop_stored_files(list_stored_files().filter(pk__in=keys)):
         SiteStorage.objects.update(compared_at=None)
 
 
-def get(group: str, name: str) -> bytes | None:
-    """Return a small file; None if the storage does not have it. Raise Unavailable."""
+def read_object(group: str, name: str) -> bytes | None:
+    """Return a small file; None if the storage does not have it. Raise StorageUnavailableError."""
     target = io.BytesIO()
-    return target.getvalue() if fetch(group, name, target) else None
+    return target.getvalue() if download_object(group, name, target) else None
 
 
 @contextmanager
-def scratch() -> Iterator[IO[bytes]]:
+def open_scratch_file() -> Iterator[IO[bytes]]:
     """Give a file without a name on the home's disk. The folder for temporary files may be in memory."""
     folder: Path = settings.DMS_HOME.path("work")
     folder.mkdir(mode=0o700, exist_ok=True)
@@ -161,39 +172,39 @@ def scratch() -> Iterator[IO[bytes]]:
         yield file
 
 
-def purge(storage: SiteStorage) -> None:
-    """Delete the objects of dropped rows, and those that a failed write has left. Raise Unavailable."""
+def purge_dropped_objects(storage: SiteStorage) -> None:
+    """Delete the objects of dropped rows, and those that a failed write has left. Raise StorageUnavailableError."""
     before = timezone.now() - timedelta(seconds=NUMBERS.storage_write_max_s if storage.current else 0)
     unsettled = storage.files.exclude(state=State.STORED)
     drop_stored_files(unsettled.filter(Q(state=State.WRITING, used_at__lt=before)))
     while rows := list(unsettled.filter(state=State.DROPPED)[:ROWS_AT_ONCE]):
-        call(storage, [partial(delete, key(row)) for row in rows])
+        run_storage_operations(storage, [partial(delete_object, format_object_key(row)) for row in rows])
         StoredFile.objects.filter(pk__in=[row.pk for row in rows]).delete()
 
 
-def delete(name: str, backend: Backend) -> None:
+def delete_object(name: str, backend: Backend) -> None:
     """Delete an object, which may be gone."""
     with suppress(FileNotFoundError):
         backend.delete(name)
 
 
-def compare(storage: SiteStorage) -> int:
-    """Drop the rows whose objects are missing, as after a restore; return their number. Raise Unavailable.
+def reconcile_stored_objects(storage: SiteStorage) -> int:
+    """Drop the rows whose objects are missing, as after a restore; return their number. Raise StorageUnavailableError.
 
     An object without a row stays: a newer copy of the database may know it.
     """
     rows = list_stored_files().filter(storage=storage).values_list("pk", "group", "name", "token")
     expected = {build_object_key(*names): pk for pk, *names in rows.iterator()}
 
-    def listed(backend: Backend) -> None:
-        demand_mark(backend)
-        for name in backend.names():
+    def check_listing(backend: Backend) -> None:
+        require_storage_marker(backend)
+        for name in backend.list_names():
             expected.pop(name, None)
-        demand_mark(backend)
+        require_storage_marker(backend)
 
     # The listing gets as much time as 4 KiB for each object would.
-    call(storage, [listed], size_bytes=len(expected) << 12)
+    run_storage_operations(storage, [check_listing], size_bytes=len(expected) << 12)
     missing = list(expected.values())
     for at in range(0, len(missing), ROWS_AT_ONCE):
-        lose(missing[at : at + ROWS_AT_ONCE])
+        mark_objects_lost(missing[at : at + ROWS_AT_ONCE])
     return len(missing)

@@ -34,13 +34,13 @@ class S3Storage(Storage):
     """The objects below one folder of a bucket. Every fault is an OSError."""
 
     def __init__(self, location: RepositoryLocation, folder: str) -> None:
-        self._small = _store(location, folder, NUMBERS.storage_answer_s)
+        self._small = _build_store(location, folder, NUMBERS.storage_answer_s)
         part_s = PART_BYTES / NUMBERS.storage_least_bytes_per_s
-        self._large = _store(location, folder, NUMBERS.storage_answer_s + part_s)
+        self._large = _build_store(location, folder, NUMBERS.storage_answer_s + part_s)
 
     def _save(self, name: str, content: File[bytes]) -> str:
         assert content.file is not None
-        with _faults():
+        with _translate_errors():
             if content.size <= SMALL_BYTES:
                 self._small.put(name, content.read())
             else:
@@ -48,11 +48,13 @@ class S3Storage(Storage):
         return name
 
     def _open(self, name: str, mode: str = "rb") -> File[bytes]:
-        with _faults():
-            answer = self._small.get(name)
-            if answer.meta["size"] <= SMALL_BYTES:
-                return File(io.BytesIO(answer.bytes()), name)
-            return File(io.BufferedReader(_Ranges(self._large, name, answer.meta["size"]), PART_BYTES), name)
+        with _translate_errors():
+            response = self._small.get(name)
+            if response.meta["size"] <= SMALL_BYTES:
+                return File(io.BytesIO(response.bytes()), name)
+            return File(
+                io.BufferedReader(_RangeReader(self._large, name, response.meta["size"]), PART_BYTES), name
+            )
 
     def get_available_name(self, name: str, max_length: int | None = None) -> str:
         """Return the name itself: the caller has made it unique, and to ask would double the requests."""
@@ -68,22 +70,22 @@ class S3Storage(Storage):
 
     def size(self, name: str) -> int:
         """Return the bytes of an object."""
-        with _faults():
+        with _translate_errors():
             return self._small.head(name)["size"]
 
     def delete(self, name: str) -> None:
         """Delete an object. S3 does not mind if it is gone."""
-        with _faults():
+        with _translate_errors():
             self._small.delete(name)
 
-    def names(self) -> Iterator[str]:
+    def list_names(self) -> Iterator[str]:
         """Yield the names of all objects. `listdir` would cost a request for each folder."""
-        with _faults():
+        with _translate_errors():
             for batch in obstore.list(self._large, chunk_size=1000):
                 yield from (meta["path"] for meta in batch)
 
 
-class _Ranges(io.RawIOBase):
+class _RangeReader(io.RawIOBase):
     """Reads a large object with one request for each part, so that the time limit counts for a part."""
 
     def __init__(self, store: S3Store, name: str, size: int) -> None:
@@ -96,19 +98,19 @@ class _Ranges(io.RawIOBase):
         view = memoryview(buffer)
         if not (length := min(len(view), self._size - self._at)):
             return 0
-        with _faults():
+        with _translate_errors():
             data = memoryview(self._store.get_range(self._name, start=self._at, length=length))
         view[: len(data)] = data
         self._at += len(data)
         return len(data)
 
 
-def _store(location: RepositoryLocation, folder: str, timeout_s: float) -> S3Store:
+def _build_store(location: RepositoryLocation, folder: str, timeout_s: float) -> S3Store:
     place = parse_storage_address(location.address)
     bucket, _, prefix = f"{place.path}/{folder}".partition("/")
 
     # With a provider, the library never looks for other credentials, such as at the metadata address of a cloud.
-    def given() -> S3Credential:
+    def get_credentials() -> S3Credential:
         return {
             "access_key_id": location.access_key,
             "secret_access_key": location.secret_key,
@@ -118,7 +120,7 @@ def _store(location: RepositoryLocation, folder: str, timeout_s: float) -> S3Sto
     return S3Store(
         bucket,
         prefix=prefix,
-        credential_provider=given,
+        credential_provider=get_credentials,
         # The library takes what is not named here from the AWS_ variables of the process.
         endpoint=place.endpoint,
         config=cast("S3Config", {"aws_endpoint_url_s3": place.endpoint}),
@@ -136,7 +138,7 @@ def _store(location: RepositoryLocation, folder: str, timeout_s: float) -> S3Sto
 
 
 @contextmanager
-def _faults() -> Iterator[None]:
+def _translate_errors() -> Iterator[None]:
     """Turn the library's errors, which fill a screen, into an OSError of a few words."""
     try:
         yield

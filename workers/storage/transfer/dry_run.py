@@ -6,52 +6,54 @@ import itertools
 from collections.abc import Iterator
 from typing import Literal, NamedTuple
 
-from workers.storage.transfer.listing import PIECE_BYTES, Entry
-from workers.storage.transfer.passes import BATCH_BYTES, Read, list_pieces
-from workers.storage.transfer.sync import LocalEnd, Sync
+from workers.storage.transfer.listing import PIECE_BYTES, VolumeEntry
+from workers.storage.transfer.passes import BATCH_BYTES, PieceDelta, list_pieces
+from workers.storage.transfer.sync import LocalEndpoint, SyncPass
 
 
-class Change(NamedTuple):
+class PlannedChange(NamedTuple):
     """The change that a sync would make to a path."""
 
     action: Literal["create", "update", "delete"]
     path: str
 
 
-class DryRun(Sync):
+class DryRun(SyncPass):
     """Lists the changes of a sync."""
 
-    def list_changes(self) -> Iterator[Change]:
+    def list_changes(self) -> Iterator[PlannedChange]:
         """Yield them in the order in which the sync would make them."""
         for end in (self._source, self._target):
-            end.ask(type(None), "begin", False)
-        for source, target in self._pairs():
+            end.call(type(None), "begin", False)
+        for source, target in self._list_pairs():
             if source and target:
                 if self._differs(source, target):
-                    yield Change("update", source.path)
+                    yield PlannedChange("update", source.path)
             elif source:
-                yield Change("create", source.path)
+                yield PlannedChange("create", source.path)
             elif target:
-                yield Change("delete", target.path)
+                yield PlannedChange("delete", target.path)
 
-    def _differs(self, source: Entry, target: Entry) -> bool:
+    def _differs(self, source: VolumeEntry, target: VolumeEntry) -> bool:
         if (source.kind, source.to, source.size) != (target.kind, target.to, target.size):
             return True
         if source.kind == "folder":  # its time changes with every file in it, which would only be noise
             source = source._replace(mtime_ns=target.mtime_ns)
-        if self._attributes(source) != self._attributes(target):
+        if self._get_attributes(source) != self._get_attributes(target):
             return True
-        return not self._known.has(source, target) and self._content_differs(source, target)
+        return not self._equality.is_equal(source, target) and self._content_differs(source, target)
 
-    def _content_differs(self, source: Entry, target: Entry) -> bool:
+    def _content_differs(self, source: VolumeEntry, target: VolumeEntry) -> bool:
         # In either direction this computer hashes, because a read-only end of release 0.4 can only compare.
         local, remote = self._source, self._target
-        if not isinstance(local, LocalEnd):
+        if not isinstance(local, LocalEndpoint):
             local, remote = remote, local
         pieces = ((source.path, piece.number, piece.length) for piece in list_pieces(source, target))
         while batch := list(itertools.islice(pieces, BATCH_BYTES // PIECE_BYTES)):
-            _, sums = local.ask(type(None), "sums", batch)
-            reads, _ = remote.ask(list[Read | None], "read", [(*piece, True) for piece in batch], body=sums)
+            _, sums = local.call(type(None), "sums", batch)
+            reads, _ = remote.call(
+                list[PieceDelta | None], "read", [(*piece, True) for piece in batch], body=sums
+            )
             if any(read is None or read.runs for read in reads):
                 return True
         return False

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from deployments.spec.formats.ignore import IgnoreRules
-from workers.storage.browse.tree import Fault
-from workers.storage.transfer.listing import Entry, named
-from workers.storage.transfer.passes import Pair
+from workers.storage.browse.tree import FileOperationError
+from workers.storage.transfer.listing import VolumeEntry, format_volume_path
+from workers.storage.transfer.passes import EntryPair
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,23 +19,23 @@ class Exclusions:
     skipped: IgnoreRules
     protected: IgnoreRules
 
-    def skips(self, path: str) -> bool:
+    def is_excluded(self, path: str) -> bool:
         """Say whether a path of a listing is excluded."""
         return _matches(self.skipped, path)
 
-    def enters(self, folder: str) -> bool:
+    def can_enter(self, folder: str) -> bool:
         """Say whether anything in a folder could be copied."""
         return not self.skipped.matches_all(folder.encode("latin-1"))
 
-    def filter_source(self, entries: Iterable[Entry]) -> Iterator[Entry]:
+    def filter_source(self, entries: Iterable[VolumeEntry]) -> Iterator[VolumeEntry]:
         """Yield the entries to copy, with the excluded folders on the way to an exception."""
-        folders: list[Entry] = []
-        skipped_files: dict[str, Entry] = {}
+        folders: list[VolumeEntry] = []
+        skipped_files: dict[str, VolumeEntry] = {}
         first_names: dict[str, str] = {}
         for entry in entries:
             while folders and not _is_inside(entry, folders[-1]):
                 folders.pop()
-            if self.skips(entry.path):
+            if self.is_excluded(entry.path):
                 if entry.kind == "folder":
                     folders.append(entry)
                 elif entry.kind == "file":
@@ -51,7 +51,7 @@ class Exclusions:
                 first_names[entry.to] = entry.path
                 yield skipped_files[entry.to]._replace(path=entry.path)
 
-    def filter_deletions(self, pairs: Iterable[Pair]) -> Iterator[Pair]:
+    def filter_deletions(self, pairs: Iterable[EntryPair]) -> Iterator[EntryPair]:
         """Drop the pairs that would delete a protected path.
 
         A folder is deleted with its content. So its pair follows that content, once it is known that none must stay.
@@ -59,7 +59,7 @@ class Exclusions:
         if not self.protected.files:
             yield from pairs
             return
-        doomed: list[tuple[Entry | None, Entry]] = []
+        doomed: list[tuple[VolumeEntry | None, VolumeEntry]] = []
         for source, target in pairs:
             while doomed and not (target and _is_inside(target, doomed[-1][1])):
                 yield doomed.pop()
@@ -67,8 +67,8 @@ class Exclusions:
                 yield source, target
             elif _matches(self.protected, target.path):
                 if replacement := source or (doomed[0][0] if doomed else None):
-                    text = f"{named(replacement.path)} would replace the excluded {named(target.path)}; move either"
-                    raise Fault("in_the_way", text)
+                    text = f"{format_volume_path(replacement.path)} would replace the excluded {format_volume_path(target.path)}; move either"
+                    raise FileOperationError("in_the_way", text)
                 doomed.clear()
             elif target.kind == "folder":
                 doomed.append((source, target))
@@ -84,5 +84,5 @@ def _matches(patterns: IgnoreRules, path: str) -> bool:
     return bool(path and patterns.files) and patterns.matches(path.encode("latin-1"))
 
 
-def _is_inside(entry: Entry, folder: Entry) -> bool:
+def _is_inside(entry: VolumeEntry, folder: VolumeEntry) -> bool:
     return entry.path.startswith(f"{folder.path}/")

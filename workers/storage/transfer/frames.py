@@ -11,7 +11,7 @@ import zlib
 from collections.abc import Callable
 from typing import Any, Final
 
-from workers.storage.browse.tree import Fault
+from workers.storage.browse.tree import FileOperationError
 
 LENGTHS: Final = struct.Struct(">II")
 ALIVE: Final = LENGTHS.pack(0, 0)
@@ -20,21 +20,21 @@ BYTES_MAX: Final = 16 << 20
 Frame = tuple[Any, bytes]
 
 
-def frame(document: Any, body: bytes = b"") -> bytes:
+def encode_transfer_frame(document: Any, body: bytes = b"") -> bytes:
     """Return the bytes of a frame."""
     head = zlib.compress(json.dumps(document, separators=(",", ":")).encode(), 1)
     return b"".join((LENGTHS.pack(len(head), len(body)), head, body))
 
 
-def frame_from(read: Callable[[int], bytes]) -> Frame | None:
+def read_transfer_frame(read: Callable[[int], bytes]) -> Frame | None:
     """Read a frame, or None for an empty one. `read` returns exactly so many bytes."""
     head, body = LENGTHS.unpack(read(LENGTHS.size))
     if not head:
         return None
     if max(head, body) > BYTES_MAX:
-        raise Fault("malformed", f"a message has more than {BYTES_MAX} bytes")
+        raise FileOperationError("malformed", f"a message has more than {BYTES_MAX} bytes")
     try:
         document = json.loads(zlib.decompressobj().decompress(read(head), BYTES_MAX))
     except (zlib.error, ValueError, RecursionError):
-        raise Fault("malformed", "a message is no JSON document") from None
+        raise FileOperationError("malformed", "a message is no JSON document") from None
     return document, read(body)

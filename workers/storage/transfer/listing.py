@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
-from workers.storage.browse.tree import FOLDER, MODE_BITS, PIN, Fault, shown
+from workers.storage.browse.tree import FOLDER, MODE_BITS, PIN, FileOperationError, format_file_name
 
 # Files are compared and sent in pieces, and of a piece only the blocks that differ. A block is a database's page.
 PIECE_BYTES: Final = 1 << 20
@@ -26,7 +26,7 @@ KINDS: Final = {stat.S_IFDIR: "folder", stat.S_IFREG: "file", stat.S_IFLNK: "lin
 GONE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
-class Entry(NamedTuple):
+class VolumeEntry(NamedTuple):
     """A name in a volume; the empty path is the volume itself.
 
     `kind` is one of KINDS, `hard` for a further name of the file `to`, or `other`. `stamp` changes with the content of
@@ -46,7 +46,7 @@ class Entry(NamedTuple):
     spans: list[tuple[int, int]] | None = None
 
 
-def ranges_of(entry: Entry | None) -> list[range]:
+def list_data_ranges(entry: VolumeEntry | None) -> list[range]:
     """Return the numbers of the pieces in which a file may have data."""
     if entry is None:
         return []
@@ -58,33 +58,33 @@ def ranges_of(entry: Entry | None) -> list[range]:
     )
 
 
-def steps_of(path: str) -> list[bytes]:
-    """Return the names on a path. Raise Fault unless it leads straight down from the volume."""
+def split_volume_path(path: str) -> list[bytes]:
+    """Return the names on a path. Raise FileOperationError unless it leads straight down from the volume."""
     steps = path.encode("latin-1", "replace").split(b"/") if path else []
     if len(path) > PATH_MAX or len(steps) > DEPTH_MAX:
         limits = f"{PATH_MAX} bytes or {DEPTH_MAX} folders"
-        raise Fault("too_deep", f"the path {named(path)} has more than {limits}")
+        raise FileOperationError("too_deep", f"the path {format_volume_path(path)} has more than {limits}")
     if "\0" in path or max(path, default="") > "\xff" or not {b"", b".", b".."}.isdisjoint(steps):
-        raise Fault("malformed", f"{named(path)} is no path in a volume")
+        raise FileOperationError("malformed", f"{format_volume_path(path)} is no path in a volume")
     return steps
 
 
-def named(path: str) -> str:
+def format_volume_path(path: str) -> str:
     """Return a path for people."""
-    return shown("/" + path.encode("latin-1", "replace").decode(errors="replace"))
+    return format_file_name("/" + path.encode("latin-1", "replace").decode(errors="replace"))
 
 
-def mode_kept(kind: str, mode: int) -> int:
+def mask_copied_mode(kind: str, mode: int) -> int:
     """Return the bits of a mode that a copy has. The one for the group of a folder's new files gives no rights."""
     return mode & (MODE_BITS | stat.S_ISGID if kind == "folder" else MODE_BITS)
 
 
-def stamp_of(status: os.stat_result) -> str:
+def compute_change_stamp(status: os.stat_result) -> str:
     """Return what changes with the content of a file. No program can set the time of a file's last change back."""
     return f"{status.st_ino}.{status.st_ctime_ns}.{status.st_mtime_ns}.{status.st_size}"
 
 
-def folder_at(root: int, steps: list[bytes]) -> int:
+def open_subfolder(root: int, steps: list[bytes]) -> int:
     """Open a folder of the volume."""
     handle = os.dup(root)
     for step in steps:
@@ -97,7 +97,7 @@ def folder_at(root: int, steps: list[bytes]) -> int:
 
 
 @contextmanager
-def pinned(folder: int, name: bytes, kind: str) -> Iterator[str]:
+def pin_file(folder: int, name: bytes, kind: str) -> Iterator[str]:
     """Yield a path that means the file of this name for certain. FileNotFoundError unless it is of this kind.
 
     A workload may put a link or a device in its place at any time, and root must never open one.
@@ -118,9 +118,9 @@ def pinned(folder: int, name: bytes, kind: str) -> Iterator[str]:
 
 
 @contextmanager
-def opened(folder: int, name: bytes, flags: int = os.O_RDONLY) -> Iterator[int]:
+def open_regular_file(folder: int, name: bytes, flags: int = os.O_RDONLY) -> Iterator[int]:
     """Open a plain file."""
-    with pinned(folder, name, "file") as path:
+    with pin_file(folder, name, "file") as path:
         handle = os.open(path, flags | os.O_CLOEXEC)
     try:
         yield handle
@@ -129,7 +129,7 @@ def opened(folder: int, name: bytes, flags: int = os.O_RDONLY) -> Iterator[int]:
 
 
 @contextmanager
-def unless_gone() -> Iterator[None]:
+def suppress_missing_file() -> Iterator[None]:
     """Leave the block if its file has gone or has become something else."""
     try:
         yield
@@ -138,7 +138,7 @@ def unless_gone() -> Iterator[None]:
             raise
 
 
-def walk(
+def walk_volume(
     folder: int, alive: Callable[[], None], above: str = "", enters: Callable[[str], bool] | None = None
 ) -> Iterator[tuple[str, int, bytes, os.stat_result]]:
     """Yield the path, folder, name and status of everything below a folder, sorted, and a folder before its content."""
@@ -149,55 +149,59 @@ def walk(
             status = os.stat(name, dir_fd=folder, follow_symlinks=False)  # noqa: PTH116
             yield path, folder, name, status
             if stat.S_ISDIR(status.st_mode) and (enters is None or enters(path)):
-                steps_of(path)
+                split_volume_path(path)
                 below = os.open(name, FOLDER, dir_fd=folder)
                 try:
-                    yield from walk(below, alive, f"{path}/", enters)
+                    yield from walk_volume(below, alive, f"{path}/", enters)
                 finally:
                     os.close(below)
-        except OSError as error:  # `unless_gone` is too slow for each file
+        except OSError as error:  # `suppress_missing_file` is too slow for each file
             if error.errno not in GONE:
                 raise
 
 
-def entries(
+def list_volume_entries(
     root: int, alive: Callable[[], None], settled_ns: int = 0, enters: Callable[[str], bool] | None = None
-) -> Iterator[Entry]:
+) -> Iterator[VolumeEntry]:
     """Yield the entries of a volume. A file is settled if its last change was before `settled_ns`."""
     first: dict[int, str] = {}
-    yield Entry(*_basics("", os.fstat(root)))
-    for path, folder, name, status in walk(root, alive, enters=enters):
+    yield VolumeEntry(*_build_base_fields("", os.fstat(root)))
+    for path, folder, name, status in walk_volume(root, alive, enters=enters):
         is_file = stat.S_ISREG(status.st_mode)
         try:
             if stat.S_ISLNK(status.st_mode):
-                yield Entry(*_basics(path, status), to=os.readlink(name, dir_fd=folder).decode("latin-1"))
+                yield VolumeEntry(
+                    *_build_base_fields(path, status), to=os.readlink(name, dir_fd=folder).decode("latin-1")
+                )
             elif is_file and status.st_nlink > 1 and first.setdefault(status.st_ino, path) != path:
-                yield Entry(*_basics(path, status), to=first[status.st_ino])._replace(kind="hard")
+                yield VolumeEntry(*_build_base_fields(path, status), to=first[status.st_ino])._replace(
+                    kind="hard"
+                )
             elif is_file:
                 sparse = status.st_size > max(PIECE_BYTES, status.st_blocks * 512)
-                yield Entry(
-                    *_basics(path, status),
+                yield VolumeEntry(
+                    *_build_base_fields(path, status),
                     size=status.st_size,
-                    stamp=stamp_of(status),
+                    stamp=compute_change_stamp(status),
                     settled=status.st_ctime_ns < settled_ns,
-                    spans=_spans(folder, name) if sparse else None,
+                    spans=_list_data_spans(folder, name) if sparse else None,
                 )
             else:
-                yield Entry(*_basics(path, status))
+                yield VolumeEntry(*_build_base_fields(path, status))
         except OSError as error:
             if error.errno not in GONE:
                 raise
 
 
-def _basics(path: str, status: os.stat_result) -> tuple[str, str, int, int, int, int]:
+def _build_base_fields(path: str, status: os.stat_result) -> tuple[str, str, int, int, int, int]:
     kind = KINDS.get(stat.S_IFMT(status.st_mode), "other")
     return path, kind, stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid, status.st_mtime_ns
 
 
-def _spans(folder: int, name: bytes) -> list[tuple[int, int]]:
+def _list_data_spans(folder: int, name: bytes) -> list[tuple[int, int]]:
     """Return the ranges of the pieces with data. If there are too many, the last one reaches to the end."""
     spans: list[tuple[int, int]] = []
-    with opened(folder, name) as handle:
+    with open_regular_file(folder, name) as handle:
         end, last = 0, -(-os.fstat(handle).st_size // PIECE_BYTES)
         while end < last:
             begin, stop = end, last

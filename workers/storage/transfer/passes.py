@@ -10,18 +10,18 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from workers.storage.transfer.content import sums_bytes
-from workers.storage.transfer.end import End
-from workers.storage.transfer.known import Known, SameTimes
+from workers.storage.transfer.content import compute_checksums_length
+from workers.storage.transfer.endpoint import TransferEndpoint
+from workers.storage.transfer.equality import EqualFilesCache, SizeAndTimeCheck
 from workers.storage.transfer.listing import (
     KINDS,
     PATH_MAX,
     PIECE_BYTES,
     SPANS_MAX,
-    Entry,
-    mode_kept,
-    ranges_of,
-    steps_of,
+    VolumeEntry,
+    list_data_ranges,
+    mask_copied_mode,
+    split_volume_path,
 )
 
 BATCH_BYTES: Final = 8 << 20
@@ -29,19 +29,19 @@ BATCH_STEPS: Final = 1_500
 BATCH_CHARS: Final = 1 << 20
 LEFT_OUT: Final = {"other": "sockets and devices", "mode": "setuid and setgid bits of files"}
 # The entries of one path at the source and at the target.
-Pair = tuple[Entry | None, Entry | None]
+EntryPair = tuple[VolumeEntry | None, VolumeEntry | None]
 
 
-class Piece(NamedTuple):
+class FilePiece(NamedTuple):
     """A piece of a file that may differ. With `summed`, the target has data there."""
 
-    entry: Entry
+    entry: VolumeEntry
     number: int
     length: int
     summed: bool
 
 
-class Read(NamedTuple):
+class PieceDelta(NamedTuple):
     """The answer of the source about a piece: see `program.Sender.read`."""
 
     runs: list[tuple[int, int]]
@@ -50,7 +50,7 @@ class Read(NamedTuple):
 
 
 @dataclass(slots=True)
-class Tally:
+class PassStats:
     """The result of a pass. `unsteady`: a file changed while it was read."""
 
     total_bytes: int = 0
@@ -61,88 +61,102 @@ class Tally:
     left_out: Counter[str] = field(default_factory=Counter)
 
 
-class Pass:
+class TransferPass:
     """One pass. After each batch it calls `advanced` with the bytes of content that the batch has sent.
 
     `turned` may give the entries of the source other owners and modes.
     """
 
     def __init__(
-        self, source: End, target: End, known: Known | SameTimes, advanced: Callable[[int], None]
+        self,
+        source: TransferEndpoint,
+        target: TransferEndpoint,
+        equality: EqualFilesCache | SizeAndTimeCheck,
+        advanced: Callable[[int], None],
     ) -> None:
-        self._source, self._target, self._known, self._advanced = source, target, known, advanced
+        self._source, self._target, self._equality, self._on_progress = source, target, equality, advanced
         # Two nodes without root and without an engine run everything as their own user.
         self._owners = source.hello.root or target.hello.root
-        self._batch: list[Piece | tuple[Any, ...]] = []
+        self._batch: list[FilePiece | tuple[Any, ...]] = []
         self._bytes = self._chars = 0
         self._changed: set[str] = set()
         self._gone: set[str] = set()
-        self.tally = Tally()
-        self.turned: Callable[[Entry], Entry] = lambda entry: entry
+        self.stats = PassStats()
+        self.transform_entry: Callable[[VolumeEntry], VolumeEntry] = lambda entry: entry
 
-    def run(self, *, last: bool, flush: bool = True) -> Tally:
+    def run(self, *, last: bool, flush: bool = True) -> PassStats:
         """Copy what differs. The `last` pass does not wait for the source's disk, because no other relies on it.
 
         Without `flush`, it does not wait for the target's disk.
         """
         self._source.send("begin", not last)
-        self._target.ask(type(None), "begin", False)
-        self._source.answer(type(None))
+        self._target.call(type(None), "begin", False)
+        self._source.read_response(type(None))
         removed = "\0"
-        for here, there in self._pairs():
-            if there and there.path.startswith(removed):
-                there = None  # noqa: PLW2901
-            if there and not (here and (here.kind, here.to) == (there.kind, there.to)):
-                self._add(("remove", there.path), there)
-                removed, there = f"{there.path}/", None  # noqa: PLW2901
-            if here:
-                self._compare(here, there)
+        for source_entry, target_entry in self._list_pairs():
+            if target_entry and target_entry.path.startswith(removed):
+                target_entry = None  # noqa: PLW2901
+            if target_entry and not (
+                source_entry and (source_entry.kind, source_entry.to) == (target_entry.kind, target_entry.to)
+            ):
+                self._add(("remove", target_entry.path), target_entry)
+                removed, target_entry = f"{target_entry.path}/", None  # noqa: PLW2901
+            if source_entry:
+                self._compare(source_entry, target_entry)
         self._apply()
-        self._known.prune()
+        self._equality.prune()
         if flush:
-            self._target.ask(type(None), "flush")
-        return self.tally
+            self._target.call(type(None), "flush")
+        return self.stats
 
-    def _pairs(self) -> Iterator[Pair]:
-        return _paired(self._wanted(), _listed(self._target, self._pages(self._target)))
+    def _list_pairs(self) -> Iterator[EntryPair]:
+        return _pair_entries(
+            self._list_copyable(), _validate_listing(self._target, self._fetch_pages(self._target))
+        )
 
-    def _pages(self, end: End) -> Iterator[list[Entry]]:
-        return iter(lambda: end.ask(list[Entry], "page")[0], [])
+    def _fetch_pages(self, end: TransferEndpoint) -> Iterator[list[VolumeEntry]]:
+        return iter(lambda: end.call(list[VolumeEntry], "page")[0], [])
 
-    def _list_source(self) -> Iterator[Entry]:
-        return _listed(self._source, self._pages(self._source))
+    def _list_source(self) -> Iterator[VolumeEntry]:
+        return _validate_listing(self._source, self._fetch_pages(self._source))
 
-    def _wanted(self) -> Iterator[Entry]:
-        for entry in map(self.turned, self._list_source()):
+    def _list_copyable(self) -> Iterator[VolumeEntry]:
+        for entry in map(self.transform_entry, self._list_source()):
             if entry.kind == "other":
-                self.tally.left_out[LEFT_OUT["other"]] += 1
+                self.stats.left_out[LEFT_OUT["other"]] += 1
                 continue
-            if (mode := mode_kept(entry.kind, entry.mode)) != entry.mode:
-                self.tally.left_out[LEFT_OUT["mode"]] += 1
-            self.tally.total_bytes += min(entry.size, sum(map(len, ranges_of(entry))) * PIECE_BYTES)
+            if (mode := mask_copied_mode(entry.kind, entry.mode)) != entry.mode:
+                self.stats.left_out[LEFT_OUT["mode"]] += 1
+            self.stats.total_bytes += min(entry.size, sum(map(len, list_data_ranges(entry))) * PIECE_BYTES)
             yield entry if mode == entry.mode else entry._replace(mode=mode)
 
-    def _compare(self, here: Entry, there: Entry | None) -> None:
-        if there is None:
-            self._add(("make", *here[:8]), here)
-        if here.kind == "hard":
+    def _compare(self, source_entry: VolumeEntry, target_entry: VolumeEntry | None) -> None:
+        if target_entry is None:
+            self._add(("make", *source_entry[:8]), source_entry)
+        if source_entry.kind == "hard":
             return
-        unknown = here.kind == "file" and not (there and self._known.has(here, there))
+        unknown = source_entry.kind == "file" and not (
+            target_entry and self._equality.is_equal(source_entry, target_entry)
+        )
         if not unknown:
-            self.tally.skipped_bytes += here.size
+            self.stats.skipped_bytes += source_entry.size
         else:
-            if here.size != (there.size if there else 0):
-                self._add(("resize", here.path, here.size), here)
-            for piece in list_pieces(here, there):
+            if source_entry.size != (target_entry.size if target_entry else 0):
+                self._add(("resize", source_entry.path, source_entry.size), source_entry)
+            for piece in list_pieces(source_entry, target_entry):
                 self._bytes += piece.length
-                self._add(piece, here)
-        if unknown or there is None or self._attributes(here) != self._attributes(there):
-            self._add(("finish", here), here)
+                self._add(piece, source_entry)
+        if (
+            unknown
+            or target_entry is None
+            or self._get_attributes(source_entry) != self._get_attributes(target_entry)
+        ):
+            self._add(("finish", source_entry), source_entry)
 
-    def _attributes(self, entry: Entry) -> tuple[int, ...]:
+    def _get_attributes(self, entry: VolumeEntry) -> tuple[int, ...]:
         return entry.mode, entry.mtime_ns, *((entry.uid, entry.gid) if self._owners else ())
 
-    def _add(self, step: Piece | tuple[Any, ...], entry: Entry) -> None:
+    def _add(self, step: FilePiece | tuple[Any, ...], entry: VolumeEntry) -> None:
         self._batch.append(step)
         self._chars += len(entry.path) + len(entry.to)
         if self._bytes >= BATCH_BYTES or len(self._batch) >= BATCH_STEPS or self._chars >= BATCH_CHARS:
@@ -153,85 +167,90 @@ class Pass:
         batch, self._batch, self._bytes, self._chars = self._batch, [], 0, 0
         if not batch:
             return
-        told, data = self._read([step for step in batch if isinstance(step, Piece)])
+        deltas, data = self._read([step for step in batch if isinstance(step, FilePiece)])
         steps: list[tuple[Any, ...]] = []
-        finished: list[Entry] = []
+        finished: list[VolumeEntry] = []
         for step in batch:
-            if isinstance(step, Piece):
-                read = next(told)
-                if read is None:
+            if isinstance(step, FilePiece):
+                delta = next(deltas)
+                if delta is None:
                     self._gone.add(step.entry.path)
-                if read is None or read.stamp != step.entry.stamp:
+                if delta is None or delta.stamp != step.entry.stamp:
                     self._changed.add(step.entry.path)
-                    self.tally.unsteady = True
-                if read and read.runs:
-                    steps.append(("write", step.entry.path, step.number, step.length, read.runs, read.digest))
+                    self.stats.unsteady = True
+                if delta and delta.runs:
+                    steps.append(
+                        ("write", step.entry.path, step.number, step.length, delta.runs, delta.digest)
+                    )
             elif step[0] == "finish":
                 finished.append(step[1])
                 steps.append(("finish", *step[1][:8]))
             else:
                 steps.append(step)
-        self._change(steps, data, finished)
-        self.tally.sent_bytes += len(data)
-        self._advanced(len(data))
+        self._send_changes(steps, data, finished)
+        self.stats.sent_bytes += len(data)
+        self._on_progress(len(data))
 
-    def _change(self, steps: list[tuple[Any, ...]], data: bytes, finished: list[Entry]) -> None:
-        stamps, _ = self._target.ask(list[str], "change", steps, self._owners, body=data)
+    def _send_changes(self, steps: list[tuple[Any, ...]], data: bytes, finished: list[VolumeEntry]) -> None:
+        stamps, _ = self._target.call(list[str], "change", steps, self._owners, body=data)
         if len(stamps) != len(finished):
-            raise self._target.malformed("is not complete")
+            raise self._target.build_malformed_error("is not complete")
         pairs = zip(finished, stamps, strict=True)
-        self._known.add([pair for pair in pairs if pair[0].settled and pair[0].path not in self._changed])
+        self._equality.add([pair for pair in pairs if pair[0].settled and pair[0].path not in self._changed])
 
-    def _read(self, pieces: list[Piece]) -> tuple[Iterator[Read | None], bytes]:
+    def _read(self, pieces: list[FilePiece]) -> tuple[Iterator[PieceDelta | None], bytes]:
         if not pieces:
             return iter(()), b""
         sums = b""
-        if summed := [(one.entry.path, one.number, one.length) for one in pieces if one.summed]:
-            _, sums = self._target.ask(type(None), "sums", summed)
-            if len(sums) != sum(sums_bytes(length) for *_, length in summed):
-                raise self._target.malformed("is not complete")
-        asked = [(one.entry.path, one.number, one.length, one.summed) for one in pieces]
-        told, data = self._source.ask(list[Read | None], "read", asked, body=sums)
+        if summed := [(piece.entry.path, piece.number, piece.length) for piece in pieces if piece.summed]:
+            _, sums = self._target.call(type(None), "sums", summed)
+            if len(sums) != sum(compute_checksums_length(length) for *_, length in summed):
+                raise self._target.build_malformed_error("is not complete")
+        request = [(piece.entry.path, piece.number, piece.length, piece.summed) for piece in pieces]
+        deltas, data = self._source.call(list[PieceDelta | None], "read", request, body=sums)
         runs = [
-            (*run, one.length) for one, read in zip(pieces, told, strict=False) if read for run in read.runs
+            (*run, piece.length)
+            for piece, delta in zip(pieces, deltas, strict=False)
+            if delta
+            for run in delta.runs
         ]
         fit = all(0 <= begin < end <= length for begin, end, length in runs)
-        if len(told) != len(pieces) or not fit or len(data) != sum(end - begin for begin, end, _ in runs):
-            raise self._source.malformed("has other bytes than were asked for")
-        self.tally.read_bytes += sum(one.length for one in pieces)
-        return iter(told), data
+        if len(deltas) != len(pieces) or not fit or len(data) != sum(end - begin for begin, end, _ in runs):
+            raise self._source.build_malformed_error("has other bytes than were asked for")
+        self.stats.read_bytes += sum(piece.length for piece in pieces)
+        return iter(deltas), data
 
 
-def compared(source: End, target: End) -> tuple[bool, bool]:
+def verify_pass(source: TransferEndpoint, target: TransferEndpoint) -> tuple[bool, bool]:
     """After a pass, say whether the source is still as the pass found it, and whether the target has its shape."""
     source.send("again")
-    (_, there), _ = target.ask(tuple[bool, str], "again")
-    (steady, here), _ = source.answer(tuple[bool, str])
-    return steady, here == there
+    (_, target_shape), _ = target.call(tuple[bool, str], "again")
+    (steady, source_shape), _ = source.read_response(tuple[bool, str])
+    return steady, source_shape == target_shape
 
 
-def _listed(end: End, pages: Iterator[list[Entry]]) -> Iterator[Entry]:
+def _validate_listing(end: TransferEndpoint, pages: Iterator[list[VolumeEntry]]) -> Iterator[VolumeEntry]:
     """Yield the entries of an end, which must be in order and in their folders."""
     before: list[bytes] | None = None
     folders = 0
     for page in pages:
         for entry in page:
-            steps = steps_of(entry.path)
+            steps = split_volume_path(entry.path)
             if before is None:
                 placed = (entry.path, entry.kind) == ("", "folder")
             else:
                 placed = (
                     before < steps and len(steps) <= folders + 1 and before[: len(steps) - 1] == steps[:-1]
                 )
-            if not placed or not _possible(entry):
-                raise end.malformed("lists what no volume can have")
+            if not placed or not _is_valid_entry(entry):
+                raise end.build_malformed_error("lists what no volume can have")
             before, folders = steps, len(steps) - (entry.kind != "folder")
             yield entry
     if before is None:
-        raise end.malformed("lists nothing")
+        raise end.build_malformed_error("lists nothing")
 
 
-def _possible(entry: Entry) -> bool:
+def _is_valid_entry(entry: VolumeEntry) -> bool:
     bounds = [bound for span in entry.spans or () for bound in span]
     return (
         entry.kind in (*KINDS.values(), "hard", "other")
@@ -242,23 +261,29 @@ def _possible(entry: Entry) -> bool:
     )
 
 
-def _paired(source: Iterator[Entry], target: Iterator[Entry]) -> Iterator[Pair]:
+def _pair_entries(source: Iterator[VolumeEntry], target: Iterator[VolumeEntry]) -> Iterator[EntryPair]:
     """Yield the entries of both ends by path."""
-    here, there = next(source, None), next(target, None)
-    while here or there:
-        left, right = here, there
-        if here and there and here.path != there.path:
-            left, right = (here, None) if here.path.split("/") < there.path.split("/") else (None, there)
+    source_entry, target_entry = next(source, None), next(target, None)
+    while source_entry or target_entry:
+        left, right = source_entry, target_entry
+        if source_entry and target_entry and source_entry.path != target_entry.path:
+            left, right = (
+                (source_entry, None)
+                if source_entry.path.split("/") < target_entry.path.split("/")
+                else (None, target_entry)
+            )
         yield left, right
-        here = next(source, None) if left else here
-        there = next(target, None) if right else there
+        source_entry = next(source, None) if left else source_entry
+        target_entry = next(target, None) if right else target_entry
 
 
-def list_pieces(here: Entry, there: Entry | None) -> Iterator[Piece]:
+def list_pieces(source_entry: VolumeEntry, target_entry: VolumeEntry | None) -> Iterator[FilePiece]:
     """Yield the pieces of a file in which either end has data."""
-    had, done, count = ranges_of(there), 0, -(-here.size // PIECE_BYTES)
-    for numbers in sorted([*ranges_of(here), *had], key=lambda numbers: numbers.start):
+    target_ranges, done, count = list_data_ranges(target_entry), 0, -(-source_entry.size // PIECE_BYTES)
+    for numbers in sorted(
+        [*list_data_ranges(source_entry), *target_ranges], key=lambda numbers: numbers.start
+    ):
         for number in range(max(done, numbers.start), min(count, numbers.stop)):
-            length = min(PIECE_BYTES, here.size - number * PIECE_BYTES)
-            yield Piece(here, number, length, any(number in one for one in had))
+            length = min(PIECE_BYTES, source_entry.size - number * PIECE_BYTES)
+            yield FilePiece(source_entry, number, length, any(number in span for span in target_ranges))
         done = max(done, numbers.stop)

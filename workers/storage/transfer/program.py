@@ -2,7 +2,7 @@
 
 Like `workers.storage.browse.program` it uses only the standard library, and may run as root in a container. Its
 argument is a JSON document. The `act` is send or receive, and `root` is the volume; download and upload do the same
-with the folder in `words`. A receiver has `room` and `counted`, as `writer.Room` explains, and may have the volume
+with the folder in `words`. A receiver has `room` and `counted`, as `writer.GrowthBudget` explains, and may have the volume
 that it replaces as its `base`. `seed` is the hash of the record of the files with which the volume began. With
 `record` in place of `root`, the program works on that record.
 
@@ -28,57 +28,69 @@ from pathlib import Path
 from typing import Any, Final
 
 from workers.storage.browse.space import Space, open_space
-from workers.storage.browse.tree import FOLDER, NS, Fault, Tree
-from workers.storage.transfer.content import digest_of, piece_of, runs_of, sums_bytes, sums_of
-from workers.storage.transfer.frames import ALIVE, BYTES_MAX, Frame, frame, frame_from
+from workers.storage.browse.tree import FOLDER, NS, FileOperationError, Tree
+from workers.storage.transfer.content import (
+    compute_block_checksums,
+    compute_checksums_length,
+    hash_piece,
+    list_changed_ranges,
+    read_piece,
+)
+from workers.storage.transfer.frames import (
+    ALIVE,
+    BYTES_MAX,
+    Frame,
+    encode_transfer_frame,
+    read_transfer_frame,
+)
 from workers.storage.transfer.listing import (
     PIECE_BYTES,
-    Entry,
-    entries,
-    folder_at,
-    opened,
-    ranges_of,
-    stamp_of,
-    steps_of,
-    unless_gone,
-    walk,
+    VolumeEntry,
+    compute_change_stamp,
+    list_data_ranges,
+    list_volume_entries,
+    open_regular_file,
+    open_subfolder,
+    split_volume_path,
+    suppress_missing_file,
+    walk_volume,
 )
-from workers.storage.transfer.writer import Room, Writer, used_in
+from workers.storage.transfer.writer import GrowthBudget, TargetWriter, measure_copy_bytes
 
 ALIVE_S: Final = 1.0
-LOOK_S: Final = 0.005
+POLL_S: Final = 0.005
 PAGE_ENTRIES: Final = 2_000
 PAGE_CHARS: Final = 1 << 20
 # The coarsest clock of a file system. A file that changed within it may change again and keep its stamp.
 TICK_NS: Final = 2 * NS
 
 
-class Output:
+class FrameWriter:
     """Writes frames, and an empty one each second while the work is long."""
 
     def __init__(self) -> None:
         self._at = time.monotonic()
 
-    def put(self, data: bytes) -> None:
+    def write_frame(self, data: bytes) -> None:
         """Write a frame."""
         sys.stdout.buffer.write(data)
         sys.stdout.buffer.flush()
         self._at = time.monotonic()
 
-    def alive(self) -> None:
+    def keep_alive(self) -> None:
         """Say that the work goes on, if it is time to."""
         if time.monotonic() - self._at > ALIVE_S:
-            self.put(ALIVE)
+            self.write_frame(ALIVE)
 
 
-class Volume:
+class VolumeHandler:
     """The work on the volume that both ends share."""
 
     def __init__(self, root: int, alive: Callable[[], None]) -> None:
         self._root, self._alive = root, alive
         self.enters: Callable[[str], bool] | None = None  # chooses the folders whose content is listed
-        self._entries: Iterator[Entry] = iter(())
-        self._listed = hashlib.sha256()
+        self._entries: Iterator[VolumeEntry] = iter(())
+        self._listing_hash = hashlib.sha256()
 
     def begin(self, _: bytes, settle: bool) -> Frame:
         """Begin a list of the files. Without `settle`, none of them counts as settled."""
@@ -86,8 +98,8 @@ class Volume:
         if settle:
             # A write to a mapped page changes the stamp only if the page was clean.
             self.flush(b"")
-        self._entries, self._listed = (
-            entries(self._root, self._alive, settled_ns, self.enters),
+        self._entries, self._listing_hash = (
+            list_volume_entries(self._root, self._alive, settled_ns, self.enters),
             hashlib.sha256(),
         )
         return None, b""
@@ -95,7 +107,7 @@ class Volume:
     def total(self, _: bytes) -> Frame:
         """Return the bytes of all files. One with several names counts once, also if some lie outside."""
         total, linked = 0, {}
-        for *_names, status in walk(self._root, self._alive, enters=self.enters):
+        for *_names, status in walk_volume(self._root, self._alive, enters=self.enters):
             size = min(status.st_size, status.st_blocks * 512) if stat.S_ISREG(status.st_mode) else 0
             if size and status.st_nlink > 1:
                 linked[status.st_ino] = size
@@ -108,7 +120,7 @@ class Volume:
         page, chars = [], 0
         for entry in itertools.islice(self._entries, PAGE_ENTRIES):
             page.append(entry)
-            self._listed.update(_state(entry))
+            self._listing_hash.update(_encode_state(entry))
             chars += len(entry.path) + len(entry.to) + 32 * len(entry.spans or ())
             if chars > PAGE_CHARS:
                 break
@@ -117,11 +129,11 @@ class Volume:
     def again(self, _: bytes) -> Frame:
         """Return whether the volume is still as it was listed, and a hash of its names, links and sizes."""
         state, shape = hashlib.sha256(), hashlib.sha256()
-        for entry in entries(self._root, self._alive):
-            state.update(_state(entry))
+        for entry in list_volume_entries(self._root, self._alive):
+            state.update(_encode_state(entry))
             if entry.kind != "other":
                 shape.update(ascii((entry.path, entry.kind, entry.size, entry.to)).encode())
-        return [state.digest() == self._listed.digest(), shape.hexdigest()], b""
+        return [state.digest() == self._listing_hash.digest(), shape.hexdigest()], b""
 
     def flush(self, _: bytes) -> Frame:
         """Bring the file system to its disk. A child does it, because that may take long."""
@@ -132,34 +144,34 @@ class Volume:
                 os._exit(1)
         while not (ended := os.waitpid(child, os.WNOHANG))[0]:
             self._alive()
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
         if ended[1]:
-            raise Fault("failed", "the files cannot be brought to the disk")
+            raise FileOperationError("failed", "the files cannot be brought to the disk")
         return None, b""
 
     def sums(self, _: bytes, pieces: list[list[Any]]) -> Frame:
         """Return the hashes of the blocks of pieces."""
-        _demand_small(pieces)
-        found = []
+        _require_small_request(pieces)
+        checksums = []
         for path, number, length in pieces:
-            with self.file(path) as handle:
-                found.append(sums_of(piece_of(handle, number, length)))
-        return None, b"".join(found)
+            with self.open_file(path) as handle:
+                checksums.append(compute_block_checksums(read_piece(handle, number, length)))
+        return None, b"".join(checksums)
 
     @contextmanager
-    def file(self, path: str) -> Iterator[int]:
+    def open_file(self, path: str) -> Iterator[int]:
         """Open a file for reading."""
         self._alive()
-        *above, name = steps_of(path)
-        folder = folder_at(self._root, above)
+        *above, name = split_volume_path(path)
+        folder = open_subfolder(self._root, above)
         try:
-            with opened(folder, name) as handle:
+            with open_regular_file(folder, name) as handle:
                 yield handle
         finally:
             os.close(folder)
 
 
-def _state(entry: Entry) -> bytes:
+def _encode_state(entry: VolumeEntry) -> bytes:
     """Return all of an entry but `settled` and `spans`."""
     return ascii(entry[:-2]).encode()
 
@@ -173,12 +185,12 @@ def _sync(folder: int) -> int:
     return int(ctypes.CDLL(None).syncfs(folder) != 0)
 
 
-def _demand_small(pieces: list[list[Any]]) -> None:
+def _require_small_request(pieces: list[list[Any]]) -> None:
     if sum(piece[2] for piece in pieces) > BYTES_MAX:
-        raise Fault("malformed", f"a request asks for more than {BYTES_MAX} bytes")
+        raise FileOperationError("malformed", f"a request asks for more than {BYTES_MAX} bytes")
 
 
-class Sender(Volume):
+class Sender(VolumeHandler):
     """The source, which is only read."""
 
     def read(self, body: bytes, pieces: list[list[Any]]) -> Frame:
@@ -186,78 +198,84 @@ class Sender(Volume):
 
         The body has the target's sums of the pieces that it has.
         """
-        _demand_small(pieces)
-        told: list[Any] = []
+        _require_small_request(pieces)
+        deltas: list[Any] = []
         sums, data = io.BytesIO(body), list[bytes]()
         for path, number, length, summed in pieces:
-            there = sums.read(sums_bytes(length) if summed else 0)
-            told.append(None)
-            with unless_gone(), self.file(path) as handle:
-                piece = piece_of(handle, number, length)
-                runs = runs_of(piece, there)
-                told[-1] = [runs, digest_of(piece) if runs else "", stamp_of(os.fstat(handle))]
+            target_sums = sums.read(compute_checksums_length(length) if summed else 0)
+            deltas.append(None)
+            with suppress_missing_file(), self.open_file(path) as handle:
+                piece = read_piece(handle, number, length)
+                runs = list_changed_ranges(piece, target_sums)
+                deltas[-1] = [runs, hash_piece(piece) if runs else "", compute_change_stamp(os.fstat(handle))]
                 data += [piece[begin:end] for begin, end in runs]
-        return told, b"".join(data)
+        return deltas, b"".join(data)
 
 
-class Receiver(Volume):
+class Receiver(VolumeHandler):
     """The target."""
 
     def __init__(
-        self, root: int, alive: Callable[[], None], room: Room, base: str = "", *, live: bool = False
+        self,
+        root: int,
+        alive: Callable[[], None],
+        budget: GrowthBudget,
+        base: str = "",
+        *,
+        live: bool = False,
     ) -> None:
         super().__init__(root, alive)
-        self._writer, self._base = Writer(root, alive, room, live=live), base
+        self._writer, self._base = TargetWriter(root, alive, budget, live=live), base
         # The program of the pass before may still be ending.
         until = time.monotonic() + ALIVE_S
         while time.monotonic() < until:
             with suppress(BlockingIOError):
                 fcntl.flock(root, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 return
-            time.sleep(LOOK_S)
-        raise Fault("busy", "another connection still writes to these files")
+            time.sleep(POLL_S)
+        raise FileOperationError("busy", "another connection still writes to these files")
 
     def clone(self, _: bytes) -> Frame:
         """Begin with the files of the volume that the copy replaces, so that only what differs from them travels."""
         if self._base:
-            base = Volume(root := os.open(self._base, FOLDER), self._alive)
-            for entry in entries(root, self._alive):
+            base = VolumeHandler(root := os.open(self._base, FOLDER), self._alive)
+            for entry in list_volume_entries(root, self._alive):
                 if entry.path and entry.kind in ("folder", "file", "hard"):
-                    with suppress(FileExistsError), unless_gone():
+                    with suppress(FileExistsError), suppress_missing_file():
                         self._writer.make(entry)
                         if entry.size:
                             self._fill(entry, base)
         return None, b""
 
-    def _fill(self, entry: Entry, base: Volume) -> None:
+    def _fill(self, entry: VolumeEntry, base: VolumeHandler) -> None:
         self._writer.resize(entry.path, entry.size)
-        for number in itertools.chain(*ranges_of(entry)):
-            with base.file(entry.path) as handle:
-                piece = piece_of(handle, number, min(PIECE_BYTES, entry.size - number * PIECE_BYTES))
-            runs = [(begin, piece[begin:end]) for begin, end in runs_of(piece, b"")]
-            self._writer.write(entry.path, number, len(piece), runs, digest_of(piece))
+        for number in itertools.chain(*list_data_ranges(entry)):
+            with base.open_file(entry.path) as handle:
+                piece = read_piece(handle, number, min(PIECE_BYTES, entry.size - number * PIECE_BYTES))
+            runs = [(begin, piece[begin:end]) for begin, end in list_changed_ranges(piece, b"")]
+            self._writer.write(entry.path, number, len(piece), runs, hash_piece(piece))
 
     def change(self, body: bytes, steps: list[list[Any]], owners: bool) -> Frame:
-        """Take steps of `Writer`, and return the stamp of each entry that is finished. The body has what they write."""
+        """Take steps of `TargetWriter`, and return the stamp of each entry that is finished. The body has what they write."""
         data, stamps = io.BytesIO(body), []
-        for step, *given in steps:
+        for step, *arguments in steps:
             self._alive()
             if step == "remove":
-                self._writer.remove(*given)
+                self._writer.remove(*arguments)
             elif step == "make":
-                self._writer.make(Entry(*given))
+                self._writer.make(VolumeEntry(*arguments))
             elif step == "resize":
-                self._writer.resize(*given)
+                self._writer.resize(*arguments)
             elif step == "write":
-                path, number, length, runs, digest = given
+                path, number, length, runs, digest = arguments
                 written = [(begin, data.read(end - begin)) for begin, end in runs]
                 self._writer.write(path, number, length, written, digest)
             else:
-                stamps.append(self._writer.finish(Entry(*given), owners))
+                stamps.append(self._writer.finish(VolumeEntry(*arguments), owners))
         return stamps, b""
 
 
-class Record:
+class SeedRecord:
     """The record of the files with which a volume began. It is outside of the volume, and the site's user owns it."""
 
     def __init__(self, path: Path) -> None:
@@ -283,34 +301,40 @@ class Record:
         return None, b""
 
 
-def _methods(document: dict[str, Any], out: Output, space: Space) -> dict[str, Callable[..., Frame]]:
-    act = document["act"]
+def _build_methods(
+    document: dict[str, Any], out: FrameWriter, space: Space
+) -> dict[str, Callable[..., Frame]]:
+    action = document["act"]
     if "record" in document:
-        record = Record(Path(document["record"]))
-        return {"recall": record.recall} if act == "send" else {"note": record.note}
+        record = SeedRecord(Path(document["record"]))
+        return {"recall": record.recall} if action == "send" else {"note": record.note}
     root = whole = os.open(document["root"], FOLDER)
-    if act in ("upload", "download"):
-        root = _folder_in(Tree(whole), document["words"][0], makes=act == "upload")
-    if act in ("send", "download"):
-        return methods_of(Sender(root, out.alive))
-    left, why = document["room"]
-    room = Room(left, why, document["counted"], partial(used_in, whole, out.alive), space)
-    return methods_of(Receiver(root, out.alive, room, document.get("base", ""), live=act == "upload"))
+    if action in ("upload", "download"):
+        root = _open_folder(Tree(whole), document["words"][0], create=action == "upload")
+    if action in ("send", "download"):
+        return map_endpoint_methods(Sender(root, out.keep_alive))
+    left, reason = document["room"]
+    budget = GrowthBudget(
+        left, reason, document["counted"], partial(measure_copy_bytes, whole, out.keep_alive), space
+    )
+    return map_endpoint_methods(
+        Receiver(root, out.keep_alive, budget, document.get("base", ""), live=action == "upload")
+    )
 
 
-def methods_of(end: Sender | Receiver) -> dict[str, Callable[..., Frame]]:
+def map_endpoint_methods(end: Sender | Receiver) -> dict[str, Callable[..., Frame]]:
     """Return what the other side may ask of an end."""
     own = ("read",) if isinstance(end, Sender) else ("clone", "change")
     return {name: getattr(end, name) for name in ("begin", "total", "page", "again", "flush", "sums", *own)}
 
 
-def _folder_in(tree: Tree, path: str, *, makes: bool) -> int:
+def _open_folder(tree: Tree, path: str, *, create: bool) -> int:
     """Open a folder of the volume. A new one gets the owner and the mode of the one above it."""
-    if makes and (above_it := posixpath.dirname(path.rstrip("/"))).strip("/"):
-        os.close(_folder_in(tree, above_it, makes=True))
-    place = tree.find(path) if makes else tree.existing(path)
+    if create and (parent_path := posixpath.dirname(path.rstrip("/"))).strip("/"):
+        os.close(_open_folder(tree, parent_path, create=True))
+    place = tree.resolve(path) if create else tree.require_entry(path)
     if place.kind not in ("", "folder"):
-        raise Fault("not_found", f"{path} is no folder")
+        raise FileOperationError("not_found", f"{path} is no folder")
     if place.status is None:
         os.mkdir(place.name, 0o700, dir_fd=place.folder)
     handle, above = os.open(place.name, FOLDER, dir_fd=place.folder), os.fstat(place.folder)
@@ -328,36 +352,36 @@ def _read(size: int) -> bytes:
     return data
 
 
-def _serve(document: dict[str, Any], out: Output, space: Space) -> None:
-    methods = _methods(document, out, space)
+def _serve(document: dict[str, Any], out: FrameWriter, space: Space) -> None:
+    methods = _build_methods(document, out, space)
     boot = ""
     with suppress(OSError):
-        boot = digest_of(Path("/proc/sys/kernel/random/boot_id").read_bytes())[:16]
-    out.put(frame({"is": [os.geteuid() == 0, boot, document.get("seed", "")]}))
+        boot = hash_piece(Path("/proc/sys/kernel/random/boot_id").read_bytes())[:16]
+    out.write_frame(encode_transfer_frame({"is": [os.geteuid() == 0, boot, document.get("seed", "")]}))
     while True:
-        if (request := frame_from(_read)) is None:
-            out.put(ALIVE)
+        if (request := read_transfer_frame(_read)) is None:
+            out.write_frame(ALIVE)
             continue
         (name, *arguments), body = request
-        answer, body = methods[name](body, *arguments)
-        out.put(frame({"is": answer}, body))
+        response, body = methods[name](body, *arguments)
+        out.write_frame(encode_transfer_frame({"is": response}, body))
 
 
 def main() -> int:
     """Serve until the input ends, or until something fails."""
-    out = Output()
+    out = FrameWriter()
     try:
         document = json.loads(sys.argv[1])
-        with closing(open_space(document.get("space_socket", ""), None, out.alive)) as space:
+        with closing(open_space(document.get("space_socket", ""), None, out.keep_alive)) as space:
             _serve(document, out, space)
     except (EOFError, BrokenPipeError):
         os._exit(0)
-    except Fault as fault:
-        error = [fault.code, str(fault)]
-    except OSError as fault:
-        name = os.fsdecode(fault.filename) if isinstance(fault.filename, bytes) else ""
-        error = ["failed", f"{name!r}: {fault.strerror}" if name else str(fault.strerror)]
-    except (ValueError, TypeError, LookupError, OverflowError, AttributeError) as fault:
-        error = ["malformed", f"a request cannot be used: {fault!r}"[:200]]
-    out.put(frame({"error": error}))
+    except FileOperationError as exception:
+        error = [exception.code, str(exception)]
+    except OSError as exception:
+        name = os.fsdecode(exception.filename) if isinstance(exception.filename, bytes) else ""
+        error = ["failed", f"{name!r}: {exception.strerror}" if name else str(exception.strerror)]
+    except (ValueError, TypeError, LookupError, OverflowError, AttributeError) as exception:
+        error = ["malformed", f"a request cannot be used: {exception!r}"[:200]]
+    out.write_frame(encode_transfer_frame({"error": error}))
     return 1

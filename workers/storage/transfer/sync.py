@@ -8,40 +8,40 @@ from typing import Any, Final
 
 from deployments.spec.formats.entries import describe_link_escape
 from workers.storage.browse.space import UNLIMITED
-from workers.storage.browse.tree import Fault
-from workers.storage.transfer.end import End, Hello
+from workers.storage.browse.tree import FileOperationError
+from workers.storage.transfer.endpoint import EndpointGreeting, TransferEndpoint
+from workers.storage.transfer.equality import SizeAndTimeCheck
 from workers.storage.transfer.exclusions import NO_EXCLUSIONS, Exclusions
-from workers.storage.transfer.known import SameTimes
-from workers.storage.transfer.listing import Entry, named
-from workers.storage.transfer.passes import Pair, Pass, Tally
-from workers.storage.transfer.program import Receiver, Sender, methods_of
-from workers.storage.transfer.writer import Room
+from workers.storage.transfer.listing import VolumeEntry, format_volume_path
+from workers.storage.transfer.passes import EntryPair, PassStats, TransferPass
+from workers.storage.transfer.program import Receiver, Sender, map_endpoint_methods
+from workers.storage.transfer.writer import GrowthBudget
 
 BARRED: Final = "pipes, and links that lead out of the folder"
 
 
-class LocalEnd(End):
+class LocalEndpoint(TransferEndpoint):
     """The end on this computer, which works in this process."""
 
     def __init__(self, folder: int, *, sends: bool, exclusions: Exclusions = NO_EXCLUSIONS) -> None:
-        self.name, self._answers, self._unanswered = "this computer", deque(), deque()
-        room = Room(UNLIMITED, "", 0, lambda: 0)
-        end = Sender(folder, _nothing) if sends else Receiver(folder, _nothing, room)
-        end.enters = exclusions.enters  # an excluded folder may be huge, or unreadable
-        self._methods = methods_of(end)
-        self.hello = Hello(root=False, boot="", seed="")
+        self.name, self._responses, self._unanswered = "this computer", deque(), deque()
+        budget = GrowthBudget(UNLIMITED, "", 0, lambda: 0)
+        handler = Sender(folder, _do_nothing) if sends else Receiver(folder, _do_nothing, budget)
+        handler.enters = exclusions.can_enter  # an excluded folder may be huge, or unreadable
+        self._methods = map_endpoint_methods(handler)
+        self.hello = EndpointGreeting(root=False, boot="", seed="")
 
     def send(self, *request: Any, body: bytes = b"") -> None:
         """Do the work at once."""
-        answer, body = self._methods[request[0]](body, *request[1:])
-        self._answers.append(({"is": answer}, body))
+        response, body = self._methods[request[0]](body, *request[1:])
+        self._responses.append(({"is": response}, body))
 
 
-def _nothing() -> None:
+def _do_nothing() -> None:
     return
 
 
-class Sync(Pass):
+class SyncPass(TransferPass):
     """A pass that leaves alone what only the target has, unless it is to `delete` that.
 
     Numbers of users mean nothing between two computers. So what exists keeps its owner, and what is new gets that of
@@ -52,85 +52,85 @@ class Sync(Pass):
 
     def __init__(
         self,
-        source: End,
-        target: End,
-        advanced: Callable[[int], None],
+        source: TransferEndpoint,
+        target: TransferEndpoint,
+        on_progress: Callable[[int], None],
         *,
         delete: bool,
         owner: tuple[int, int] | None,
         checksum: bool = False,
         exclusions: Exclusions = NO_EXCLUSIONS,
     ) -> None:
-        super().__init__(source, target, SameTimes(checksum=checksum), advanced)
+        super().__init__(source, target, SizeAndTimeCheck(checksum=checksum), on_progress)
         self._delete, self._owner, self._owners = delete, owner, target.hello.root
         self._exclusions = exclusions
-        self._downloads = not isinstance(source, LocalEnd)
+        self._downloads = not isinstance(source, LocalEndpoint)
         self.deleted = 0
-        self.links: list[Entry] = []
-        self._made = ""
-        self._await_batch: Callable[[], object] = _nothing
+        self.links: list[VolumeEntry] = []
+        self._created_path = ""
+        self._await_batch: Callable[[], object] = _do_nothing
 
-    def run(self, *, last: bool, flush: bool = True) -> Tally:
+    def run(self, *, last: bool, flush: bool = True) -> PassStats:
         """Copy what differs, and wait until the target has written the last batch."""
         super().run(last=last, flush=flush)
         self._await_batch()
-        return self.tally
+        return self.stats
 
-    def _change(self, steps: list[tuple[Any, ...]], data: bytes, finished: list[Entry]) -> None:
-        await_earlier, steps = self._await_batch, list(self._revised(steps))
-        self._await_batch = self._target.ask_ahead(list[str], "change", steps, self._owners, body=data)
+    def _send_changes(self, steps: list[tuple[Any, ...]], data: bytes, finished: list[VolumeEntry]) -> None:
+        await_earlier, steps = self._await_batch, list(self._revise_steps(steps))
+        self._await_batch = self._target.start_call(list[str], "change", steps, self._owners, body=data)
         await_earlier()
 
-    def _revised(self, steps: list[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
+    def _revise_steps(self, steps: list[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
         """Yield the steps so that no later sync takes the copy of a file that has changed or gone for whole."""
         for step in steps:
-            act, path = step[:2]
-            if act == "make":
-                self._made, entry = path, Entry(*step[1:])
+            action, path = step[:2]
+            if action == "make":
+                self._created_path, entry = path, VolumeEntry(*step[1:])
                 if entry.kind != "hard" or entry.to not in self._gone:
                     yield step
             elif path in self._gone:
-                if act == "write":
+                if action == "write":
                     yield step
-                elif act == "finish" and path == self._made:
+                elif action == "finish" and path == self._created_path:
                     yield "remove", path
-            elif act == "finish" and path in self._changed:
-                entry = Entry(*step[1:])
-                yield act, *entry._replace(mtime_ns=entry.mtime_ns - 1)[:8]
+            elif action == "finish" and path in self._changed:
+                entry = VolumeEntry(*step[1:])
+                yield action, *entry._replace(mtime_ns=entry.mtime_ns - 1)[:8]
             else:
                 yield step
 
-    def _pages(self, end: End) -> Iterator[list[Entry]]:
-        coming = end.ask_ahead(list[Entry], "page")
-        while page := coming()[0]:
-            coming = end.ask_ahead(list[Entry], "page")
+    def _fetch_pages(self, end: TransferEndpoint) -> Iterator[list[VolumeEntry]]:
+        wait_for_page = end.start_call(list[VolumeEntry], "page")
+        while page := wait_for_page()[0]:
+            wait_for_page = end.start_call(list[VolumeEntry], "page")
             yield page
 
-    def _list_source(self) -> Iterator[Entry]:
+    def _list_source(self) -> Iterator[VolumeEntry]:
         return self._exclusions.filter_source(super()._list_source())
 
-    def _pairs(self) -> Iterator[Pair]:
+    def _list_pairs(self) -> Iterator[EntryPair]:
         top = None
-        for here, there in self._exclusions.filter_deletions(super()._pairs()):
-            if here is None:
+        for source_entry, target_entry in self._exclusions.filter_deletions(super()._list_pairs()):
+            if source_entry is None:
                 if self._delete:
                     self.deleted += 1
-                    yield None, there
+                    yield None, target_entry
             elif top is None:
-                top = there
-            elif self._downloads and _is_barred(here):
-                self.tally.left_out[BARRED] += 1
-            elif there and there.kind == "folder" != here.kind and not self._delete:
-                text = f"{named(here.path)} is a folder on {self._target.name}, which only --delete replaces"
-                raise Fault("in_the_way", text)
+                top = target_entry
+            elif self._downloads and _is_barred(source_entry):
+                self.stats.left_out[BARRED] += 1
+            elif target_entry and target_entry.kind == "folder" != source_entry.kind and not self._delete:
+                text = f"{format_volume_path(source_entry.path)} is a folder on {self._target.name}, which only --delete replaces"
+                raise FileOperationError("in_the_way", text)
             else:
-                if here.kind == "link":
-                    self.links.append(here)
-                uid, gid = self._owner or ((there or top).uid, (there or top).gid)
-                yield here._replace(uid=uid, gid=gid), there
+                if source_entry.kind == "link":
+                    self.links.append(source_entry)
+                uid, gid = self._owner or ((target_entry or top).uid, (target_entry or top).gid)
+                yield source_entry._replace(uid=uid, gid=gid), target_entry
 
 
-def _is_barred(entry: Entry) -> bool:
+def _is_barred(entry: VolumeEntry) -> bool:
     """Say whether an entry must not come to a person's computer, as with `cp`: a workload has made it."""
     outward = entry.kind == "link" and describe_link_escape(
         entry.to.encode("latin-1", "replace"), entry.path.count("/")

@@ -10,19 +10,19 @@ from pathlib import Path
 from typing import Final
 
 from workers.storage.browse.space import Space
-from workers.storage.browse.tree import FOLDER, PIN, Fault
-from workers.storage.transfer.content import digest_of, piece_of
+from workers.storage.browse.tree import FOLDER, PIN, FileOperationError
+from workers.storage.transfer.content import hash_piece, read_piece
 from workers.storage.transfer.listing import (
     PIECE_BYTES,
-    Entry,
-    folder_at,
-    mode_kept,
-    named,
-    opened,
-    pinned,
-    stamp_of,
-    steps_of,
-    walk,
+    VolumeEntry,
+    compute_change_stamp,
+    format_volume_path,
+    mask_copied_mode,
+    open_regular_file,
+    open_subfolder,
+    pin_file,
+    split_volume_path,
+    walk_volume,
 )
 
 # Each name counts with so much, because empty files use up a file system, too.
@@ -31,64 +31,66 @@ NAME_BYTES: Final = 512
 UNMEASURED_BYTES: Final = 64 << 20
 
 
-class Room:
+class GrowthBudget:
     """Counts the growth of a copy. It may grow by `left` beyond the `counted` bytes that its node last measured.
 
     That limit knows nothing of other uploads, so each write also takes its bytes from `space`.
     """
 
     def __init__(
-        self, left: int, why: str, counted: int, measure: Callable[[], int], space: Space | None = None
+        self, left: int, reason: str, counted: int, measure: Callable[[], int], space: Space | None = None
     ) -> None:
         self.space = space or Space()
-        self._most, self._why, self._measure = left + counted, why, measure
+        self._max_bytes, self._reason, self._measure = left + counted, reason, measure
         self._left, self._measured = min(left, UNMEASURED_BYTES), False
 
-    def grown(self, change: int) -> None:
-        """Count a change that was made. Raise Fault if the copy has grown too large by it."""
+    def record_growth(self, change: int) -> None:
+        """Count a change that was made. Raise FileOperationError if the copy has grown too large by it."""
         self._left -= change
         if change > 0:
-            self.demand(0)
+            self.require_space(0)
 
-    def demand(self, more: int) -> None:
-        """Raise Fault unless the copy may still grow by so much."""
+    def require_space(self, more: int) -> None:
+        """Raise FileOperationError unless the copy may still grow by so much."""
         if more > self._left and not self._measured:
-            self._left, self._measured = self._most - self._measure(), True
+            self._left, self._measured = self._max_bytes - self._measure(), True
         if more > self._left:
-            raise Fault("no_room", f"the copy does not fit: {self._why}")
+            raise FileOperationError("no_room", f"the copy does not fit: {self._reason}")
 
 
-def used_in(root: int, alive: Callable[[], None]) -> int:
+def measure_copy_bytes(root: int, alive: Callable[[], None]) -> int:
     """Return what the files below a folder count for its room."""
-    return sum({status.st_ino: _taken(status) for *_, status in walk(root, alive)}.values())
+    return sum({status.st_ino: _count_used_bytes(status) for *_, status in walk_volume(root, alive)}.values())
 
 
-class Writer:
+class TargetWriter:
     """Works on one name after the other. A folder keeps its times and its mode, whatever happens in it.
 
     A file for which there is no room is removed, unless the folder is `live` and has had it before.
     """
 
-    def __init__(self, root: int, alive: Callable[[], None], room: Room, *, live: bool = False) -> None:
-        self._root, self._alive, self._room = root, alive, room
-        self._live, self._made = live, ""
+    def __init__(
+        self, root: int, alive: Callable[[], None], budget: GrowthBudget, *, live: bool = False
+    ) -> None:
+        self._root, self._alive, self._budget = root, alive, budget
+        self._live, self._created_path = live, ""
 
-    def _stays(self, path: str) -> bool:
-        return self._live and path != self._made
+    def _must_keep(self, path: str) -> bool:
+        return self._live and path != self._created_path
 
     @contextmanager
-    def _at(self, path: str) -> Iterator[tuple[int, bytes]]:
+    def _open_parent(self, path: str) -> Iterator[tuple[int, bytes]]:
         """Yield the open folder of a path, and its last name."""
-        *above, name = steps_of(path)
-        folder = folder_at(self._root, above)
+        *above, name = split_volume_path(path)
+        folder = open_subfolder(self._root, above)
         before = os.fstat(folder)
         closed = os.geteuid() != 0 and not before.st_mode & stat.S_IWUSR
         try:
             if closed:
                 os.fchmod(folder, before.st_mode | stat.S_IRWXU)
             yield folder, name
-        except Fault as fault:
-            if fault.code == "no_room" and not self._stays(path):
+        except FileOperationError as error:
+            if error.code == "no_room" and not self._must_keep(path):
                 self._remove(folder, name)
             raise
         finally:
@@ -100,33 +102,33 @@ class Writer:
 
     def remove(self, path: str) -> None:
         """Delete what has this path, with its content."""
-        with self._at(path) as (folder, name):
+        with self._open_parent(path) as (folder, name):
             self._remove(folder, name)
 
     def _remove(self, folder: int, name: bytes) -> None:
         self._alive()
         with suppress(FileNotFoundError):
-            status = _status(folder, name)
+            status = _read_status(folder, name)
             if stat.S_ISDIR(status.st_mode):
-                with pinned(folder, name, "folder") as path:
+                with pin_file(folder, name, "folder") as path:
                     Path(path).chmod(stat.S_IRWXU)
                 below = os.open(name, FOLDER, dir_fd=folder)
                 try:
-                    for one in os.listdir(below):  # noqa: PTH208 - a Path has no open folder
-                        self._remove(below, os.fsencode(one))
+                    for child in os.listdir(below):  # noqa: PTH208 - a Path has no open folder
+                        self._remove(below, os.fsencode(child))
                 finally:
                     os.close(below)
                 os.rmdir(name, dir_fd=folder)
             else:
                 os.unlink(name, dir_fd=folder)
             last = stat.S_ISDIR(status.st_mode) or status.st_nlink == 1
-            self._room.grown(-(_taken(status) if last else NAME_BYTES))
+            self._budget.record_growth(-(_count_used_bytes(status) if last else NAME_BYTES))
 
-    def make(self, entry: Entry) -> None:
+    def make(self, entry: VolumeEntry) -> None:
         """Make an entry without its content and its attributes."""
-        self._room.space.take_entry(self._root, "the copy")
-        self._made = entry.path
-        with self._at(entry.path) as (folder, name):
+        self._budget.space.take_entry(self._root, "the copy")
+        self._created_path = entry.path
+        with self._open_parent(entry.path) as (folder, name):
             if entry.kind == "folder":
                 os.mkdir(name, 0o700, dir_fd=folder)
             elif entry.kind == "link":
@@ -136,75 +138,79 @@ class Writer:
             elif entry.kind == "file":
                 os.close(os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folder))
             elif entry.kind == "hard":
-                with self._at(entry.to) as (other, first), pinned(other, first, "file") as path:
+                with self._open_parent(entry.to) as (other, first), pin_file(other, first, "file") as path:
                     os.link(path, name, dst_dir_fd=folder, follow_symlinks=True)
             else:
-                raise Fault("malformed", f"{named(entry.path)} is of a kind that no copy has")
-            self._room.grown(NAME_BYTES if entry.kind == "hard" else _taken(_status(folder, name)))
+                raise FileOperationError(
+                    "malformed", f"{format_volume_path(entry.path)} is of a kind that no copy has"
+                )
+            self._budget.record_growth(
+                NAME_BYTES if entry.kind == "hard" else _count_used_bytes(_read_status(folder, name))
+            )
 
     @contextmanager
-    def _written(self, path: str) -> Iterator[int]:
-        with self._at(path) as (folder, name):
-            with pinned(folder, name, "file") as file:
+    def _open_for_writing(self, path: str) -> Iterator[int]:
+        with self._open_parent(path) as (folder, name):
+            with pin_file(folder, name, "file") as file:
                 if not os.access(file, os.R_OK | os.W_OK):
                     Path(file).chmod(0o600)
-            with opened(folder, name, os.O_RDWR) as handle:
-                before = _taken(os.fstat(handle))
+            with open_regular_file(folder, name, os.O_RDWR) as handle:
+                before = _count_used_bytes(os.fstat(handle))
                 yield handle
-                self._room.grown(_taken(os.fstat(handle)) - before)
+                self._budget.record_growth(_count_used_bytes(os.fstat(handle)) - before)
 
     def resize(self, path: str, size: int) -> None:
         """Cut a file off, or let it end with a hole."""
-        with self._written(path) as handle:
+        with self._open_for_writing(path) as handle:
             os.ftruncate(handle, size)
 
     def write(self, path: str, number: int, length: int, runs: list[tuple[int, bytes]], digest: str) -> None:
         """Write bytes to their places in a piece of a file, read the piece again, and check it by its hash."""
-        with self._written(path) as handle:
+        with self._open_for_writing(path) as handle:
             self._reserve_write(path, handle, number, runs)
             for begin, data in runs:
                 done = 0
                 while done < len(data):
                     done += os.pwrite(handle, data[done:], number * PIECE_BYTES + begin + done)
-            if digest_of(piece_of(handle, number, length)) != digest:
-                raise Fault("differs", f"{named(path)} has another hash than its source")
+            if hash_piece(read_piece(handle, number, length)) != digest:
+                raise FileOperationError(
+                    "differs", f"{format_volume_path(path)} has another hash than its source"
+                )
 
     def _reserve_write(self, path: str, handle: int, number: int, runs: list[tuple[int, bytes]]) -> None:
         status = os.fstat(handle)
         size = max([status.st_size, *(number * PIECE_BYTES + begin + len(data) for begin, data in runs)])
-        missing = size - _taken(status)
+        missing = size - _count_used_bytes(status)
         if (more := min(missing, sum(len(data) for _, data in runs))) > 0:
-            if self._stays(path):  # nothing takes its growth back, so the question comes first
-                self._room.demand(more)
-            self._room.space.take(more, handle, "the copy", expected=missing)
+            if self._must_keep(path):  # nothing takes its growth back, so the question comes first
+                self._budget.require_space(more)
+            self._budget.space.take(more, handle, "the copy", expected=missing)
 
-    def finish(self, entry: Entry, owners: bool) -> str:
+    def finish(self, entry: VolumeEntry, owners: bool) -> str:
         """Give an entry its owner, mode and time. Return its stamp."""
         if not entry.path:
-            return _attributes(f"/proc/self/fd/{self._root}", entry._replace(kind="folder"), owners)
-        with self._at(entry.path) as (folder, name), pinned(folder, name, entry.kind) as path:
-            return _attributes(path, entry, owners)
+            return _set_attributes(f"/proc/self/fd/{self._root}", entry._replace(kind="folder"), owners)
+        with self._open_parent(entry.path) as (folder, name), pin_file(folder, name, entry.kind) as path:
+            return _set_attributes(path, entry, owners)
 
 
-def _attributes(path: str, entry: Entry, owners: bool) -> str:
+def _set_attributes(path: str, entry: VolumeEntry, owners: bool) -> str:
     """Set the attributes of a pinned file. Such a path means a link itself, and never what that points to."""
     if owners:
         try:
             os.chown(path, entry.uid, entry.gid)
         except PermissionError:
-            text = (
-                f"{named(entry.path)} belongs to the user {entry.uid}, which takes root or a container engine"
-            )
-            raise Fault("owners", text) from None
+            text = f"{format_volume_path(entry.path)} belongs to the user {entry.uid}, which takes root or a container engine"
+            raise FileOperationError("owners", text) from None
     if entry.kind != "link":
-        Path(path).chmod(mode_kept(entry.kind, entry.mode))
+        Path(path).chmod(mask_copied_mode(entry.kind, entry.mode))
     os.utime(path, ns=(entry.mtime_ns, entry.mtime_ns), follow_symlinks=bool(PIN))
-    return stamp_of(Path(path).stat(follow_symlinks=bool(PIN)))
+    return compute_change_stamp(Path(path).stat(follow_symlinks=bool(PIN)))
 
 
-def _status(folder: int, name: bytes) -> os.stat_result:
+def _read_status(folder: int, name: bytes) -> os.stat_result:
     return os.stat(name, dir_fd=folder, follow_symlinks=False)  # noqa: PTH116 - a Path has no open folder
 
 
-def _taken(status: os.stat_result) -> int:
+def _count_used_bytes(status: os.stat_result) -> int:
     return max(NAME_BYTES, status.st_blocks * 512)

@@ -8,17 +8,17 @@ from typing import Final
 
 from deployments.rules.host_paths import exposes_engine_socket
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.engine import Engine, candidates
+from workers.executors.docker.engine import Engine, list_engine_addresses
 
 UNIX: Final = "unix://"
 # A site in containers sees the socket at the usual path. This variable has the path on the machine.
-ON_THE_MACHINE: Final = "DMS_ENGINE_SOCKET"
+SOCKET_VARIABLE: Final = "DMS_ENGINE_SOCKET"
 
 
-def engine_socket() -> Path:
+def resolve_engine_socket() -> Path:
     """Return the path on the machine of the socket that the node uses. ExecutorError if the engine has none."""
-    if named := os.environ.get(ON_THE_MACHINE):
-        return Path(named)
+    if configured := os.environ.get(SOCKET_VARIABLE):
+        return Path(configured)
     address = os.environ.get("DOCKER_HOST")
     if not address:
         engine = Engine()
@@ -30,8 +30,14 @@ def engine_socket() -> Path:
     return Path(address.removeprefix(UNIX))
 
 
-def holds_socket(path: Path) -> bool:
+def contains_engine_socket(path: Path) -> bool:
     """Say whether a resolved path is an engine's socket or a folder above one, also if the engine is stopped."""
-    local = [one.removeprefix(UNIX) for one in candidates(os.environ, os.getuid()) if one.startswith(UNIX)]
-    sockets = [Path(one) for one in (*local, os.environ.get(ON_THE_MACHINE)) if one]
-    return exposes_engine_socket(str(path)) or any(one.resolve().is_relative_to(path) for one in sockets)
+    local = [
+        address.removeprefix(UNIX)
+        for address in list_engine_addresses(os.environ, os.getuid())
+        if address.startswith(UNIX)
+    ]
+    sockets = [Path(socket_path) for socket_path in (*local, os.environ.get(SOCKET_VARIABLE)) if socket_path]
+    return exposes_engine_socket(str(path)) or any(
+        socket_path.resolve().is_relative_to(path) for socket_path in sockets
+    )

@@ -15,8 +15,8 @@ from django.conf import settings
 
 from deployments.storage.image.rules import FETCH
 from workers.executors.order import ExecutionRequest, Mount
-from workers.storage.files.editing import Editing
-from workers.storage.volume.folders import mark_unclaimed, unclaimed_marker
+from workers.storage.files.volume_editor import VolumeEditor
+from workers.storage.volume.folders import get_unclaimed_marker, mark_unclaimed
 
 
 def add_volume_claims(request: ExecutionRequest) -> ExecutionRequest:
@@ -29,18 +29,18 @@ def add_volume_claims(request: ExecutionRequest) -> ExecutionRequest:
         if request.workload.image == FETCH:
             mark_unclaimed(mount.source)
         elif mount.new:  # nothing has arrived, so the image's files and owners count
-            unclaimed_marker(mount.source).unlink(missing_ok=True)
-        elif unclaimed_marker(mount.source).exists():
+            get_unclaimed_marker(mount.source).unlink(missing_ok=True)
+        elif get_unclaimed_marker(mount.source).exists():
             claims.append(partial(claim_volume, mount, request.cancelled))
     return replace(request, merges=(*claims, *request.merges))
 
 
 def claim_volume(mount: Mount, alive: Callable[[], object], user: tuple[int, int]) -> None:
     """Give an unclaimed volume to a container's user. Root needs no change, and claims nothing by only reading."""
-    marker, is_root = unclaimed_marker(mount.source), user[0] == 0
+    marker, is_root = get_unclaimed_marker(mount.source), user[0] == 0
     if not marker.exists() or (is_root and mount.read_only):
         return
     if not is_root:
-        with closing(Editing(mount.source, alive)) as files:
-            files.hand_over(user)
+        with closing(VolumeEditor(mount.source, alive)) as files:
+            files.transfer_ownership(user)
     marker.unlink(missing_ok=True)

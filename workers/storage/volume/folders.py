@@ -30,29 +30,29 @@ from node.workers.locks import hold_file_lock_when_free
 from node.workers.stopping import raise_if_stopping, sleep_unless_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
-from workers.storage.volume.engine_socket import engine_socket, holds_socket
+from workers.storage.volume.engine_socket import contains_engine_socket, resolve_engine_socket
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 # The Dockerfile sets this variable.
 IN_CONTAINER = "DMS_IN_CONTAINER"
-TURN_PAUSE_S = 0.05
+LOCK_RETRY_S = 0.05
 
 
-def owner_folder(home: Path, owner_did: str) -> Path:
+def get_owner_folder(home: Path, owner_did: str) -> Path:
     """Return the folder of the owner's volumes, which may not exist yet."""
     return home / "work" / "volumes" / derive_keeper_folder(owner_did)
 
 
-def volume_names(home: Path, owner_did: str) -> list[str]:
+def list_owner_volume_names(home: Path, owner_did: str) -> list[str]:
     """Return the names of the owner's volumes on this machine."""
     try:
-        names = [path.name for path in owner_folder(home, owner_did).iterdir()]
+        names = [path.name for path in get_owner_folder(home, owner_did).iterdir()]
     except OSError:
         return []
     return sorted(name for name in names if NAME.fullmatch(name))
 
 
-def mounts(
+def prepare_volume_mounts(
     volumes: Sequence[Mapping[str, Any]],
     *,
     home: Path,
@@ -64,10 +64,10 @@ def mounts(
 
     ExecutorError `confinement` for a path outside the owner's folder, and `start_failed` for an unsupported volume.
     """
-    return tuple(_mount(volume, home, owner_did, allowances, make) for volume in volumes)
+    return tuple(_prepare_mount(volume, home, owner_did, allowances, make) for volume in volumes)
 
 
-def named_folder(home: Path, owner_did: str, name: str, *, make: bool = True) -> Path:
+def prepare_named_volume(home: Path, owner_did: str, name: str, *, make: bool = True) -> Path:
     """Return the folder of the volume `name`, and with `make` create it if it is missing. Links are not followed."""
     if not NAME.fullmatch(name):
         detail = (
@@ -75,11 +75,11 @@ def named_folder(home: Path, owner_did: str, name: str, *, make: bool = True) ->
             "and must begin with a letter or digit"
         )
         raise ExecutorError(Cause.CONFINEMENT, detail)
-    folder = owner_folder(home, owner_did)
-    return made(folder / name) if make or os.path.lexists(folder / name) else folder / name
+    folder = get_owner_folder(home, owner_did)
+    return create_volume_folder(folder / name) if make or os.path.lexists(folder / name) else folder / name
 
 
-def made(volume: Path) -> Path:
+def create_volume_folder(volume: Path) -> Path:
     """Return the folder of a volume, and create it if it is missing."""
     folder, name = volume.parent, volume.name
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -102,24 +102,24 @@ def made(volume: Path) -> Path:
     return folder / name
 
 
-def folder_of(home: Path, folder: str, name: str) -> Path:
+def get_volume_folder(home: Path, folder: str, name: str) -> Path:
     """Return the path of a volume from the two names in its row."""
     return home / "work" / "volumes" / folder / name
 
 
-def found_folders(home: Path) -> set[tuple[str, str]]:
+def scan_volume_folders(home: Path) -> set[tuple[str, str]]:
     """Return the existing volumes, each as the name of its owner's folder and its own name."""
-    found = set()
-    for owner in _entries(home / "work" / "volumes"):
-        found |= {
+    volumes = set()
+    for owner in _list_subfolders(home / "work" / "volumes"):
+        volumes |= {
             (owner.name, entry.name)
-            for entry in _entries(Path(owner.path))
+            for entry in _list_subfolders(Path(owner.path))
             if NAME.fullmatch(entry.name) or entry.name in MANAGED_VOLUMES
         }
-    return found
+    return volumes
 
 
-def _entries(folder: Path) -> list[os.DirEntry[str]]:
+def _list_subfolders(folder: Path) -> list[os.DirEntry[str]]:
     try:
         with os.scandir(folder) as entries:
             return [entry for entry in entries if entry.is_dir(follow_symlinks=False)]
@@ -127,36 +127,36 @@ def _entries(folder: Path) -> list[os.DirEntry[str]]:
         return []
 
 
-def set_aside(home: Path, folder: str, name: str, new_name: str, replaces: str = "") -> None:
+def set_volume_folder_aside(home: Path, folder: str, name: str, new_name: str, replaces: str = "") -> None:
     """Rename the folder of a volume, so that a new volume can use the name. Harmless when the folder is gone.
 
     If it `replaces` another volume, it takes the name of that one, whose folder is renamed instead.
     """
-    path = folder_of(home, folder, name)
+    path = get_volume_folder(home, folder, name)
     if name == FILES_VOLUME:
         # Imported here, because `doctor` loads this module without Django.
         from node.storage.services import drop_stored_group
 
         drop_stored_group(f"{UPLOADS}/{folder}")
     if replaces and os.path.lexists(path):
-        final = folder_of(home, folder, replaces)
-        set_aside(home, folder, replaces, new_name)
+        final = get_volume_folder(home, folder, replaces)
+        set_volume_folder_aside(home, folder, replaces, new_name)
         with suppress(FileNotFoundError):
-            os.link(seed_of(path), seed_of(final))
+            os.link(get_seed_path(path), get_seed_path(final))
         path.rename(final)
-    unclaimed_marker(path).unlink(missing_ok=True)
-    _unfilled(path).unlink(missing_ok=True)
-    seed_of(path).unlink(missing_ok=True)
+    get_unclaimed_marker(path).unlink(missing_ok=True)
+    _get_unfilled_marker(path).unlink(missing_ok=True)
+    get_seed_path(path).unlink(missing_ok=True)
     with suppress(FileNotFoundError):
-        path.rename(folder_of(home, folder, new_name))
+        path.rename(get_volume_folder(home, folder, new_name))
 
 
-def seed_of(volume: Path) -> Path:
+def get_seed_path(volume: Path) -> Path:
     """Return the path of the record of the files with which the volume in this folder began."""
     return volume.parent / FILES_VOLUME / "begun" / volume.name
 
 
-def used_bytes(
+def measure_folder_bytes(
     folder: Path, *, within_s: float = math.inf, changed_since: float = 0.0, strict: bool = False
 ) -> int:
     """Return the disk space used below `folder`, in bytes. Links are not followed, and vanishing files count as 0.
@@ -193,7 +193,7 @@ def used_bytes(
     return total
 
 
-def _mount(
+def _prepare_mount(
     volume: Mapping[str, Any], home: Path, owner_did: str, allowances: Collection[str], make: bool
 ) -> Mount:
     kind = str(volume.get("type") or "local")
@@ -203,12 +203,12 @@ def _mount(
     source = str(volume.get("src") or volume.get("name") or "")
     destination = str(volume.get("mount_destination") or f"/{volume.get('name', '')}")
     read_only = bool(volume.get("read_only", False))
-    folder = _source(
+    folder = _resolve_source(
         source, home, owner_did, allowances, read_only, create=bool(volume.get("create")), make=make
     )
     return Mount(
         source=folder,
-        destination=_destination(destination),
+        destination=_validate_destination(destination),
         read_only=read_only,
         new="/" not in source and _is_new(folder),
         nocopy=bool(volume.get("nocopy") or volume.get("stands_for")),
@@ -218,11 +218,13 @@ def _mount(
 
 def _is_new(folder: Path) -> bool:
     """Say whether a volume has yet to get its first files. One that had a bundle's may have been emptied on purpose."""
-    return (_is_empty(folder) and not seed_of(folder).exists()) or _unfilled(folder).exists()
+    return (_is_empty(folder) and not get_seed_path(folder).exists()) or _get_unfilled_marker(folder).exists()
 
 
 @contextmanager
-def filling(volumes: Iterable[Mount], alive: Callable[[], object] = lambda: None) -> Iterator[set[Path]]:
+def lock_new_volumes(
+    volumes: Iterable[Mount], alive: Callable[[], object] = lambda: None
+) -> Iterator[set[Path]]:
     """Give the folders of the volumes that are still new. They count as new until the block has filled them all.
 
     Services that share a volume take turns, so that none overwrites what another one has written since its start.
@@ -230,25 +232,25 @@ def filling(volumes: Iterable[Mount], alive: Callable[[], object] = lambda: None
 
     def wait() -> None:
         alive()
-        sleep_unless_stopping(TURN_PAUSE_S)
+        sleep_unless_stopping(LOCK_RETRY_S)
 
-    with ExitStack() as turns:
+    with ExitStack() as locks:
         folders = sorted({mount.source for mount in volumes if mount.new})
         for folder in folders:
-            turns.enter_context(hold_file_lock_when_free(folder.with_name(f".filling-{folder.name}"), wait))
+            locks.enter_context(hold_file_lock_when_free(folder.with_name(f".filling-{folder.name}"), wait))
         new = set(filter(_is_new, folders))
         for folder in new:
-            _unfilled(folder).touch()
+            _get_unfilled_marker(folder).touch()
         yield new
         for folder in new:
-            _unfilled(folder).unlink(missing_ok=True)
+            _get_unfilled_marker(folder).unlink(missing_ok=True)
 
 
-def _unfilled(volume: Path) -> Path:
+def _get_unfilled_marker(volume: Path) -> Path:
     return volume.with_name(f".unfilled-{volume.name}")
 
 
-def unclaimed_marker(volume: Path) -> Path:
+def get_unclaimed_marker(volume: Path) -> Path:
     """Return the file which says that a volume has only uploaded data; see `first_user`."""
     return volume.with_name(f".unclaimed-{volume.name}")
 
@@ -257,7 +259,7 @@ def mark_unclaimed(volume: Path) -> None:
     """Note that data is about to arrive, if the volume is new and no workload has made itself its owner."""
     with suppress(OSError):  # the upload itself reports a missing folder or a full disk
         if _is_new(volume) and volume.stat().st_uid in (0, os.geteuid()):
-            unclaimed_marker(volume).touch()
+            get_unclaimed_marker(volume).touch()
 
 
 def _is_empty(folder: Path) -> bool:
@@ -269,7 +271,7 @@ def _is_empty(folder: Path) -> bool:
         return False
 
 
-def _source(
+def _resolve_source(
     source: str,
     home: Path,
     owner_did: str,
@@ -280,18 +282,18 @@ def _source(
     make: bool,
 ) -> Path:
     if "/" not in source:
-        return named_folder(home, owner_did, source, make=make)
+        return prepare_named_volume(home, owner_did, source, make=make)
     if not source.startswith("/") or ".." in source.split("/"):
         raise ExecutorError(
             Cause.CONFINEMENT, f"volume source {source!r} is neither a name nor a plain absolute path"
         )
-    folder = owner_folder(home, owner_did)
+    folder = get_owner_folder(home, owner_did)
     path = Path(source)
     if path.parent == folder:
-        return named_folder(home, owner_did, path.name, make=make)
+        return prepare_named_volume(home, owner_did, path.name, make=make)
     if is_engine_socket(source):
-        _demand_socket(source, allowances)
-        return engine_socket()
+        _require_socket_allowance(source, allowances)
+        return resolve_engine_socket()
     needed = build_path_allowance(source, read_only=read_only)
     if not has_allowance(allowances, needed):
         detail = (
@@ -299,8 +301,8 @@ def _source(
         )
         raise ExecutorError(Cause.CONFINEMENT, detail)
     resolved = path.resolve()
-    if holds_socket(resolved):
-        _demand_socket(source, allowances)
+    if contains_engine_socket(resolved):
+        _require_socket_allowance(source, allowances)
     if HOST_PATHS not in allowances and resolved != Path(
         build_path_allowance(source, read_only=False).partition(" ")[2]
     ):
@@ -331,7 +333,7 @@ def _source(
     return resolved
 
 
-def _demand_socket(source: str, allowances: Collection[str]) -> None:
+def _require_socket_allowance(source: str, allowances: Collection[str]) -> None:
     if DOCKER_SOCKET not in allowances:
         detail = (
             f"volume source {source!r} leads to the container engine's socket, which gives the whole machine away; "
@@ -342,19 +344,19 @@ def _demand_socket(source: str, allowances: Collection[str]) -> None:
 
 def _is_in_image(path: Path) -> bool:
     """Say whether a path belongs to the container of this process, because nothing is mounted at it or above it."""
-    mounted = {one.mountpoint for one in psutil.disk_partitions(all=True)} - {"/"}
-    return not any(path.is_relative_to(one) for one in mounted)
+    mounted = {partition.mountpoint for partition in psutil.disk_partitions(all=True)} - {"/"}
+    return not any(path.is_relative_to(mount_point) for mount_point in mounted)
 
 
-def is_reserved(path: str) -> bool:
+def is_reserved_mount_path(path: str) -> bool:
     """Say whether no volume may be mounted at an absolute path."""
     return path.split("/")[1] in ("proc", "sys", "dev", ".dms")
 
 
-def _destination(text: str) -> str:
+def _validate_destination(text: str) -> str:
     path = posixpath.normpath(text)
     if not text.startswith("/") or path in ("/", "//") or ".." in text.split("/"):
         raise ExecutorError(Cause.START_FAILED, f"mount_destination {text!r} is not an absolute path below /")
-    if is_reserved(path):
+    if is_reserved_mount_path(path):
         raise ExecutorError(Cause.CONFINEMENT, f"mount_destination {text!r} is reserved; mount it elsewhere")
     return path

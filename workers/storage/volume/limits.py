@@ -24,7 +24,7 @@ from workers.executors.base import Runtime
 WARNED_AT: Final = (80, 95)
 
 
-def most_of(allocation: Allocation) -> Resources:
+def compute_allocation_limits(allocation: Allocation) -> Resources:
     """Return what the allocation may use. Only limits need the node's offer, so others cost no query."""
     details, granted = allocation.parsed_spec.resources.details, allocation.resources
     if not any(LIMIT in part for part in details.values()):
@@ -32,7 +32,7 @@ def most_of(allocation: Allocation) -> Resources:
     return compute_resource_limits(details, granted, find_onboarded_resources(allocation.node) or granted)
 
 
-def disk_warn(allocation: Allocation, used: int, granted: int, place: Callable[[], str]) -> None:
+def warn_near_disk_limit(allocation: Allocation, used: int, granted: int, place: Callable[[], str]) -> None:
     """Write a line on the timeline when the allocation has just used 80 or 95 percent of its disk limit."""
     reached = [percent for percent in WARNED_AT if used * 100 >= granted * percent]
     if not reached or not granted:
@@ -53,21 +53,21 @@ def disk_warn(allocation: Allocation, used: int, granted: int, place: Callable[[
     broadcast_deployment_change(allocation.deployment, [allocation.node_id])
 
 
-def fullest_place(allocation: Allocation, executor: Runtime, own_bytes: int) -> str:
+def describe_largest_disk_use(allocation: Allocation, executor: Runtime, own_bytes: int) -> str:
     """Return where the allocation has written most: a volume, or a folder of its own disk."""
     volumes = {
         row.name: row.charges[allocation.pk]
         for row in Volume.objects.filter(node=allocation.node).exclude(charges={})
         if allocation.pk in row.charges
     }
-    name = max(volumes, key=lambda one: volumes[one], default="")
+    name = max(volumes, key=lambda volume_name: volumes[volume_name], default="")
     if name and volumes[name] >= own_bytes:
-        where = _destinations(allocation).get(name, "")
+        where = _map_mount_destinations(allocation).get(name, "")
         return f"the volume {name}" + (f" ({where})" if where else "")
-    folder = executor.fullest_folder(allocation.execution_id)
+    folder = executor.find_fullest_folder(allocation.execution_id)
     return f"the folder {folder} of its own disk" if folder else "its own disk"
 
 
-def _destinations(allocation: Allocation) -> Mapping[str, str]:
+def _map_mount_destinations(allocation: Allocation) -> Mapping[str, str]:
     """Return where the allocation mounts its volumes, by their names."""
-    return {item.folder: item.mount_destination for item in allocation.parsed_spec.volumes}
+    return {volume.folder: volume.mount_destination for volume in allocation.parsed_spec.volumes}

@@ -42,11 +42,16 @@ from node.volume.services import (
 from node.wake import format_node_queue
 from workers.executors.base import ExecutorError
 from workers.executors.order import Mount
-from workers.executors.registry import executors
+from workers.executors.registry import get_executors
 from workers.runtime.pool import send_once
 from workers.storage.files.removal import remove_folder
 from workers.storage.reservation.store import find_unmeasured_volumes
-from workers.storage.volume.folders import folder_of, found_folders, set_aside, used_bytes
+from workers.storage.volume.folders import (
+    get_volume_folder,
+    measure_folder_bytes,
+    scan_volume_folders,
+    set_volume_folder_aside,
+)
 
 logger = logging.getLogger(__name__)
 MEASURE = "workers.tasks.volumes.measure"
@@ -55,26 +60,26 @@ REMOVE = "workers.tasks.volumes.remove"
 PAUSE_FACTOR = 20.0
 
 
-class Sizes:
+class VolumeMeter:
     """Measures volumes. It remembers when each is due again, and how much each execution had written."""
 
     def __init__(self) -> None:
         self._due: dict[int, float] = {}
         self._slow: set[int] = set()
         self._written: dict[str, int] = {}
-        self._looked = False
+        self._initialized = False
 
-    def turn(self, node: Node) -> None:
+    def sweep(self, node: Node) -> None:
         """Find new volumes, measure those that are due, and delete those that somebody has deleted."""
-        if not self._looked:
-            self._first_look(node)
+        if not self._initialized:
+            self._reset_measurements(node)
         root = settings.DMS_HOME.root
-        there = found_folders(root)
-        if not there and not Volume.objects.filter(node=node).exists():
+        folders = scan_volume_folders(root)
+        if not folders and not Volume.objects.filter(node=node).exists():
             return
-        rename_pending_volume_folders(node, functools.partial(set_aside, root))
-        looked_at = timezone.now()
-        sync_volume_rows(node, found_folders(root), looked_at)
+        rename_pending_volume_folders(node, functools.partial(set_volume_folder_aside, root))
+        scanned_at = timezone.now()
+        sync_volume_rows(node, scan_volume_folders(root), scanned_at)
         for row in Volume.objects.filter(node=node, delete_wanted=True):
             send_once(REMOVE, row.pk, queue=format_node_queue(node.pk))
         _settle_ended(node)
@@ -88,32 +93,34 @@ class Sizes:
 
     def measure(self, row: Volume, within_s: float = float("inf")) -> bool:
         """Measure a volume and store the result; False when that takes longer than `within_s`."""
-        folder, now = folder_of(settings.DMS_HOME.root, row.folder, row.name), timezone.now()
-        began = time.monotonic()
+        folder, now = get_volume_folder(settings.DMS_HOME.root, row.folder, row.name), timezone.now()
+        started_at = time.monotonic()
         try:
-            used = used_bytes(folder, within_s=within_s, strict=True)
+            used = measure_folder_bytes(folder, within_s=within_s, strict=True)
         except (TimeoutError, PermissionError):
             if math.isfinite(within_s):
                 self._slow.add(row.pk)
                 return False
-            used = _used_as_root(folder)
-        took = time.monotonic() - began
+            used = _measure_as_root(folder)
+        took = time.monotonic() - started_at
         if took < NUMBERS.volume_walk_s:
             self._slow.discard(row.pk)
         self._due[row.pk] = time.monotonic() + took * PAUSE_FACTOR
-        record_volume_size(row.pk, used, now, written=self._written_since(row))
+        record_volume_size(row.pk, used, now, written=self._read_write_deltas(row))
         return True
 
-    def make_way(self, allocation: Allocation) -> None:
+    def set_deleted_aside(self, allocation: Allocation) -> None:
         """Rename deleted volumes of the allocation's owner, so that it can create new ones with their names."""
         rename_pending_volume_folders(
-            allocation.node, functools.partial(set_aside, settings.DMS_HOME.root), allocation.owner
+            allocation.node,
+            functools.partial(set_volume_folder_aside, settings.DMS_HOME.root),
+            allocation.owner,
         )
 
-    def begin(self, allocation: Allocation, mounts: Iterable[Mount]) -> None:
+    def start_charging(self, allocation: Allocation, mounts: Iterable[Mount]) -> None:
         """Store which volumes an allocation mounts, and charge their growth to it from now on."""
         now = timezone.now()
-        for mount in _owned(allocation, mounts):
+        for mount in _filter_managed_mounts(allocation, mounts):
             row = record_volume_mount(
                 allocation.node,
                 owner=allocation.owner,
@@ -122,7 +129,7 @@ class Sizes:
                 name=mount.source.name,
                 now=now,
             )
-            if row.incoming_at:  # the copying has begun since `copy_awaited`
+            if row.incoming_at:  # the copying has begun since `describe_volume_copy_wait`
                 raise VolumeBusyError(f"the volume {split_person_key(row.name)[0]} is copied")
             if not mount.read_only:
                 if not row.charges and row.pk in find_unmeasured_volumes():
@@ -133,45 +140,45 @@ class Sizes:
                     self.measure(row, within_s=NUMBERS.volume_walk_s)
                 start_volume_charge(row.pk, allocation.pk)
             if row.copy_key:
-                self.make_way(allocation)  # a copy may have just replaced it
+                self.set_deleted_aside(allocation)  # a copy may have just replaced it
 
-    def end(self, allocation: Allocation) -> None:
+    def measure_final_usage(self, allocation: Allocation) -> None:
         """Measure what an allocation has written before its resources become free. A slow measurement follows later."""
-        for row in written_by(allocation) if allocation.parsed_spec.volumes else ():
+        for row in list_charged_volumes(allocation) if allocation.parsed_spec.volumes else ():
             if row.pk in self._slow or not self.measure(row, within_s=NUMBERS.volume_walk_s):
                 # The next allocation that mounts the volume must not be charged for this growth.
                 Volume.objects.filter(pk=row.pk).update(measured_at=None)
                 self._due.pop(row.pk, None)
         self._written.pop(allocation.execution_id, None)
 
-    def _first_look(self, node: Node) -> None:
+    def _reset_measurements(self, node: Node) -> None:
         """Charge no allocation for changes that happened while no worker ran."""
         Volume.objects.filter(node=node, charges={}).update(measured_at=None)
-        self._looked = True
+        self._initialized = True
 
-    def _written_since(self, row: Volume) -> dict[str, int | None]:
+    def _read_write_deltas(self, row: Volume) -> dict[str, int | None]:
         """Return how much each allocation has written to disks since the last call, if several write to the volume."""
         if len(row.charges) < 2:
             return {}
         running = Allocation.objects.filter(pk__in=list(row.charges), status=Allocation.Status.RUNNING)
-        found: dict[str, int | None] = {}
-        for name, executor in executors(row.node.identity.did).items():
+        deltas: dict[str, int | None] = {}
+        for name, executor in get_executors(row.node.identity.did).items():
             keys = dict(running.filter(executor=name).values_list("execution_id", "pk"))
             try:
-                told = executor.stats(keys) if keys else {}
+                stats_by_execution = executor.read_stats(keys) if keys else {}
             except ExecutorError:
                 continue  # without these figures, the allocations share the growth
-            for key, stats in told.items():
+            for key, stats in stats_by_execution.items():
                 if stats.written_bytes is not None:
-                    found[keys[key]] = max(0, stats.written_bytes - self._written.get(key, 0))
+                    deltas[keys[key]] = max(0, stats.written_bytes - self._written.get(key, 0))
                     self._written[key] = stats.written_bytes
-        return found
+        return deltas
 
 
-SIZES = Sizes()
+VOLUME_METER = VolumeMeter()
 
 
-def may_meet_volumes(allocation: Allocation) -> bool:
+def may_use_volumes(allocation: Allocation) -> bool:
     """Say whether an allocation names volumes, or a deployment of its name has left unnamed ones on its node."""
     left = Volume.objects.filter(
         node=allocation.node_id, owner=allocation.owner_id, deployment_name=allocation.deployment.name
@@ -179,25 +186,25 @@ def may_meet_volumes(allocation: Allocation) -> bool:
     return bool(allocation.parsed_spec.volumes) or left.exists()
 
 
-def volume_awaited(allocation: Allocation) -> str:
+def describe_missing_volume_wait(allocation: Allocation) -> str:
     """Return for which volume an allocation has to wait, because its folder is gone; empty if all are there."""
-    for row, name in _needed(allocation, incoming=False):
-        if not os.path.lexists(folder_of(settings.DMS_HOME.root, row.folder, row.name)):
+    for row, name in _list_needed_volumes(allocation, incoming=False):
+        if not os.path.lexists(get_volume_folder(settings.DMS_HOME.root, row.folder, row.name)):
             mark_volume_missing(row, timezone.now())
             return f"a volume's files are gone: restore them, or {DMS} volume delete {name}"
         mark_volume_present(row)
     return ""
 
 
-def copy_awaited(allocation: Allocation) -> str:
+def describe_volume_copy_wait(allocation: Allocation) -> str:
     """Return for which half-made copy the start of an allocation has to wait; empty if there is none."""
-    names = [name for _, name in _needed(allocation, incoming=True)]
+    names = [name for _, name in _list_needed_volumes(allocation, incoming=True)]
     return f"the volume {min(names)} is copied" if names else ""
 
 
-def _needed(allocation: Allocation, *, incoming: bool) -> Iterator[tuple[Volume, str]]:
+def _list_needed_volumes(allocation: Allocation, *, incoming: bool) -> Iterator[tuple[Volume, str]]:
     """Yield the volumes or the half-made copies that an allocation would mount, with the names that people know."""
-    names = [one.src for one in allocation.parsed_spec.volumes]
+    names = [volume.src for volume in allocation.parsed_spec.volumes]
     unnamed = Q(deployment_name=allocation.deployment.name, allocation_name=allocation.name)
     rows = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id, delete_wanted=False)
     for row in rows.filter(Q(name__in=names) | unnamed, incoming_at__isnull=not incoming):
@@ -206,49 +213,49 @@ def _needed(allocation: Allocation, *, incoming: bool) -> Iterator[tuple[Volume,
             yield row, name
 
 
-def volume_remove(row: Volume) -> None:
+def purge_deleted_volume(row: Volume) -> None:
     """Delete the folder of a volume that was set aside, then its row."""
     if not row.name.startswith(DELETED_PREFIX):
         return  # the next turn sets it aside; it may be a whole copy that has yet to take the place of a volume
-    folder = folder_of(settings.DMS_HOME.root, row.folder, row.name)
-    left = remove_folder(folder)
-    if left and os.geteuid():
-        left = _removed_as_root(folder)
-    if left:
-        logger.warning("deleting volume %s: %s; the next turn tries again", row.name, left)
+    folder = get_volume_folder(settings.DMS_HOME.root, row.folder, row.name)
+    error = remove_folder(folder)
+    if error and os.geteuid():
+        error = _remove_as_root(folder)
+    if error:
+        logger.warning("deleting volume %s: %s; the next turn tries again", row.name, error)
         return
     delete_volume_row(row)
 
 
-def _removed_as_root(folder: Path) -> str:
+def _remove_as_root(folder: Path) -> str:
     """Delete a folder that contains files closed to the site's user. Return the error if something is left."""
     # Imported here, because only this needs the engine's library.
     from workers.executors.docker import folders as rooted
 
     try:
-        rooted.remove(folder)
+        rooted.remove_folder_as_root(folder)
     except ExecutorError as error:
         return error.detail
     return remove_folder(folder)
 
 
-def _used_as_root(folder: Path) -> int:
+def _measure_as_root(folder: Path) -> int:
     """Return the size of a folder that contains files closed to the site's user."""
     from workers.executors.docker import folders as rooted
 
     try:
-        return rooted.used_bytes(folder)
+        return rooted.measure_folder_as_root(folder)
     except ExecutorError as error:
         logger.warning("measuring %s: %s; only readable files count", folder, error.detail)
-        return used_bytes(folder)
+        return measure_folder_bytes(folder)
 
 
-def _owned(allocation: Allocation, mounts: Iterable[Mount]) -> list[Mount]:
+def _filter_managed_mounts(allocation: Allocation, mounts: Iterable[Mount]) -> list[Mount]:
     below = settings.DMS_HOME.root / "work" / "volumes"
     return [mount for mount in mounts if mount.source.parent.parent == below]
 
 
-def written_by(allocation: Allocation) -> list[Volume]:
+def list_charged_volumes(allocation: Allocation) -> list[Volume]:
     """Return the volumes whose growth is charged to the allocation."""
     busy = Volume.objects.select_related("node__identity").filter(node=allocation.node).exclude(charges={})
     return [row for row in busy if allocation.pk in row.charges]

@@ -12,14 +12,14 @@ from deployments.models import Allocation
 from deployments.rules.events import EventKind
 from deployments.services.timeline import record_timeline_event
 from deployments.storage.volume.unnamed import claim_unnamed_volumes
-from workers.executors.base import Cause, ExecutorError, NotRescued, Runtime
+from workers.executors.base import Cause, ExecutorError, Runtime, VolumeRescueError
 from workers.executors.order import Mount
-from workers.storage.volume.folders import mounts, named_folder
-from workers.storage.volume.services import SIZES
+from workers.storage.volume.folders import prepare_named_volume, prepare_volume_mounts
+from workers.storage.volume.services import VOLUME_METER
 
 
 class UnnamedVolumes:
-    """The unnamed volumes of one allocation; implements `workers.executors.base.Unnamed`.
+    """The unnamed volumes of one allocation; implements `workers.executors.base.UnnamedVolumeFactory`.
 
     `new` has those that were empty. Without `inherit`, they are never those of another deployment.
     """
@@ -33,34 +33,36 @@ class UnnamedVolumes:
         """Return a mount for each path. Raise VolumeBusyError if the allocation has to wait."""
         allocation, home = self._allocation, settings.DMS_HOME.root
         did = allocation.owner.did
-        SIZES.make_way(allocation)
+        VOLUME_METER.set_deleted_aside(allocation)
         try:
             names = claim_unnamed_volumes(
                 allocation,
                 paths,
-                lambda name: named_folder(home, did, name).parent.name,
+                lambda name: prepare_named_volume(home, did, name).parent.name,
                 inherit=self._inherit,
             )
         except Refusal as refusal:
             raise ExecutorError(Cause.START_FAILED, refusal.detail_with_hint) from None
         items = [{"src": name, "mount_destination": path} for path, name in names.items()]
-        found = mounts(items, home=home, owner_did=did, allowances=())
-        SIZES.begin(allocation, (mount for mount in found if not mount.new))
-        self.new = [mount for mount in found if mount.new]
-        return found
+        volume_mounts = prepare_volume_mounts(items, home=home, owner_did=did, allowances=())
+        VOLUME_METER.start_charging(allocation, (mount for mount in volume_mounts if not mount.new))
+        self.new = [mount for mount in volume_mounts if mount.new]
+        return volume_mounts
 
 
-def volumes_rescued(allocation: Allocation, executor: Runtime, alive: Callable[[str], None]) -> bool:
+def rescue_engine_volumes(allocation: Allocation, executor: Runtime, alive: Callable[[str], None]) -> bool:
     """Copy what an attempt has in volumes of its engine into unnamed ones. False while the engine does not answer.
 
     `alive` is called meanwhile, with the progress.
     """
     if allocation.status != Allocation.Status.RUNNING:
         return True
-    goes_on = partial(alive, "copying its volumes")
+    report_progress = partial(alive, "copying its volumes")
     try:
-        executor.rescue_volumes(allocation.execution_id, UnnamedVolumes(allocation, inherit=False), goes_on)
-    except NotRescued as fault:
+        executor.rescue_volumes(
+            allocation.execution_id, UnnamedVolumes(allocation, inherit=False), report_progress
+        )
+    except VolumeRescueError as fault:
         record_timeline_event(
             allocation.deployment, EventKind.NOTICE, f"{allocation}: {fault}", allocation=allocation
         )

@@ -19,9 +19,9 @@ from deployments.models import Allocation
 from deployments.remote.services.routing import route_to_allocation
 from deployments.rules.browsing import SSH_SINCE
 from workers.streams.connection.socket import SocketCarrier
-from workers.streams.connection.threads import in_thread
-from workers.streams.connection.transport import carried
-from workers.streams.remote_terminal import demand_release
+from workers.streams.connection.threads import run_in_connection_thread
+from workers.streams.connection.transport import open_carried_transport
+from workers.streams.remote_terminal import require_site_release
 from workers.transport.sockets import SiteSocket
 
 PATH = "/ws/site/port/"
@@ -30,7 +30,7 @@ TICKETS_MAX = 1_000
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class PortTicket:
     """A ticket for one port, the addresses at which it counts, and until when it is used."""
 
     ticket: str
@@ -38,8 +38,8 @@ class Way:
     until: float
 
 
-_ways: dict[tuple[str, int, str], Way] = {}
-_turns: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
+_tickets: dict[tuple[str, int, str], PortTicket] = {}
+_ticket_locks: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
 
 
 async def connect_at_site(
@@ -47,59 +47,61 @@ async def connect_at_site(
 ) -> tuple[asyncio.Transport, asyncio.Protocol]:
     """Connect to `port` of an allocation on another site; Unopened says why that is not possible."""
     key = (allocation.pk, port, host)
-    kept = _ways.get(key)
-    if kept is not None and kept.until > time.monotonic():
+    cached = _tickets.get(key)
+    if cached is not None and cached.until > time.monotonic():
         try:
-            return await _connected(kept, factory)
-        except OpenFailedError as fault:
+            return await _connect_with_ticket(cached, factory)
+        except OpenFailedError as error:
             # The other site may have restarted the job, or have another address meanwhile.
-            if fault.code not in ("ticket_spent", "unreachable"):
+            if error.code not in ("ticket_spent", "unreachable"):
                 raise
-    _ways.pop(key, None)
-    way = await _way_anew(allocation, port, host)
-    return await _connected(way, factory)
+    _tickets.pop(key, None)
+    ticket = await _renew_ticket(allocation, port, host)
+    return await _connect_with_ticket(ticket, factory)
 
 
-async def _way_anew(allocation: Allocation, port: int, host: str) -> Way:
+async def _renew_ticket(allocation: Allocation, port: int, host: str) -> PortTicket:
     """Get a ticket. A node is asked for one at a time: a silent one would else hold the threads of all connections."""
-    key, turn = (allocation.pk, port, host), _turns.setdefault(allocation.node_id, asyncio.Lock())
+    key, lock = (allocation.pk, port, host), _ticket_locks.setdefault(allocation.node_id, asyncio.Lock())
     try:
-        await asyncio.wait_for(turn.acquire(), NUMBERS.open_timeout_s)
+        await asyncio.wait_for(lock.acquire(), NUMBERS.open_timeout_s)
     except TimeoutError:
         raise OpenFailedError("unreachable", "the other site has not answered earlier requests yet") from None
     try:
-        if key in _ways:
-            return _ways[key]
-        way = await in_thread(lambda: _ask(allocation, port, host))
-        while len(_ways) >= TICKETS_MAX:
-            _ways.pop(next(iter(_ways)))
-        _ways[key] = way
-        return way
+        if key in _tickets:
+            return _tickets[key]
+        ticket = await run_in_connection_thread(lambda: _request_ticket(allocation, port, host))
+        while len(_tickets) >= TICKETS_MAX:
+            _tickets.pop(next(iter(_tickets)))
+        _tickets[key] = ticket
+        return ticket
     finally:
-        turn.release()
+        lock.release()
 
 
-def _ask(allocation: Allocation, port: int, host: str) -> Way:
+def _request_ticket(allocation: Allocation, port: int, host: str) -> PortTicket:
     """Ask the other site for a ticket."""
-    demand_release(allocation.node.site, SSH_SINCE if host else OPEN_SINCE, "connection")
+    require_site_release(allocation.node.site, SSH_SINCE if host else OPEN_SINCE, "connection")
     try:
-        answer = route_to_allocation(allocation, "open", {"Port": port} | ({"Host": host} if host else {}))
+        response = route_to_allocation(allocation, "open", {"Port": port} | ({"Host": host} if host else {}))
     except Refusal as refusal:
         raise OpenFailedError.from_refusal(refusal) from refusal
-    lifetime_s = float(answer.payload.get("LifetimeS") or 0)
-    return Way(str(answer.payload.get("Ticket", "")), answer.places, time.monotonic() + 0.8 * lifetime_s)
+    lifetime_s = float(response.payload.get("LifetimeS") or 0)
+    return PortTicket(
+        str(response.payload.get("Ticket", "")), response.places, time.monotonic() + 0.8 * lifetime_s
+    )
 
 
-async def _connected(
-    way: Way, factory: Callable[[], asyncio.Protocol]
+async def _connect_with_ticket(
+    ticket: PortTicket, factory: Callable[[], asyncio.Protocol]
 ) -> tuple[asyncio.Transport, asyncio.Protocol]:
     socket = await SiteSocket(
-        way.places,
+        ticket.places,
         PATH,
         timeout_s=NUMBERS.open_timeout_s,
         alive_s=ALIVE_S,
         max_size=2 * PIECE_BYTES,
-        ticket=way.ticket,
+        ticket=ticket.ticket,
     ).aopen()
     protocol = factory()
-    return await carried(SocketCarrier(socket), protocol), protocol
+    return await open_carried_transport(SocketCarrier(socket), protocol), protocol

@@ -18,15 +18,15 @@ class SocketCarrier:
             return await self._socket.recv()
         except ConnectionClosedOK:
             return None
-        except ConnectionClosed as fault:
-            raise ConnectionResetError(str(fault)) from None
+        except ConnectionClosed as error:
+            raise ConnectionResetError(str(error)) from None
 
     async def send(self, message: bytes | str) -> None:
         """Send a message."""
         try:
             await self._socket.send(message)
-        except ConnectionClosed as fault:
-            raise ConnectionResetError(str(fault)) from None
+        except ConnectionClosed as error:
+            raise ConnectionResetError(str(error)) from None
 
     async def close(self) -> None:
         """Close the socket."""

@@ -11,15 +11,15 @@ from capabilities.rules.single_flight import SingleFlight
 from deployments.access.worker_interfaces import OpenFailedError
 from deployments.models import Allocation
 from deployments.remote.services.routing import load_allocation_site
-from workers.executors.base import ExecutorError, State
+from workers.executors.base import ExecutionState, ExecutorError
 from workers.streams.channel import AsyncChannel
-from workers.streams.connection.here import connect_here
+from workers.streams.connection.local import connect_to_local_container
 from workers.streams.connection.site import connect_at_site
-from workers.streams.connection.threads import in_thread
-from workers.streams.connection.transport import carried
-from workers.streams.node import on_other_node, open_stream
-from workers.streams.questions import Port
-from workers.streams.terminals import allocation_row, execution_here
+from workers.streams.connection.threads import run_in_connection_thread
+from workers.streams.connection.transport import open_carried_transport
+from workers.streams.node import is_sibling_node, open_node_stream
+from workers.streams.stream_requests import Port
+from workers.streams.terminals import load_allocation_with_node, require_local_execution
 
 Factory = Callable[[], asyncio.Protocol]
 Connected = tuple[asyncio.Transport, asyncio.Protocol]
@@ -33,40 +33,44 @@ class AllocationConnections:
 
     async def open(self, allocation_id: str, port: int, factory: Factory, host: str = "") -> Connected:
         """Connect to a port of the allocation; see `deployments.access.worker_interfaces.ConnectionSource`."""
-        connect = await _lookups.run(allocation_id, lambda: in_thread(lambda: _way(allocation_id)))
+        connect = await _lookups.run(
+            allocation_id, lambda: run_in_connection_thread(lambda: _resolve_connector(allocation_id))
+        )
         return await connect(port, host, factory)
 
 
-def _way(allocation_id: str) -> Connect:
+def _resolve_connector(allocation_id: str) -> Connect:
     """Return the function that connects to the allocation; Unopened if it cannot be reached.
 
     The engine tells the address each time: after a restart another container may have the former one.
     """
-    allocation = allocation_row(allocation_id)
+    allocation = load_allocation_with_node(allocation_id)
     if allocation.status != Allocation.Status.RUNNING:
         raise OpenFailedError("allocation_not_running", f"allocation {allocation} is {allocation.status}")
     if load_allocation_site(allocation):
         return partial(connect_at_site, allocation)
     if allocation.executor not in ("docker", "vm"):
         raise OpenFailedError("no_network", f"{allocation} runs in a sandbox, which has no network")
-    if on_other_node(allocation.node):
+    if is_sibling_node(allocation.node):
         return partial(_connect_at_node, allocation)
     try:
-        executor, execution_id = execution_here(allocation)
-        found = executor.inspect(execution_id)
-    except ExecutorError as fault:
+        executor, execution_id = require_local_execution(allocation)
+        execution = executor.inspect(execution_id)
+    except ExecutorError as error:
         raise OpenFailedError(
-            "allocation_not_running", f"{allocation} does not run: {fault.detail}"
+            "allocation_not_running", f"{allocation} does not run: {error.detail}"
         ) from None
-    if found.state is not State.RUNNING:
+    if execution.state is not ExecutionState.RUNNING:
         raise OpenFailedError("allocation_not_running", f"{allocation} does not run at the moment")
-    return partial(connect_here, allocation, executor, found)
+    return partial(connect_to_local_container, allocation, executor, execution)
 
 
 async def _connect_at_node(allocation: Allocation, port: int, host: str, factory: Factory) -> Connected:
     try:
-        channel = await in_thread(lambda: open_stream(allocation.node, Port(allocation.pk, port, host)))
+        channel = await run_in_connection_thread(
+            lambda: open_node_stream(allocation.node, Port(allocation.pk, port, host))
+        )
     except Refusal as refusal:
         raise OpenFailedError.from_refusal(refusal) from None
     protocol = factory()
-    return await carried(AsyncChannel(channel), protocol), protocol
+    return await open_carried_transport(AsyncChannel(channel), protocol), protocol

@@ -9,23 +9,23 @@ from typing import NamedTuple
 from deployments.access.open.rules import PIECE_BYTES
 
 
-class Streams(NamedTuple):
+class StreamPair(NamedTuple):
     """The two directions of a connection."""
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
 
 
-class Unconnected(asyncio.StreamReaderProtocol):
+class StreamPairProtocol(asyncio.StreamReaderProtocol):
     """A protocol that becomes a pair of streams when it has a transport."""
 
     def __init__(self) -> None:
         self.reader = asyncio.StreamReader(limit=PIECE_BYTES)
         super().__init__(self.reader)
 
-    def streams(self, transport: asyncio.Transport) -> Streams:
+    def build_streams(self, transport: asyncio.Transport) -> StreamPair:
         """Return the streams of the transport."""
-        return Streams(
+        return StreamPair(
             self.reader, asyncio.StreamWriter(transport, self, self.reader, asyncio.get_running_loop())
         )
 
@@ -33,20 +33,28 @@ class Unconnected(asyncio.StreamReaderProtocol):
 CLOSE_S = 5.0  # for sending what waits at the end
 
 
-async def splice(one: Streams, other: Streams) -> None:
+async def splice(first: StreamPair, second: StreamPair) -> None:
     """Copy in both directions, as fast as each side takes the bytes, until both have ended or one side is gone."""
-    there, back = asyncio.ensure_future(_copy(one, other)), asyncio.ensure_future(_copy(other, one))
+    forward, backward = (
+        asyncio.ensure_future(_copy(first, second)),
+        asyncio.ensure_future(_copy(second, first)),
+    )
     tasks = {
-        asyncio.ensure_future(work) for work in (_both(there, back), _gone(one, there), _gone(other, back))
+        asyncio.ensure_future(work)
+        for work in (
+            _wait_for_both(forward, backward),
+            _wait_until_closed(first, forward),
+            _wait_until_closed(second, backward),
+        )
     }
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        tasks |= {there, back}
+        tasks |= {forward, backward}
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        for streams in (one, other):
+        for streams in (first, second):
             streams.writer.close()
             with suppress(OSError):
                 # Send the waiting bytes, unless the receiver has stopped reading.
@@ -54,18 +62,18 @@ async def splice(one: Streams, other: Streams) -> None:
                     await streams.writer.wait_closed()
 
 
-async def _copy(source: Streams, target: Streams) -> None:
+async def _copy(source: StreamPair, target: StreamPair) -> None:
     while data := await source.reader.read(PIECE_BYTES):
         target.writer.write(data)
         await target.writer.drain()
     target.writer.write_eof()
 
 
-async def _both(there: asyncio.Task[None], back: asyncio.Task[None]) -> None:
-    await asyncio.gather(there, back)
+async def _wait_for_both(forward: asyncio.Task[None], backward: asyncio.Task[None]) -> None:
+    await asyncio.gather(forward, backward)
 
 
-async def _gone(source: Streams, copying: asyncio.Task[None]) -> None:
+async def _wait_until_closed(source: StreamPair, copying: asyncio.Task[None]) -> None:
     """Wait until a side is gone and its last bytes are copied: nobody is left whom the other side could answer."""
     await copying
     await source.writer.wait_closed()

@@ -13,14 +13,14 @@ T = TypeVar("T")
 _threads = ThreadPoolExecutor(8, thread_name_prefix="connection")
 
 
-async def in_thread(work: Callable[[], T]) -> T:
+async def run_in_connection_thread(work: Callable[[], T]) -> T:
     """Run work that may wait, or that reads the database, and return its result."""
 
-    def alone() -> T:
+    def run_and_disconnect() -> T:
         close_old_connections()
         try:
             return work()
         finally:
             close_old_connections()
 
-    return await asyncio.get_running_loop().run_in_executor(_threads, alone)
+    return await asyncio.get_running_loop().run_in_executor(_threads, run_and_disconnect)

@@ -42,14 +42,14 @@ class CarriedTransport(asyncio.Transport):
     def __init__(self, carrier: Carrier, protocol: asyncio.Protocol, window: int) -> None:
         super().__init__()
         self._carrier, self._protocol, self._window = carrier, protocol, window
-        self._leaving: deque[bytes | str] = deque()
-        self._leaving_bytes = self._on_the_way = 0
+        self._outgoing: deque[bytes | str] = deque()
+        self._outgoing_bytes = self._in_flight_bytes = 0
         self._arrived: deque[bytes] = deque()
-        self._arrived_bytes = self._untold = 0
+        self._arrived_bytes = self._unacknowledged_bytes = 0
         self._reading, self._full, self._eof, self._ended = True, False, False, False
-        self._told_end = self._closing = self._lost = False
+        self._eof_delivered = self._closing = self._lost = False
         self._sender: asyncio.Task[None] | None = None
-        self._last: asyncio.Task[None] | None = None
+        self._close_task: asyncio.Task[None] | None = None
         protocol.connection_made(self)
         self._receiver = asyncio.ensure_future(self._receive())
 
@@ -59,40 +59,40 @@ class CarriedTransport(asyncio.Transport):
         try:
             while (message := await self._carrier.receive()) is not None:
                 if isinstance(message, str):
-                    self._heard(json.loads(message))
+                    self._handle_control(json.loads(message))
                     continue
                 self._arrived_bytes += len(message)
                 if self._arrived_bytes > 2 * self._window:
                     raise ConnectionAbortedError("the other side sends more than its window")
                 self._arrived.append(message)
-                self._pass_on()
-        except (OSError, ValueError, TypeError, AttributeError) as fault:
-            self._end(fault if isinstance(fault, OSError) else ConnectionAbortedError(str(fault)))
+                self._deliver()
+        except (OSError, ValueError, TypeError, AttributeError) as error:
+            self._shut_down(error if isinstance(error, OSError) else ConnectionAbortedError(str(error)))
             return
-        self._end(None)
+        self._shut_down(None)
 
-    def _heard(self, document: dict[str, Any]) -> None:
+    def _handle_control(self, document: dict[str, Any]) -> None:
         if taken := document.get("taken"):
-            self._on_the_way -= int(taken)
+            self._in_flight_bytes -= int(taken)
             self._start_sender()
         elif document.get("eof"):
             self._ended = True
-            self._pass_on()
+            self._deliver()
 
-    def _pass_on(self) -> None:
+    def _deliver(self) -> None:
         """Give the protocol what has arrived, and tell the other side from time to time how much that was."""
         while self._arrived and self._reading and not self._lost:
             data = self._arrived.popleft()
             self._arrived_bytes -= len(data)
-            self._untold += len(data)
+            self._unacknowledged_bytes += len(data)
             self._protocol.data_received(data)
         everything = self._ended and not self._arrived
-        if self._untold >= (1 if everything else self._window // 4) and not self._lost:
-            self._leaving.appendleft(json.dumps({"taken": self._untold}))
-            self._untold = 0
+        if self._unacknowledged_bytes >= (1 if everything else self._window // 4) and not self._lost:
+            self._outgoing.appendleft(json.dumps({"taken": self._unacknowledged_bytes}))
+            self._unacknowledged_bytes = 0
             self._start_sender()
-        if everything and self._reading and not self._told_end and not self._closing:
-            self._told_end = True
+        if everything and self._reading and not self._eof_delivered and not self._closing:
+            self._eof_delivered = True
             # As with sockets: a protocol that returns a false value wants the transport to close.
             if not self._protocol.eof_received():
                 self.close()
@@ -104,7 +104,7 @@ class CarriedTransport(asyncio.Transport):
         """Pass the bytes that arrived during the pause to the protocol."""
         if not self._reading:
             self._reading = True
-            asyncio.get_running_loop().call_soon(self._pass_on)
+            asyncio.get_running_loop().call_soon(self._deliver)
 
     def is_reading(self) -> bool:
         return self._reading and not self._closing
@@ -117,9 +117,9 @@ class CarriedTransport(asyncio.Transport):
             return
         whole = bytes(data)
         for start in range(0, len(whole), PIECE_BYTES):
-            self._leaving.append(whole[start : start + PIECE_BYTES])
-        self._leaving_bytes += len(whole)
-        if not self._full and self._leaving_bytes > PIECE_BYTES:
+            self._outgoing.append(whole[start : start + PIECE_BYTES])
+        self._outgoing_bytes += len(whole)
+        if not self._full and self._outgoing_bytes > PIECE_BYTES:
             self._full = True
             self._protocol.pause_writing()
         self._start_sender()
@@ -128,7 +128,7 @@ class CarriedTransport(asyncio.Transport):
         """Tell the other side, after the waiting data, that no more follows."""
         if not self._eof and not self._closing:
             self._eof = True
-            self._leaving.append(json.dumps({"eof": True}))
+            self._outgoing.append(json.dumps({"eof": True}))
             self._start_sender()
 
     def can_write_eof(self) -> bool:
@@ -140,28 +140,28 @@ class CarriedTransport(asyncio.Transport):
 
     async def _send(self) -> None:
         try:
-            while self._leaving:
-                message = self._leaving[0]
+            while self._outgoing:
+                message = self._outgoing[0]
                 if isinstance(message, bytes):
-                    if self._on_the_way + len(message) > self._window:
+                    if self._in_flight_bytes + len(message) > self._window:
                         break
-                    self._on_the_way += len(message)
-                    self._leaving_bytes -= len(message)
-                self._leaving.popleft()
+                    self._in_flight_bytes += len(message)
+                    self._outgoing_bytes -= len(message)
+                self._outgoing.popleft()
                 await self._carrier.send(message)
-                if self._full and self._leaving_bytes <= PIECE_BYTES // 4:
+                if self._full and self._outgoing_bytes <= PIECE_BYTES // 4:
                     self._full = False
                     self._protocol.resume_writing()
-        except OSError as fault:
-            self._end(fault)
+        except OSError as error:
+            self._shut_down(error)
             return
         finally:
             self._sender = None
-        if self._closing and not self._leaving and self._on_the_way <= 0:
-            self._end(None)
+        if self._closing and not self._outgoing and self._in_flight_bytes <= 0:
+            self._shut_down(None)
 
     def get_write_buffer_size(self) -> int:
-        return self._leaving_bytes
+        return self._outgoing_bytes
 
     def get_write_buffer_limits(self) -> tuple[int, int]:
         return PIECE_BYTES // 4, PIECE_BYTES
@@ -186,24 +186,24 @@ class CarriedTransport(asyncio.Transport):
 
     def abort(self) -> None:
         """End the connection at once."""
-        self._end(None)
+        self._shut_down(None)
 
-    def _end(self, fault: Exception | None) -> None:
+    def _shut_down(self, error: Exception | None) -> None:
         if self._lost:
             return
-        if fault is None:
+        if error is None:
             # The other side has closed after sending this. Its amount is limited, so the protocol may have it at once.
             while self._arrived:
                 self._protocol.data_received(self._arrived.popleft())
         self._lost = self._closing = True
-        self._leaving.clear()
+        self._outgoing.clear()
         current = asyncio.current_task()
         for task in (self._receiver, self._sender):
             if task is not None and task is not current:
                 task.cancel()
         # Kept here, because the loop does not keep tasks.
-        self._last = asyncio.ensure_future(self._carrier.close())
-        asyncio.get_running_loop().call_soon(self._protocol.connection_lost, fault)
+        self._close_task = asyncio.ensure_future(self._carrier.close())
+        asyncio.get_running_loop().call_soon(self._protocol.connection_lost, error)
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
         assert isinstance(protocol, asyncio.Protocol)
@@ -216,15 +216,17 @@ class CarriedTransport(asyncio.Transport):
         return default
 
 
-async def carried(carrier: Carrier, protocol: asyncio.Protocol, *, held_s: float = 0.0) -> CarriedTransport:
+async def open_carried_transport(
+    carrier: Carrier, protocol: asyncio.Protocol, *, held_s: float = 0.0
+) -> CarriedTransport:
     """Wait until the other side has connected to the port, and return the transport; Unopened says why it has not."""
     try:
         async with asyncio.timeout(2 * NUMBERS.open_timeout_s + held_s):
             document = json.loads(await carrier.receive() or "")
-    except (OSError, ValueError) as fault:  # also TimeoutError
+    except (OSError, ValueError) as error:  # also TimeoutError
         await carrier.close()
         raise OpenFailedError(
-            "unreachable", f"the connection was not opened: {str(fault) or 'no answer'}"
+            "unreachable", f"the connection was not opened: {str(error) or 'no answer'}"
         ) from None
     if "opened" not in document:
         await carrier.close()

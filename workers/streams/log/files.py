@@ -1,6 +1,6 @@
 """Reads log files: the text, and the marks that say when it was written.
 
-The text of a stream is in `<name>.log`, and older text in `<name>.log.1`. `shim.Log` describes the marks. Logs of
+The text of a stream is in `<name>.log`, and older text in `<name>.log.1`. `shim.RotatingLog` describes the marks. Logs of
 earlier releases have no marks, and are read with unknown times.
 """
 
@@ -16,7 +16,7 @@ from itertools import chain
 from pathlib import Path
 
 from deployments.access.logs.text import NOTICE, STREAM_NUMBERS, LogPiece, build_log_notice, build_lost_notice
-from workers.executors.process.shim import times_of
+from workers.executors.process.shim import get_times_path
 
 CHUNK_BYTES = 65_536
 NAMES = {1: "stdout", 2: "stderr"}
@@ -39,8 +39,8 @@ class OpenLog:
         self._read = 0
         self._rest = b""
         with contextlib.suppress(OSError):
-            self._times = os.open(times_of(str(path)), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
-        self.more_marks()
+            self._times = os.open(get_times_path(str(path)), os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+        self.load_new_marks()
 
     @property
     def size(self) -> int:
@@ -48,7 +48,7 @@ class OpenLog:
         size = os.fstat(self.handle).st_size
         return size if self.limit is None else min(size, self.limit)
 
-    def more_marks(self) -> None:
+    def load_new_marks(self) -> None:
         """Read the marks that were written since the last call."""
         while self._times >= 0 and (chunk := os.pread(self._times, CHUNK_BYTES, self._read)):
             self._read += len(chunk)
@@ -64,49 +64,49 @@ class OpenLog:
             self.offsets.extend(numbers[start::2])
             self.times.extend(numbers[start + 1 :: 2])
 
-    def time_at(self, offset: int) -> int:
+    def get_write_time(self, offset: int) -> int:
         """Return when the byte at `offset` was written, or 0 when that is unknown."""
         index = bisect.bisect_right(self.offsets, offset) - 1
         return self.times[index] if index >= 0 else 0
 
-    def slices(self, start: int, end: int) -> Iterator[tuple[int, bytes]]:
+    def read_slices(self, start: int, end: int) -> Iterator[tuple[int, bytes]]:
         """Yield (time, bytes) pairs from `start` to `end`, cut at each mark."""
         # A mark is written before its text, so the marks of all text up to `end` exist by now.
-        self.more_marks()
+        self.load_new_marks()
         index = bisect.bisect_right(self.offsets, start)
         while start < end and (chunk := os.pread(self.handle, min(CHUNK_BYTES, end - start), start)):
-            begun, stop = start, start + len(chunk)
+            chunk_start, stop = start, start + len(chunk)
             while start < stop:
                 cut = min(self.offsets[index], stop) if index < len(self.offsets) else stop
                 if cut > start:
-                    yield self.time_at(start), chunk[start - begun : cut - begun]
+                    yield self.get_write_time(start), chunk[start - chunk_start : cut - chunk_start]
                     start = cut
                 if index < len(self.offsets) and self.offsets[index] <= start:
                     index += 1
 
-    def start_of(self, since_ns: int) -> int:
+    def locate_time(self, since_ns: int) -> int:
         """Return the offset of a line before which nothing was written since `since_ns`."""
         # A mark holds the time of its first byte only, so the text of the previous mark may be newer than that mark.
         index = max(bisect.bisect_left(self.times, since_ns, lo=min(1, len(self.times))) - 1, 0)
-        return self.line_start(self.offsets[index]) if self.offsets else 0
+        return self.locate_line_start(self.offsets[index]) if self.offsets else 0
 
-    def line_start(self, offset: int) -> int:
+    def locate_line_start(self, offset: int) -> int:
         """Return the beginning of the line that contains `offset`."""
         while offset > 0:
             step = min(CHUNK_BYTES, offset)
-            found = os.pread(self.handle, step, offset - step).rfind(b"\n")
-            if found >= 0:
-                return offset - step + found + 1
+            newline = os.pread(self.handle, step, offset - step).rfind(b"\n")
+            if newline >= 0:
+                return offset - step + newline + 1
             offset -= step
         return 0
 
-    def first_line_end(self) -> int:
+    def locate_first_line_end(self) -> int:
         """Return the end of the first line, or 0 when the line is longer than a chunk."""
         return os.pread(self.handle, CHUNK_BYTES, 0).find(b"\n") + 1
 
-    def last_lines(self, end: int, count: int) -> tuple[int, int]:
+    def locate_last_lines(self, end: int, count: int) -> tuple[int, int]:
         """Return where the last `count` lines of the first `end` bytes begin, and how many lines were found."""
-        position, found = end, 0
+        position, line_count = end, 0
         if count <= 0 or not end:
             return end, 0
         while position > 0:
@@ -118,12 +118,12 @@ class OpenLog:
                 limit = index
                 # A newline at the very end ends the last line and does not begin another.
                 if position + index + 1 < end:
-                    found += 1
-                    if found == count:
+                    line_count += 1
+                    if line_count == count:
                         return position + index + 1, count
-        return 0, found + 1
+        return 0, line_count + 1
 
-    def ends_open(self) -> bool:
+    def has_partial_last_line(self) -> bool:
         """Say whether the last line has no newline yet."""
         size = self.size
         return size > 0 and os.pread(self.handle, 1, size - 1) != b"\n"
@@ -134,20 +134,20 @@ class OpenLog:
             os.close(self._times)
 
 
-def parts_of(path: Path) -> list[OpenLog]:
+def open_log_parts(path: Path) -> list[OpenLog]:
     """Open the existing files of one stream, oldest first. The caller must close them."""
-    found: list[OpenLog] = []
-    for one in (path.with_name(f"{path.name}.1"), path):
+    parts: list[OpenLog] = []
+    for part_path in (path.with_name(f"{path.name}.1"), path):
         with contextlib.suppress(FileNotFoundError):
-            found.append(OpenLog(one))
-    return found
+            parts.append(OpenLog(part_path))
+    return parts
 
 
-def written(folder: Path) -> tuple[dict[int, int], int]:
+def measure_written_logs(folder: Path) -> tuple[dict[int, int], int]:
     """Return the bytes ever written to each stream, including deleted ones, and the time of the last write."""
     sizes, last_ns = dict.fromkeys(NAMES, 0), 0
     for number, name in NAMES.items():
-        parts = parts_of(folder / f"{name}.log")
+        parts = open_log_parts(folder / f"{name}.log")
         if parts:
             sizes[number] = parts[-1].before + parts[-1].size
             last_ns = max(last_ns, *(part.times[-1] for part in parts if part.times), 0)
@@ -156,7 +156,7 @@ def written(folder: Path) -> tuple[dict[int, int], int]:
     return sizes, last_ns
 
 
-def lined(slices: Iterable[tuple[int, bytes]], stream: int) -> Iterator[LogPiece]:
+def align_pieces_to_lines(slices: Iterable[tuple[int, bytes]], stream: int) -> Iterator[LogPiece]:
     """Yield pieces that end with a line, or within one that is longer than a chunk.
 
     Each piece has the time of its first byte.
@@ -181,7 +181,7 @@ def lined(slices: Iterable[tuple[int, bytes]], stream: int) -> Iterator[LogPiece
         yield at, stream, rest
 
 
-def read(
+def read_log_files(
     folder: Path,
     stream: str,
     *,
@@ -195,51 +195,51 @@ def read(
     `ends` limits the newest file of each stream, by its inode. Files that are newer than those in `ends` are not read.
     """
     numbers = STREAM_NUMBERS[stream]
-    streams = {number: parts_of(folder / f"{NAMES[number]}.log") for number in numbers}
-    for found in streams.values():
-        for part in found if ends is not None else ():
-            part.limit = ends.get(part.inode, 0 if part is found[-1] else None)  # type: ignore[union-attr]
+    streams = {number: open_log_parts(folder / f"{NAMES[number]}.log") for number in numbers}
+    for stream_parts in streams.values():
+        for part in stream_parts if ends is not None else ():
+            part.limit = ends.get(part.inode, 0 if part is stream_parts[-1] else None)  # type: ignore[union-attr]
     try:
-        parts = [part for found in streams.values() for part in found]
-        if tail is None and since_ns is None and (gaps := _gaps(folder, streams)):
+        parts = [part for stream_parts in streams.values() for part in stream_parts]
+        if tail is None and since_ns is None and (gaps := _list_gap_notices(folder, streams)):
             yield gaps
         if (since_ns or until_ns) and any(part.size and not part.offsets for part in parts):
             yield [build_log_notice("this log was stored without times, so since and until have no effect")]
-        yield from batched(_pieces(streams, tail, since_ns, until_ns))
+        yield from batch_log_pieces(_merge_streams(streams, tail, since_ns, until_ns))
     finally:
-        for found in streams.values():
-            for part in found:
+        for stream_parts in streams.values():
+            for part in stream_parts:
                 part.close()
 
 
-def _gaps(folder: Path, streams: Mapping[int, list[OpenLog]]) -> list[LogPiece]:
+def _list_gap_notices(folder: Path, streams: Mapping[int, list[OpenLog]]) -> list[LogPiece]:
     """Return the notices for the beginning of a log whose older lines have been deleted."""
-    found = [
+    notices = [
         build_lost_notice(f"{parts[0].before / 1e6:.1f} MB of {NAMES[number]}")
         for number, parts in streams.items()
         if parts and parts[0].before
     ]
     with contextlib.suppress(OSError):
-        found += [(0, NOTICE, line) for line in (folder / MISSING).read_bytes().splitlines(keepends=True)]
-    return found
+        notices += [(0, NOTICE, line) for line in (folder / MISSING).read_bytes().splitlines(keepends=True)]
+    return notices
 
 
-def _pieces(
+def _merge_streams(
     streams: dict[int, list[OpenLog]], tail: int | None, since_ns: int | None, until_ns: int | None
 ) -> Iterator[LogPiece]:
     sources, total = [], 0
     for number, parts in streams.items():
-        starts, lines = _starts(parts, tail, since_ns)
+        starts, lines = _compute_start_offsets(parts, tail, since_ns)
         total += lines
         slices = chain.from_iterable(
-            part.slices(start, part.size) for part, start in zip(parts, starts, strict=True)
+            part.read_slices(start, part.size) for part, start in zip(parts, starts, strict=True)
         )
-        sources.append(lined(slices, number))
+        sources.append(align_pieces_to_lines(slices, number))
     pieces: Iterator[LogPiece] = (
         sources[0] if len(sources) == 1 else heapq.merge(*sources, key=lambda p: p[:2])
     )
     if tail is not None and len(sources) > 1:
-        pieces = without_first(pieces, total - tail)
+        pieces = skip_first_lines(pieces, total - tail)
     for piece in pieces:
         if since_ns and 0 < piece[0] < since_ns:
             continue
@@ -248,38 +248,46 @@ def _pieces(
         yield piece
 
 
-def _starts(parts: list[OpenLog], tail: int | None, since_ns: int | None) -> tuple[list[int], int]:
+def _compute_start_offsets(
+    parts: list[OpenLog], tail: int | None, since_ns: int | None
+) -> tuple[list[int], int]:
     """Return the offset from which each part is read, and with `tail` the number of lines."""
     if tail is None and since_ns:
-        return [part.start_of(since_ns) for part in parts], 0
+        return [part.locate_time(since_ns) for part in parts], 0
     if tail is None:
         # The beginning of the oldest file's first line may have been deleted with the file before. Skip this line,
         # because half a line looks like a line that the workload never wrote.
-        return [part.first_line_end() if part is parts[0] and part.before else 0 for part in parts], 0
+        return [part.locate_first_line_end() if part is parts[0] and part.before else 0 for part in parts], 0
     starts = [part.size for part in parts]
     missing = tail
     for index in range(len(parts) - 1, -1, -1):
         if missing <= 0:
             break
         older = parts[index - 1] if index else None
-        starts[index], found = parts[index].last_lines(parts[index].size, missing)
-        missing -= found
-        if older is not None and missing >= 0 and starts[index] == 0 and found and older.ends_open():
+        starts[index], line_count = parts[index].locate_last_lines(parts[index].size, missing)
+        missing -= line_count
+        if (
+            older is not None
+            and missing >= 0
+            and starts[index] == 0
+            and line_count
+            and older.has_partial_last_line()
+        ):
             # The change of files has cut a line in two, and its first half is in the older file.
             missing += 1
     return starts, tail - max(missing, 0)
 
 
-def without_first(pieces: Iterable[LogPiece], lines: int) -> Iterator[LogPiece]:
+def skip_first_lines(pieces: Iterable[LogPiece], lines: int) -> Iterator[LogPiece]:
     """Yield the pieces without their first `lines` lines."""
     for piece in pieces:
         if lines <= 0:
             yield piece
             continue
         at, stream, payload = piece
-        have = payload.count(b"\n")
-        if have <= lines:
-            lines -= have or payload.endswith(b"\n")
+        line_count = payload.count(b"\n")
+        if line_count <= lines:
+            lines -= line_count or payload.endswith(b"\n")
             continue
         position = 0
         for _ in range(lines):
@@ -288,7 +296,7 @@ def without_first(pieces: Iterable[LogPiece], lines: int) -> Iterator[LogPiece]:
         yield at, stream, payload[position:]
 
 
-def batched(pieces: Iterable[LogPiece]) -> Iterator[list[LogPiece]]:
+def batch_log_pieces(pieces: Iterable[LogPiece]) -> Iterator[list[LogPiece]]:
     """Yield the pieces in lists of about `CHUNK_BYTES`."""
     batch: list[LogPiece] = []
     size = 0

@@ -19,17 +19,17 @@ from node.storage.rules import DEPLOYMENTS
 from node.storage.selectors import is_storage_in_use, list_stored_files
 from node.storage.services import drop_stored_files, drop_stored_group
 from node.workers.rules import is_on_worker_node
-from workers.storage.site.attempts import group_of, path_of
-from workers.streams.log.storage import COPY, OVER, PREFIX, RESULTS, root
+from workers.storage.site.attempts import format_deployment_group, get_stored_file_path
+from workers.streams.log.storage import COPY_MARKER, PREFIX, RESULTS, RESULTS_OVER_MARKER, get_logs_root
 
 logger = logging.getLogger(__name__)
 # A folder younger than this may belong to a row that is not committed yet.
 YOUNG_S = 600.0
-OF_RESULTS = (RESULTS, OVER)
+RESULT_FILES = (RESULTS, RESULTS_OVER_MARKER)
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class RetainedOutput:
     """The stored log or results of one attempt, with the time of the last write and the size in bytes."""
 
     path: Path
@@ -40,64 +40,69 @@ class Kept:
     ageless: bool = False
 
 
-def too_much(kept: Iterable[Kept], *, now: float, most_s: float, most_bytes: int) -> list[Kept]:
+def select_outputs_to_remove(
+    outputs: Iterable[RetainedOutput], *, now: float, most_s: float, max_bytes: int
+) -> list[RetainedOutput]:
     """Return what to remove: what is too old, and while all is too large, the oldest of the owner who has most."""
-    gone: list[Kept] = []
-    left: defaultdict[int, list[Kept]] = defaultdict(list)
+    gone: list[RetainedOutput] = []
+    left: defaultdict[int, list[RetainedOutput]] = defaultdict(list)
     held: Counter[int] = Counter()
-    for one in sorted(kept, key=lambda one: one.at, reverse=True):
-        if now - one.at > most_s and not one.ageless:
-            gone.append(one)
+    for output in sorted(outputs, key=lambda output: output.at, reverse=True):
+        if now - output.at > most_s and not output.ageless:
+            gone.append(output)
         else:
-            left[one.owner].append(one)
-            held[one.owner] += one.size
-    while held.total() > most_bytes:
+            left[output.owner].append(output)
+            held[output.owner] += output.size
+    while held.total() > max_bytes:
         ((owner, _),) = held.most_common(1)
         gone.append(left[owner].pop())
         held[owner] -= gone[-1].size
-    return sorted(gone, key=lambda one: one.at, reverse=True)
+    return sorted(gone, key=lambda output: output.at, reverse=True)
 
 
-def folder_remove(deployment_id: str) -> None:
+def remove_deployment_folder(deployment_id: str) -> None:
     """Remove a deployment's folder with all its logs. Harmless when it does not exist."""
-    shutil.rmtree(root() / deployment_id, ignore_errors=True)
-    drop_stored_group(group_of(deployment_id))
+    shutil.rmtree(get_logs_root() / deployment_id, ignore_errors=True)
+    drop_stored_group(format_deployment_group(deployment_id))
 
 
-def sweep(now: datetime) -> int:
+def enforce_log_retention(now: datetime) -> int:
     """Remove logs of deleted deployments, too old ones, and the oldest if there are too many; return the number."""
     if is_storage_in_use():
-        _storage_sweep(now)
-    if not root().is_dir():
+        _sweep_site_storage(now)
+    if not get_logs_root().is_dir():
         return 0
-    folders = {path.name: path for path in root().iterdir() if path.is_dir()}
+    folders = {path.name: path for path in get_logs_root().iterdir() if path.is_dir()}
     rows = Deployment.objects.only("status", "owner", "site", "series", "asleep_at", "off_hours_at").in_bulk(
         list(folders)
     )
     late = now.timestamp() - NUMBERS.remote_logs_late_s
-    gone, waiting = 0, _find_waiting_jobs(now)
-    ended: list[Kept] = []
-    results: list[Kept] = []
+    removed_count, waiting = 0, _find_waiting_jobs(now)
+    ended: list[RetainedOutput] = []
+    results: list[RetainedOutput] = []
     for name, path in folders.items():
         if name not in rows:
             if now.timestamp() - path.stat().st_mtime > YOUNG_S:
-                folder_remove(name)
-                gone += 1
+                remove_deployment_folder(name)
+                removed_count += 1
         elif not (row := rows[name]).expected_to_run and name not in waiting:
-            ended += (replace(one, ageless=row.is_array_task) for one in _attempts(path, row.owner_id))
+            ended += (
+                replace(output, ageless=row.is_array_task)
+                for output in _list_attempt_logs(path, row.owner_id)
+            )
             # These results are the only copy until the host node or the orchestrator has fetched them.
             awaited = is_on_worker_node() or bool(row.site)
-            due = (one for one in _results(path, row.owner_id) if not awaited or one.at < late)
-            results += (replace(one, ageless=row.is_array_task) for one in due)
+            due = (output for output in _list_results(path, row.owner_id) if not awaited or output.at < late)
+            results += (replace(output, ageless=row.is_array_task) for output in due)
     limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
-    for one in too_much(results, **limits, most_bytes=NUMBERS.results_kept_max_bytes):
-        logger.info("removing the results %s", one.path)
-        _results_remove(one.path)
-    for one in too_much(ended, **limits, most_bytes=NUMBERS.log_kept_max_bytes):
-        logger.info("removing the stored log %s", one.path)
-        _log_remove(one.path)
-        gone += 1
-    return gone
+    for output in select_outputs_to_remove(results, **limits, max_bytes=NUMBERS.results_kept_max_bytes):
+        logger.info("removing the results %s", output.path)
+        _remove_results(output.path)
+    for output in select_outputs_to_remove(ended, **limits, max_bytes=NUMBERS.log_kept_max_bytes):
+        logger.info("removing the stored log %s", output.path)
+        _remove_log(output.path)
+        removed_count += 1
+    return removed_count
 
 
 def _find_waiting_jobs(now: datetime) -> set[str]:
@@ -108,74 +113,80 @@ def _find_waiting_jobs(now: datetime) -> set[str]:
     return set(jobs.filter(Q(over=False) | (heard_late & heard_recently)).values_list("pk", flat=True))
 
 
-def _storage_sweep(now: datetime) -> None:
+def _sweep_site_storage(now: datetime) -> None:
     """Apply the same limits to the site's storage. The copy in the home goes too, or it would be stored again."""
-    files = {path_of(file): file for file in list_stored_files().filter(group__startswith=f"{DEPLOYMENTS}/")}
-    names = {path: path.relative_to(root()).parts[0] for path in files}
+    files = {
+        get_stored_file_path(file): file
+        for file in list_stored_files().filter(group__startswith=f"{DEPLOYMENTS}/")
+    }
+    names = {path: path.relative_to(get_logs_root()).parts[0] for path in files}
     rows = Deployment.objects.only("status", "owner", "site", "series", "asleep_at", "off_hours_at").in_bulk(
         set(names.values())
     )
     for name in set(names.values()) - rows.keys():
-        folder_remove(name)
+        remove_deployment_folder(name)
     waiting = _find_waiting_jobs(now)
     ended = [
-        Kept(path, file.modified_ns / NS, file.size_bytes, row.owner_id, row.is_array_task)
+        RetainedOutput(path, file.modified_ns / NS, file.size_bytes, row.owner_id, row.is_array_task)
         for path, file in files.items()
         if (row := rows.get(names[path])) and not row.expected_to_run and row.pk not in waiting
     ]
     late = now.timestamp() - NUMBERS.remote_logs_late_s
-    logs = [kept for kept in ended if kept.path.name != RESULTS]
+    logs = [output for output in ended if output.path.name != RESULTS]
     # The orchestrator of a job may not have fetched its results yet.
     results = [
-        kept
-        for kept in ended
-        if kept.path.name == RESULTS and (kept.at < late or not rows[names[kept.path]].site)
+        output
+        for output in ended
+        if output.path.name == RESULTS and (output.at < late or not rows[names[output.path]].site)
     ]
     limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
-    for kept in too_much(results, **limits, most_bytes=NUMBERS.results_kept_max_bytes):
-        _results_remove(kept.path)
-        drop_stored_files(list_stored_files(files[kept.path].group).filter(name=files[kept.path].name))
-    for kept in too_much(logs, **limits, most_bytes=NUMBERS.log_kept_max_bytes):
-        _log_remove(kept.path.parent)
-        drop_stored_files(list_stored_files(files[kept.path].group).filter(name=files[kept.path].name))
+    for output in select_outputs_to_remove(results, **limits, max_bytes=NUMBERS.results_kept_max_bytes):
+        _remove_results(output.path)
+        drop_stored_files(list_stored_files(files[output.path].group).filter(name=files[output.path].name))
+    for output in select_outputs_to_remove(logs, **limits, max_bytes=NUMBERS.log_kept_max_bytes):
+        _remove_log(output.path.parent)
+        drop_stored_files(list_stored_files(files[output.path].group).filter(name=files[output.path].name))
 
 
-def _results_remove(path: Path) -> None:
+def _remove_results(path: Path) -> None:
     path.unlink(missing_ok=True)
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    path.with_name(OVER).touch()  # or results from elsewhere would come again
+    path.with_name(RESULTS_OVER_MARKER).touch()  # or results from elsewhere would come again
 
 
-def _log_remove(folder: Path) -> None:
+def _remove_log(folder: Path) -> None:
     """Remove the log of an attempt. Its results have limits of their own, so large logs of others do not cost them."""
-    if not any((folder / name).exists() for name in OF_RESULTS):
+    if not any((folder / name).exists() for name in RESULT_FILES):
         shutil.rmtree(folder, ignore_errors=True)
         return
     for path in list(folder.rglob("*")):
-        if path.name not in OF_RESULTS and not path.is_dir():
+        if path.name not in RESULT_FILES and not path.is_dir():
             path.unlink(missing_ok=True)
 
 
-def _attempts(folder: Path, owner: int) -> Iterator[Kept]:
+def _list_attempt_logs(folder: Path, owner: int) -> Iterator[RetainedOutput]:
     """Yield the log of each attempt. Earlier releases stored the files in the allocation's own folder."""
     for allocation in folder.iterdir():
         if not allocation.is_dir():
             continue
         old = allocation / "stdout.log"
-        found = (
+        log_folders = (
             [allocation] if old.is_file() and not old.is_symlink() else list(allocation.glob(f"{PREFIX}*"))
         )
-        for one in found:
-            inside = [path for path in one.rglob("*") if path.is_file() and not path.is_symlink()]
-            files = [path.stat() for path in inside if path.name not in (*OF_RESULTS, COPY)]
+        for log_folder in log_folders:
+            inside = [path for path in log_folder.rglob("*") if path.is_file() and not path.is_symlink()]
+            files = [path.stat() for path in inside if path.name not in (*RESULT_FILES, COPY_MARKER)]
             if files:
-                yield Kept(
-                    one, max(stat.st_mtime for stat in files), sum(stat.st_size for stat in files), owner
+                yield RetainedOutput(
+                    log_folder,
+                    max(stat.st_mtime for stat in files),
+                    sum(stat.st_size for stat in files),
+                    owner,
                 )
 
 
-def _results(folder: Path, owner: int) -> Iterator[Kept]:
+def _list_results(folder: Path, owner: int) -> Iterator[RetainedOutput]:
     """Yield the stored results of each attempt. They may be far larger than all logs, and have a limit of their own."""
     for path in folder.glob(f"*/{PREFIX}*/{RESULTS}"):
         status = path.stat()
-        yield Kept(path, status.st_mtime, status.st_size, owner)
+        yield RetainedOutput(path, status.st_mtime, status.st_size, owner)

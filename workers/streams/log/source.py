@@ -30,18 +30,31 @@ from deployments.storage.secret.services import load_secret_masks
 from node.workers.selectors import list_absence_reasons
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.remote import logs
-from workers.storage.site.attempts import LOG, has_copy, logs_fetch, stored
-from workers.streams import questions
+from workers.storage.site.attempts import LOG, fetch_stored_logs, has_log_copy, load_stored_attempts
+from workers.streams import stream_requests
 from workers.streams.log import files
-from workers.streams.log.reader import begin, read
-from workers.streams.log.storage import attempt_folder, folder_of, keep_logs, kept_attempts, live, wrote
-from workers.streams.node import NodeAway, ask_node, never, on_other_node, read_stream
+from workers.streams.log.reader import anchor_log_cursor, read_attempt_log
+from workers.streams.log.storage import (
+    get_allocation_log_folder,
+    get_attempt_folder,
+    has_stored_output,
+    list_local_log_attempts,
+    read_live_log,
+    store_attempt_log,
+)
+from workers.streams.node import (
+    NodeAwayError,
+    is_sibling_node,
+    never_stop,
+    read_node_stream,
+    request_from_node,
+)
 
-__all__ = ["AllocationLogs", "folder_of", "keep_logs"]
+__all__ = ["AllocationLogs", "get_allocation_log_folder", "store_attempt_log"]
 FOLLOW_PAUSE_S = 0.5
-LOOKED_AT = ("status", "execution_id", "attempt", "progress")
-Tagged = tuple[int, list[LogPiece]]
-Tell = Callable[[bytes], None]
+POLLED_FIELDS = ("status", "execution_id", "attempt", "progress")
+AttemptBatch = tuple[int, list[LogPiece]]
+NoticeCallback = Callable[[bytes], None]
 
 
 class AllocationLogs:
@@ -52,20 +65,22 @@ class AllocationLogs:
         allocation_id: str,
         query: LogQuery,
         *,
-        stopped: Callable[[], bool] = never,
-        tell: Tell | None = None,
+        stopped: Callable[[], bool] = never_stop,
+        tell: NoticeCallback | None = None,
     ) -> Iterator[bytes]:
         """Yield chunks; see `deployments.access.worker_interfaces.LogSource`."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
         allocation, query = resolve_log_instance(allocation, query)
-        if _only_on_its_node(allocation, query):
-            asked = questions.LogText(allocation.pk, query, notices_apart=tell is not None)
-            return _until_lost(read_stream(allocation.node, asked, stopped, tell), tell)
-        _fetch(allocation, query)
+        if _is_only_on_its_node(allocation, query):
+            request = stream_requests.LogText(allocation.pk, query, notices_apart=tell is not None)
+            return _stream_until_node_lost(read_node_stream(allocation.node, request, stopped, tell), tell)
+        _fetch_from_site_storage(allocation, query)
         if load_allocation_site(allocation):
-            batches = self._of_site(allocation, query, stopped)
+            batches = self._read_remote_site(allocation, query, stopped)
         else:
-            batches = _batches(self._pieces(allocation, self._resolved(allocation, query), stopped))
+            batches = _strip_attempt_numbers(
+                self._read_attempts(allocation, self._resolve_attempt(allocation, query), stopped)
+            )
         if list_allocation_secrets(allocation.parsed_spec):
             batches = render_placeholders(batches, partial(load_secret_masks, allocation), exact=query.exact)
         return render_log(
@@ -82,14 +97,14 @@ class AllocationLogs:
         """Return the next pieces; see `deployments.access.worker_interfaces.LogSource`."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
         allocation, query = resolve_log_instance(allocation, query)
-        if _only_on_its_node(allocation, query):
-            asked = questions.LogPart(allocation.pk, query, str(cursor), most_bytes, wait_s)
-            part = questions.PartOfLog(**json.loads(ask_node(allocation.node, asked)))
+        if _is_only_on_its_node(allocation, query):
+            request = stream_requests.LogPart(allocation.pk, query, str(cursor), most_bytes, wait_s)
+            part = stream_requests.PartOfLog(**json.loads(request_from_node(allocation.node, request)))
             cursor.copy_from(Cursor.parse(part.cursor))
             return LogChunk(unpack_log_pieces(part.data, 4 * NUMBERS.stream_part_text_bytes), part.end)
-        _fetch(allocation, query)
+        _fetch_from_site_storage(allocation, query)
         if not query.attempt or not cursor.attempt:
-            query = self._resolved(allocation, query)
+            query = self._resolve_attempt(allocation, query)
         else:
             query = replace(query, attempt=cursor.attempt)
         ends_at = time.monotonic() + wait_s
@@ -99,13 +114,13 @@ class AllocationLogs:
 
         query = replace(query, whole=True)  # a slow reader asks for more later, so nothing may be skipped
         pieces: list[LogPiece] = []
-        if not cursor.attempt and (attempt := query.attempt or self._written(allocation)):
+        if not cursor.attempt and (attempt := query.attempt or self._choose_default_attempt(allocation)):
             cursor.switch_attempt(attempt)
-            begin(Attempt(allocation, attempt), query, cursor)
+            anchor_log_cursor(AttemptLog(allocation, attempt), query, cursor)
             if not query.attempt:
-                pieces += _named(allocation, attempt)
+                pieces += _build_attempt_notice(allocation, attempt)
         size = 0
-        for attempt, batch in self._pieces(allocation, query, stopped, replace(cursor)):
+        for attempt, batch in self._read_attempts(allocation, query, stopped, replace(cursor)):
             cursor.switch_attempt(attempt)
             if not size:
                 # After the first piece, wait only a moment for more, so that they travel together.
@@ -121,14 +136,16 @@ class AllocationLogs:
     def attempts(self, allocation_id: str) -> list[int]:
         """Return the attempts whose logs can be read, oldest first."""
         allocation = Allocation.objects.select_related("node").get(pk=allocation_id)
-        if _only_on_its_node(allocation, LogQuery()):
-            numbers: list[int] = json.loads(ask_node(allocation.node, questions.LogAttempts(allocation.pk)))
+        if _is_only_on_its_node(allocation, LogQuery()):
+            numbers: list[int] = json.loads(
+                request_from_node(allocation.node, stream_requests.LogAttempts(allocation.pk))
+            )
             return numbers
         # Another machine may have the logs of earlier instances. It keeps the last attempt of each.
         earlier = list_earlier_instances(allocation).values_list("attempt", flat=True)
         kept = (
             number
-            for number in (*kept_attempts(allocation), *stored(allocation, LOG))
+            for number in (*list_local_log_attempts(allocation), *load_stored_attempts(allocation, LOG))
             if allocation.current or number <= allocation.attempt
         )
         return sorted({*earlier, *kept, allocation.attempt} - {0})
@@ -136,38 +153,44 @@ class AllocationLogs:
     def write(self, allocation_id: str) -> str:
         """Write both streams to files as they are now, and return their folder."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
-        if _only_on_its_node(allocation, LogQuery()):
-            return str(json.loads(ask_node(allocation.node, questions.LogFolder(allocation.pk))))
-        _fetch(allocation, LogQuery())
-        over = allocation.status in states.ALLOCATION_TERMINAL
-        if load_allocation_site(allocation) and not (over and logs.whole(allocation)):
-            logs.keep(allocation)
-        elif not over:
-            keep_logs(allocation)
-        return str(folder_of(allocation))
+        if _is_only_on_its_node(allocation, LogQuery()):
+            return str(
+                json.loads(request_from_node(allocation.node, stream_requests.LogFolder(allocation.pk)))
+            )
+        _fetch_from_site_storage(allocation, LogQuery())
+        has_ended = allocation.status in states.ALLOCATION_TERMINAL
+        if load_allocation_site(allocation) and not (has_ended and logs.has_complete_log(allocation)):
+            logs.store_remote_logs(allocation)
+        elif not has_ended:
+            store_attempt_log(allocation)
+        return str(get_allocation_log_folder(allocation))
 
-    def _of_site(
+    def _read_remote_site(
         self, allocation: Allocation, query: LogQuery, stopped: Callable[[], bool]
     ) -> Iterator[list[LogPiece]]:
         """Return the log of an allocation on another site, from here if it is complete here, else from there."""
-        kept = set(kept_attempts(allocation))
-        over = allocation.status in states.ALLOCATION_TERMINAL
-        if over and logs.whole(allocation):
-            return _batches(self._pieces(allocation, self._resolved(allocation, query), stopped))
-        reading = logs.read(allocation, query, stopped)
+        stored_attempts = set(list_local_log_attempts(allocation))
+        has_ended = allocation.status in states.ALLOCATION_TERMINAL
+        if has_ended and logs.has_complete_log(allocation):
+            return _strip_attempt_numbers(
+                self._read_attempts(allocation, self._resolve_attempt(allocation, query), stopped)
+            )
+        reading = logs.read_remote_log(allocation, query, stopped)
         try:
             # Read the first batch now, so that a refusal reaches the caller at once.
             first = next(reading, [])
         except Refusal as refusal:
-            if not kept:
+            if not stored_attempts:
                 raise
-            told = [build_log_notice(f"{refusal.detail}: this is the part that was stored here before")]
-            wanted = replace(query, follow=False, attempt=query.attempt or max(kept))
-            here = _batches(self._pieces(allocation, self._resolved(allocation, wanted), stopped))
-            return itertools.chain([told], here)
+            notices = [build_log_notice(f"{refusal.detail}: this is the part that was stored here before")]
+            wanted = replace(query, follow=False, attempt=query.attempt or max(stored_attempts))
+            stored_batches = _strip_attempt_numbers(
+                self._read_attempts(allocation, self._resolve_attempt(allocation, wanted), stopped)
+            )
+            return itertools.chain([notices], stored_batches)
         return itertools.chain([first], reading)
 
-    def _resolved(self, allocation: Allocation, query: LogQuery) -> LogQuery:
+    def _resolve_attempt(self, allocation: Allocation, query: LogQuery) -> LogQuery:
         """Return the query with the number of the attempt. 0 stays, and means the newest attempt at any time.
 
         Refusal `not_found` when the attempt has no log.
@@ -175,65 +198,74 @@ class AllocationLogs:
         wanted = query.attempt
         if wanted == 0:
             return query
-        known = sorted({*kept_attempts(allocation), allocation.attempt} - {0})
+        attempts = sorted({*list_local_log_attempts(allocation), allocation.attempt} - {0})
         if wanted == PREVIOUS:
-            earlier = [number for number in known if number < allocation.attempt]
+            earlier = [number for number in attempts if number < allocation.attempt]
             wanted = earlier[-1] if earlier else 0
-        if wanted not in known:
-            kept = ", ".join(map(str, known)) or "none, as the allocation has not started yet"
+        if wanted not in attempts:
+            available = ", ".join(map(str, attempts)) or "none, as the allocation has not started yet"
             which = f"attempt {query.attempt}" if query.attempt > 0 else "an attempt before this one"
             raise Refusal(
-                "not_found", f"there is no log of {which}", status=404, hint=f"attempts with a log: {kept}"
+                "not_found",
+                f"there is no log of {which}",
+                status=404,
+                hint=f"attempts with a log: {available}",
             )
         return replace(query, attempt=wanted)
 
-    def _written(self, allocation: Allocation) -> int:
+    def _choose_default_attempt(self, allocation: Allocation) -> int:
         """Return the newest attempt that has written something, or else the newest attempt."""
-        newest = allocation.attempt or int(_built(allocation))
-        if newest < 2 or Attempt(allocation, newest).wrote():
+        newest = allocation.attempt or int(_has_build_log(allocation))
+        if newest < 2 or AttemptLog(allocation, newest).has_output():
             return newest
         former = (
             () if allocation.current else list_earlier_instances(allocation).values_list("attempt", flat=True)
         )
         first = max(former, default=0)
-        earlier = (number for number in reversed(kept_attempts(allocation)) if first < number < newest)
-        return next((number for number in earlier if Attempt(allocation, number).wrote()), newest)
+        earlier = (
+            number for number in reversed(list_local_log_attempts(allocation)) if first < number < newest
+        )
+        return next((number for number in earlier if AttemptLog(allocation, number).has_output()), newest)
 
-    def _pieces(
+    def _read_attempts(
         self,
         allocation: Allocation,
         query: LogQuery,
         stopped: Callable[[], bool],
         cursor: Cursor | None = None,
-    ) -> Iterator[Tagged]:
+    ) -> Iterator[AttemptBatch]:
         """Yield the log of one attempt, and with `follow` also the logs of later attempts until the allocation ends.
 
         Without a number, begin with the newest attempt that has written something. Wait for an attempt that has not
         started yet. With a cursor, begin with its attempt, after the part that was already read.
         """
-        place = cursor or Cursor()
+        position = cursor or Cursor()
         following = query.follow and query.attempt in (0, allocation.attempt)
         if allocation.type == AllocationType.TASK:
             query = replace(query, whole=True)
-        wanted, done = place.attempt or query.attempt or self._written(allocation), 0
-        if not (place.attempt or query.attempt) and (named := _named(allocation, wanted)):
-            yield wanted, named
+        wanted, done = position.attempt or query.attempt or self._choose_default_attempt(allocation), 0
+        if not (position.attempt or query.attempt) and (notices := _build_attempt_notice(allocation, wanted)):
+            yield wanted, notices
         if following:
-            yield from _while_prepared(allocation, query, place, stopped)
+            yield from _follow_build(allocation, query, position, stopped)
         while True:
-            if wanted and (not following or wanted < allocation.attempt or _begun(allocation)):
-                place.switch_attempt(wanted)
-                asked = replace(query, attempt=wanted, follow=following and wanted == allocation.attempt)
-                for batch in read(Attempt(allocation, wanted), asked, place, stopped):
+            if wanted and (not following or wanted < allocation.attempt or _has_started(allocation)):
+                position.switch_attempt(wanted)
+                attempt_query = replace(
+                    query, attempt=wanted, follow=following and wanted == allocation.attempt
+                )
+                for batch in read_attempt_log(
+                    AttemptLog(allocation, wanted), attempt_query, position, stopped
+                ):
                     yield wanted, batch
                 done = wanted
             if not following or (query.attempt and done):
                 return
-            while not stopped() and not (allocation.attempt > done and _begun(allocation)):
+            while not stopped() and not (allocation.attempt > done and _has_started(allocation)):
                 if allocation.status in states.ALLOCATION_TERMINAL:
                     return
                 time.sleep(FOLLOW_PAUSE_S)
-                allocation.refresh_from_db(fields=LOOKED_AT)
+                allocation.refresh_from_db(fields=POLLED_FIELDS)
             if stopped():
                 return
             wanted = allocation.attempt
@@ -241,63 +273,65 @@ class AllocationLogs:
                 yield wanted, [build_log_notice(f"attempt {wanted} begins")]
 
 
-def _only_on_its_node(allocation: Allocation, query: LogQuery) -> bool:
+def _is_only_on_its_node(allocation: Allocation, query: LogQuery) -> bool:
     """Say whether another node of the site has to be asked, because the site has no copy of the log."""
-    if not on_other_node(allocation.node):
+    if not is_sibling_node(allocation.node):
         return False
     number = allocation.attempt - 1 if query.attempt == PREVIOUS else query.attempt or allocation.attempt
     ended = number < allocation.attempt or allocation.status in states.ALLOCATION_TERMINAL
     if not ended:
         return True
-    if has_copy(allocation, number):
+    if has_log_copy(allocation, number):
         return False
     # The last attempt of a lost node has no copy. Without a number, an earlier one is better than a refusal.
-    earlier = not query.attempt and any(attempt < number for attempt in stored(allocation, LOG))
+    earlier = not query.attempt and any(attempt < number for attempt in load_stored_attempts(allocation, LOG))
     return not (earlier and list_absence_reasons(allocation.node_id, timezone.now()))
 
 
-def _fetch(allocation: Allocation, query: LogQuery) -> None:
+def _fetch_from_site_storage(allocation: Allocation, query: LogQuery) -> None:
     """Bring the logs that only the site's storage has. The log of a running attempt does not depend on that."""
     try:
-        logs_fetch(allocation)
+        fetch_stored_logs(allocation)
     except Refusal:
         if query.attempt or allocation.status in states.ALLOCATION_TERMINAL:
             raise
 
 
-def _until_lost(chunks: Iterator[bytes], tell: Tell | None) -> Iterator[bytes]:
+def _stream_until_node_lost(chunks: Iterator[bytes], notify: NoticeCallback | None) -> Iterator[bytes]:
     """Yield the log of another node, and end it with a notice if that node goes away."""
     try:
         yield from chunks
-    except NodeAway:
+    except NodeAwayError:
         lost = build_broken_notice("the connection to its node was lost")[2]
-        if tell:
-            tell(lost)
-        yield b"" if tell else b"\n" + lost
+        if notify:
+            notify(lost)
+        yield b"" if notify else b"\n" + lost
 
 
-def _while_prepared(
-    allocation: Allocation, query: LogQuery, place: Cursor, stopped: Callable[[], bool]
-) -> Iterator[Tagged]:
+def _follow_build(
+    allocation: Allocation, query: LogQuery, cursor: Cursor, stopped: Callable[[], bool]
+) -> Iterator[AttemptBatch]:
     """Follow a build that comes before the first attempt. The log of that attempt continues after the cursor."""
     while not allocation.attempt and not stopped():
-        if _built(allocation):
-            place.switch_attempt(1)
-            for batch in read(Attempt(allocation, 1), replace(query, attempt=1), place, stopped):
+        if _has_build_log(allocation):
+            cursor.switch_attempt(1)
+            for batch in read_attempt_log(
+                AttemptLog(allocation, 1), replace(query, attempt=1), cursor, stopped
+            ):
                 yield 1, batch
             return
         if allocation.status in states.ALLOCATION_TERMINAL:
             return
         time.sleep(FOLLOW_PAUSE_S)
-        allocation.refresh_from_db(fields=LOOKED_AT)
+        allocation.refresh_from_db(fields=POLLED_FIELDS)
 
 
-def _built(allocation: Allocation) -> bool:
+def _has_build_log(allocation: Allocation) -> bool:
     """Say whether the preparation of an allocation without an attempt builds its image, or has built it."""
-    return allocation.progress.startswith(BUILDING) or wrote(allocation, 1)
+    return allocation.progress.startswith(BUILDING) or has_stored_output(allocation, 1)
 
 
-def _named(allocation: Allocation, attempt: int) -> list[LogPiece]:
+def _build_attempt_notice(allocation: Allocation, attempt: int) -> list[LogPiece]:
     """Return a notice when the log is not that of the newest attempt."""
     if attempt >= allocation.attempt or not allocation.current:
         return []
@@ -305,53 +339,53 @@ def _named(allocation: Allocation, attempt: int) -> list[LogPiece]:
     return [build_log_notice(text)]
 
 
-def _begun(allocation: Allocation) -> bool:
+def _has_started(allocation: Allocation) -> bool:
     """Say whether the newest attempt has started. A row that waits for its start already has the new number.
 
     The log of one whose image is being built begins with the output of the build.
     """
-    over = allocation.status in states.ALLOCATION_TERMINAL
+    has_ended = allocation.status in states.ALLOCATION_TERMINAL
     writes = allocation.status != Allocation.Status.PENDING or allocation.progress.startswith(BUILDING)
-    return allocation.attempt > 0 and (over or writes)
+    return allocation.attempt > 0 and (has_ended or writes)
 
 
-class Attempt:
-    """The log of one attempt; implements `workers.streams.log.reader.Source`."""
+class AttemptLog:
+    """The log of one attempt; implements `workers.streams.log.reader.AttemptLogSource`."""
 
     def __init__(self, allocation: Allocation, number: int) -> None:
         self.allocation = preview_next_attempt(allocation) if number > allocation.attempt else allocation
         self.number = number
 
-    def live(self, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
+    def read_live(self, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
         """Yield the log from the execution."""
         row = self.allocation
         if self.number != row.attempt or row.status in states.ALLOCATION_TERMINAL:
             raise ExecutorError(Cause.GONE, "the attempt has ended")
-        yield from live(row, query, stopped)
+        yield from read_live_log(row, query, stopped)
 
-    def kept(self, query: LogQuery) -> Iterator[list[LogPiece]]:
+    def read_stored(self, query: LogQuery) -> Iterator[list[LogPiece]]:
         """Yield the log that was stored when the attempt ended."""
-        return files.read(
-            attempt_folder(self.allocation, self.number),
+        return files.read_log_files(
+            get_attempt_folder(self.allocation, self.number),
             query.stream,
             tail=query.tail,
             since_ns=query.since_ns,
             until_ns=query.until_ns,
         )
 
-    def runs(self) -> bool:
+    def is_running(self) -> bool:
         """Say whether the attempt has not ended, by reading its row again."""
         rows = Allocation.objects.filter(pk=self.allocation.pk, attempt__lte=self.number)
         return rows.exclude(status__in=states.ALLOCATION_TERMINAL).exists()
 
-    def wrote(self) -> bool:
+    def has_output(self) -> bool:
         """Say whether the attempt has written anything."""
         with contextlib.suppress(ExecutorError):
-            if any(self.live(LogQuery(tail=1), never)):
+            if any(self.read_live(LogQuery(tail=1), never_stop)):
                 return True
-        return wrote(self.allocation, self.number)
+        return has_stored_output(self.allocation, self.number)
 
 
-def _batches(tagged: Iterator[Tagged]) -> Iterator[list[LogPiece]]:
+def _strip_attempt_numbers(tagged: Iterator[AttemptBatch]) -> Iterator[list[LogPiece]]:
     for _, batch in tagged:
         yield batch

@@ -24,8 +24,8 @@ from deployments.storage.secret.services import load_secret_masks
 from node.workers.locks import hold_file_lock
 from node.workers.stopping import raise_if_stopping
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.process.shim import Log, times_of
-from workers.executors.registry import executors
+from workers.executors.process.shim import RotatingLog, get_times_path
+from workers.executors.registry import get_executors
 from workers.streams.log.files import MISSING, NAMES
 
 logger = logging.getLogger(__name__)
@@ -33,72 +33,74 @@ PREFIX = "attempt-"
 # The archive with the results of an attempt, beside its log; see `workers.storage.files.results`.
 RESULTS = "results.tar"
 # This file says that no results will come from another node or site.
-OVER = ".results-over"
+RESULTS_OVER_MARKER = ".results-over"
 # This file says that all of a log has come from another site.
-WHOLE = ".whole"
+COMPLETE_MARKER = ".whole"
 # This file says that a log has come from another node, or from the site's storage.
-COPY = ".copy"
+COPY_MARKER = ".copy"
 
 
-def root() -> Path:
+def get_logs_root() -> Path:
     """Return the folder that holds a folder for each deployment."""
     path: Path = settings.DMS_HOME.path("work", "deployments")
     return path
 
 
-def folder_of(allocation: Allocation) -> Path:
+def get_allocation_log_folder(allocation: Allocation) -> Path:
     """Return the folder of the allocation's stored logs."""
-    return root() / allocation.deployment_id / str(allocation)
+    return get_logs_root() / allocation.deployment_id / str(allocation)
 
 
-def attempt_folder(allocation: Allocation, attempt: int) -> Path:
+def get_attempt_folder(allocation: Allocation, attempt: int) -> Path:
     """Return the folder with the log of one attempt. In earlier releases it is the allocation's own folder."""
-    folder = folder_of(allocation)
-    found = folder / f"{PREFIX}{attempt}"
+    folder = get_allocation_log_folder(allocation)
+    path = folder / f"{PREFIX}{attempt}"
     old = folder / "stdout.log"
-    if not found.exists() and attempt == allocation.attempt and old.is_file() and not old.is_symlink():
+    if not path.exists() and attempt == allocation.attempt and old.is_file() and not old.is_symlink():
         return folder
-    return found
+    return path
 
 
-def kept_attempts(allocation: Allocation) -> list[int]:
+def list_local_log_attempts(allocation: Allocation) -> list[int]:
     """Return the attempts whose logs are stored, oldest first."""
-    names = [path.name.removeprefix(PREFIX) for path in folder_of(allocation).glob(f"{PREFIX}*")]
+    names = [
+        path.name.removeprefix(PREFIX) for path in get_allocation_log_folder(allocation).glob(f"{PREFIX}*")
+    ]
     return sorted(int(name) for name in names if name.isdigit())
 
 
-def wrote(allocation: Allocation, attempt: int) -> bool:
+def has_stored_output(allocation: Allocation, attempt: int) -> bool:
     """Say whether the attempt's stored log has any text."""
-    folder = attempt_folder(allocation, attempt)
-    return any(_size(folder / f"{name}.log") for name in NAMES.values())
+    folder = get_attempt_folder(allocation, attempt)
+    return any(_measure_log(folder / f"{name}.log") for name in NAMES.values())
 
 
-def live(
+def read_live_log(
     allocation: Allocation, query: LogQuery, stopped: Callable[[], bool] = lambda: False
 ) -> Iterator[list[LogPiece]]:
     """Yield the log from the executor, without the values of secrets.
 
     ExecutorError when this fails, with the cause `gone` without an execution.
     """
-    executor = executors(allocation.node.identity.did).get(allocation.executor)
+    executor = get_executors(allocation.node.identity.did).get(allocation.executor)
     if executor is None or not allocation.execution_id:
         raise ExecutorError(Cause.GONE, "the allocation has not started yet")
     covers = load_secret_masks(allocation)
     if query.follow:
         close_database_connection()
-    yield from covers.mask_log(executor.pieces(allocation.execution_id, query, stopped))
+    yield from covers.mask_log(executor.read_log_pieces(allocation.execution_id, query, stopped))
 
 
-def keep_logs(allocation: Allocation) -> None:
+def store_attempt_log(allocation: Allocation) -> None:
     """Copy the log of the current attempt to files, before its execution is removed.
 
     An error only loses the log, and never prevents the end of the attempt. An incomplete copy never replaces a longer
     one.
     """
     try:
-        with _locked(folder_of(allocation)) as folder:
-            _keep(allocation, folder / f"{PREFIX}{allocation.attempt}")
-            _lead(folder, allocation.attempt)
+        with _lock_folder(get_allocation_log_folder(allocation)) as folder:
+            _store_live_log(allocation, folder / f"{PREFIX}{allocation.attempt}")
+            _link_newest_attempt(folder, allocation.attempt)
             _drop_oldest(allocation)
     except OSError as error:
         logger.warning("storing the log of %s: %s", allocation.pk, error)
@@ -107,16 +109,16 @@ def keep_logs(allocation: Allocation) -> None:
 
 
 @contextlib.contextmanager
-def _locked(folder: Path) -> Iterator[Path]:
+def _lock_folder(folder: Path) -> Iterator[Path]:
     """Lock the folder, so that a copy made before the attempt's end cannot replace the final copy."""
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     with hold_file_lock(folder / ".lock"):
         yield folder
 
 
-def keep_pieces(allocation: Allocation, attempt: int, batches: Iterable[list[LogPiece]]) -> None:
+def store_log_pieces(allocation: Allocation, attempt: int, batches: Iterable[list[LogPiece]]) -> None:
     """Store a log from another site. OSError, or an exception of `batches`, leaves the stored log unchanged."""
-    with _locked(folder_of(allocation)) as folder:
+    with _lock_folder(get_allocation_log_folder(allocation)) as folder:
         target = folder / f"{PREFIX}{attempt}"
         target.mkdir(exist_ok=True, mode=0o700)
         fresh = target / ".new"
@@ -127,14 +129,14 @@ def keep_pieces(allocation: Allocation, attempt: int, batches: Iterable[list[Log
             _replace_all(fresh, target, whole=True)
         finally:
             shutil.rmtree(fresh, ignore_errors=True)
-        _lead(folder, max(kept_attempts(allocation)))
+        _link_newest_attempt(folder, max(list_local_log_attempts(allocation)))
         _drop_oldest(allocation)
 
 
 @contextlib.contextmanager
-def replacing(target: Path) -> Iterator[Path]:
+def stage_log_replacement(target: Path) -> Iterator[Path]:
     """Give an empty folder for the copy of a log. Its files then replace those in the folder of an attempt."""
-    with _locked(target.parent) as folder:
+    with _lock_folder(target.parent) as folder:
         fresh = target / ".new"
         shutil.rmtree(fresh, ignore_errors=True)
         fresh.mkdir(mode=0o700, parents=True)
@@ -145,24 +147,24 @@ def replacing(target: Path) -> Iterator[Path]:
                 path.replace(target / path.name)
         finally:
             shutil.rmtree(fresh, ignore_errors=True)
-        (target / COPY).touch()
+        (target / COPY_MARKER).touch()
         if not (folder / "stdout.log").exists():
-            _lead(folder, int(target.name.removeprefix(PREFIX)))
+            _link_newest_attempt(folder, int(target.name.removeprefix(PREFIX)))
 
 
-def _keep(allocation: Allocation, folder: Path) -> None:
+def _store_live_log(allocation: Allocation, folder: Path) -> None:
     folder.mkdir(exist_ok=True, mode=0o700)
     fresh = folder / ".new"
     try:
         for last in (False, True):
             shutil.rmtree(fresh, ignore_errors=True)
             fresh.mkdir(mode=0o700)
-            fault = _copy(allocation, fresh)
-            if fault is None or last or not fault.transient:
+            error = _copy(allocation, fresh)
+            if error is None or last or not error.transient:
                 break
-        if fault is not None:
-            logger.warning("the log of %s: %s", allocation.pk, fault.detail)
-        _replace_all(fresh, folder, whole=fault is None)
+        if error is not None:
+            logger.warning("the log of %s: %s", allocation.pk, error.detail)
+        _replace_all(fresh, folder, whole=error is None)
     finally:
         shutil.rmtree(fresh, ignore_errors=True)
 
@@ -170,7 +172,7 @@ def _keep(allocation: Allocation, folder: Path) -> None:
 def _copy(allocation: Allocation, folder: Path) -> ExecutorError | None:
     """Write the executor's log to `folder`. Return the error if the executor could not deliver all of it."""
     try:
-        _write(live(allocation, LogQuery()), folder)
+        _write(read_live_log(allocation, LogQuery()), folder)
     except ExecutorError as error:
         return error
     return None
@@ -178,9 +180,10 @@ def _copy(allocation: Allocation, folder: Path) -> ExecutorError | None:
 
 def _write(batches: Iterable[list[LogPiece]], folder: Path) -> None:
     logs = {
-        number: Log(str(folder / f"{name}.log"), 2 * NUMBERS.log_max_bytes) for number, name in NAMES.items()
+        number: RotatingLog(str(folder / f"{name}.log"), 2 * NUMBERS.log_max_bytes)
+        for number, name in NAMES.items()
     }
-    wrote = 0
+    last_stream = 0
     missing: list[bytes] = []
     try:
         for batch in batches:
@@ -189,8 +192,8 @@ def _write(batches: Iterable[list[LogPiece]], folder: Path) -> None:
                 if number == NOTICE and is_gap_notice(payload):
                     missing.append(payload)
                 if number in logs:
-                    logs[number].write(payload, at_ns, switched=number != wrote)
-                    wrote = number
+                    logs[number].write(payload, at_ns, switched=number != last_stream)
+                    last_stream = number
     finally:
         for log in logs.values():
             log.close()
@@ -208,35 +211,35 @@ def _replace_all(fresh: Path, folder: Path, *, whole: bool) -> None:
 
 
 def _replace(fresh: Path, path: Path, *, whole: bool) -> None:
-    size = _size(fresh)
-    if (not whole or not size) and path.exists() and _size(path) >= size:
+    size = _measure_log(fresh)
+    if (not whole or not size) and path.exists() and _measure_log(path) >= size:
         return
     for name in ("", ".1"):
-        for one in (Path(times_of(f"{fresh}{name}")), Path(f"{fresh}{name}")):
-            target = path.parent / one.name
-            if one.exists():
-                one.replace(target)
+        for source in (Path(get_times_path(f"{fresh}{name}")), Path(f"{fresh}{name}")):
+            target = path.parent / source.name
+            if source.exists():
+                source.replace(target)
             else:
                 target.unlink(missing_ok=True)
 
 
-def _size(path: Path) -> int:
+def _measure_log(path: Path) -> int:
     older = path.with_name(f"{path.name}.1")
-    return sum(one.stat().st_size for one in (path, older) if one.exists())
+    return sum(part.stat().st_size for part in (path, older) if part.exists())
 
 
-def _lead(folder: Path, attempt: int) -> None:
+def _link_newest_attempt(folder: Path, attempt: int) -> None:
     """Let the links in the allocation's folder point to the newest attempt."""
     for name in NAMES.values():
-        link, made = folder / f"{name}.log", folder / f".{name}.link"
+        link, new_link = folder / f"{name}.log", folder / f".{name}.link"
         target = f"{PREFIX}{attempt}/{name}.log"
         if link.is_symlink() and os.readlink(link) == target:  # noqa: PTH115
             continue
-        made.unlink(missing_ok=True)
-        made.symlink_to(target)
-        made.replace(link)
+        new_link.unlink(missing_ok=True)
+        new_link.symlink_to(target)
+        new_link.replace(link)
 
 
 def _drop_oldest(allocation: Allocation) -> None:
-    for attempt in kept_attempts(allocation)[: -NUMBERS.log_attempts_kept]:
-        shutil.rmtree(folder_of(allocation) / f"{PREFIX}{attempt}", ignore_errors=True)
+    for attempt in list_local_log_attempts(allocation)[: -NUMBERS.log_attempts_kept]:
+        shutil.rmtree(get_allocation_log_folder(allocation) / f"{PREFIX}{attempt}", ignore_errors=True)

@@ -26,7 +26,7 @@ from node.models import Reservation
 from node.outside import OUTSIDE
 from tests.support.runner import InlineRunner
 from tests.unit.deployments import world
-from workers.runner.job import attempt_of
+from workers.runner.job import build_attempt_fields
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -79,7 +79,9 @@ def test_timelines_and_bids_are_those_of_one_after_the_other(node, queue):
 
 
 def started(rows) -> list[ReportReceipt]:
-    return store_instance_reports([StartedReport(**attempt_of(row), at=timezone.now()) for row in rows])
+    return store_instance_reports(
+        [StartedReport(**build_attempt_fields(row), at=timezone.now()) for row in rows]
+    )
 
 
 def test_the_ends_of_many_cost_the_queries_of_two(node):
@@ -93,7 +95,9 @@ def test_the_ends_of_many_cost_the_queries_of_two(node):
             advance_deployments(keys)
             store_instance_reports(
                 [
-                    EndedReport(**attempt_of(row), ending=ExecutionEnd(Cause.COMPLETED, exit_code=0))
+                    EndedReport(
+                        **build_attempt_fields(row), ending=ExecutionEnd(Cause.COMPLETED, exit_code=0)
+                    )
                     for row in rows
                 ]
             )

@@ -24,7 +24,7 @@ from deployments.spec.translate import translate_compose
 from node.machine.rules.binding import format_port_binding, parse_port_binding
 from node.models import PortReservation, Reservation
 from tests.unit.deployments import world
-from workers.executors.docker.rules.container import Surroundings, container
+from workers.executors.docker.rules.container import HostSettings, build_container_document
 from workers.executors.order import ExecutionRequest
 
 DOCKER = {"type": "docker", "image": "alpine:3"}
@@ -101,8 +101,8 @@ def test_it_goes_through_document_manifest_and_engine() -> None:
         work_dir=Path("/nowhere"),
         ports=(PortBinding(5432, 5432, "tcp", "127.0.0.1"), PortBinding(20000, 80)),
     )
-    there = Surroundings(network="n", bind_address="0.0.0.0", pids_max=1, log_max_bytes=1, host_config={})
-    assert container(request, there)["HostConfig"]["PortBindings"] == {
+    there = HostSettings(network="n", bind_address="0.0.0.0", pids_max=1, log_max_bytes=1, host_config={})
+    assert build_container_document(request, there)["HostConfig"]["PortBindings"] == {
         "5432/tcp": [{"HostIp": "127.0.0.1", "HostPort": "5432"}],
         "80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "20000"}],
     }

@@ -31,7 +31,7 @@ from node.actors.registry import Call
 from node.models import Node, Reservation
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import ID, Orchestrator, commit
-from workers.runner.request import order_for
+from workers.runner.request import build_work_order
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -79,7 +79,7 @@ def test_a_later_ensemble_changes_nothing_that_an_instance_runs(site: Orchestrat
     site.tree["scripts"] = {"setup": "echo first"}
     site.tree["allocations"]["one"]["provision"] = ["setup"]
     site.run("one")
-    first = order_for(site.row("one"), make_folders=False)
+    first = build_work_order(site.row("one"), make_folders=False)
     site.tree["scripts"]["setup"] = "echo second"
     site.tree["allocations"]["one"]["execution"]["cmd"] = ["false"]
     cores(site, "one", 1)
@@ -88,7 +88,7 @@ def test_a_later_ensemble_changes_nothing_that_an_instance_runs(site: Orchestrat
     site.run("two", number=2)
     site.stop("one")
     site.start("one")
-    then = order_for(site.row("one"), make_folders=False)
+    then = build_work_order(site.row("one"), make_folders=False)
     assert (then.workload, then.scripts, then.cpu_centicores) == (
         first.workload,
         first.scripts,

@@ -53,7 +53,7 @@ from tests.unit.deployments.played_site import (
 )
 from tests.unit.deployments.updating import changed
 from tests.unit.node.doorway import House
-from workers.remote.results import OfSite
+from workers.remote.results import SiteResultsSource
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 ANN = {"actor": "did:key:zAnn", "name": "ann"}
@@ -396,7 +396,7 @@ def test_messages_name_the_round_of_an_instance(
     for row in Allocation.objects.filter(name="one"):
         for what in ("logs", "exec"):
             route_to_allocation(row, what, {})
-        OfSite(row, there.other.did).find()
+        SiteResultsSource(row, there.other.did).fetch_info()
         assert {one.payload()["AllocName"] for one in there.other.seen[-3:]} == {f"n.one~{row.round}"}
     # Both may wait for their start at once.
     Allocation.objects.filter(name="one").update(status="pending")

@@ -46,7 +46,7 @@ from node.peers.exclusions import record_agreement_end
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import ID, allocate, commit
 from tests.unit.deployments.world import parse_or_refuse
-from workers.runner.request import order_for
+from workers.runner.request import build_work_order
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 WANTED = Wanted(wanted=True)
@@ -98,7 +98,9 @@ def test_a_request_is_answered_with_a_signed_bid_once(node: Node, other: Identit
 def test_a_job_keeps_images_for_its_person_and_counts_for_its_site(node: Node, other: Identity) -> None:
     bid(node, other, tree())
     commit(other, node, tree(), person="a" * 16)
-    assert {order_for(row).owner_did for row in Allocation.objects.all()} == {f"{other.did}#{'a' * 16}"}
+    assert {build_work_order(row).owner_did for row in Allocation.objects.all()} == {
+        f"{other.did}#{'a' * 16}"
+    }
     assert {row.owner for row in Reservation.objects.all()} == {other}
 
 

@@ -184,7 +184,7 @@ def test_paused_task_runs_again_only_with_a_retry_and_begins_empty(here, there, 
     ended_at = (timezone.now() - timedelta(days=9)).isoformat()
     interrupt(there, deployment, "site_offline", paused=True, ended_at=ended_at)
     assert again(deployment).status == status and not list_due_checkpoints()
-    assert logs.due(timezone.now()) == [deployment.allocations.get().pk]
+    assert logs.list_pending_remote_logs(timezone.now()) == [deployment.allocations.get().pk]
 
 
 def test_paused_service_continues(here, there):

@@ -16,7 +16,7 @@ from dmsweb.api.bandwidth import MEASUREMENTS, PATH, Widths
 from dmsweb.api.limits import BodyLimit
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
-from workers.transport.https import Https
+from workers.transport.https import HttpsTransport
 
 pytestmark = pytest.mark.slow
 
@@ -57,7 +57,7 @@ def test_bytes_are_counted_and_everything_else_passes_on(site: tuple[str, Widths
 
 def test_a_way_within_the_machine_is_wide(site: tuple[str, Widths]) -> None:
     # It is as narrow as the machine is busy: what is measured tells of both.
-    wait_for(lambda: Https().measure_bandwidth_kbps(site[0], 30.0) > 10_000, what="a wide way")
+    wait_for(lambda: HttpsTransport().measure_bandwidth_kbps(site[0], 30.0) > 10_000, what="a wide way")
 
 
 def test_a_busy_site_and_one_that_counts_nothing_say_so(
@@ -69,10 +69,10 @@ def test_a_busy_site_and_one_that_counts_nothing_say_so(
         MEASUREMENTS.hold_slot(("127.0.0.1",)),
         pytest.raises(Unreachable, match="DMS_WIDTHS_AT_ONCE") as busy,
     ):
-        Https().measure_bandwidth_kbps(address, 3.0)
+        HttpsTransport().measure_bandwidth_kbps(address, 3.0)
     assert busy.value.again
     with pytest.raises(Unreachable, match="404"):
-        Https().measure_bandwidth_kbps(f"{address}/other", 3.0)
+        HttpsTransport().measure_bandwidth_kbps(f"{address}/other", 3.0)
 
 
 def test_a_measurement_that_stops_halfway_gives_its_place_back() -> None:

@@ -21,7 +21,7 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.world import parse_or_refuse
 from workers.executors.base import Cause, ExecutorError
-from workers.runner.request import order_for
+from workers.runner.request import build_work_order
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 GIVE, WITHDRAW, LIST = (f"/dms/allowance/{name}" for name in ("give", "withdraw", "list"))
@@ -103,10 +103,10 @@ def test_what_was_withdrawn_is_refused_at_the_next_start(people):
     deployment = world.submit(people.node, bob, mounting("/srv"))
     deployment_advance(deployment.pk)
     row = Allocation.objects.get(deployment=deployment)
-    assert [str(mount.source) for mount in order_for(row).mounts] == ["/srv"]
+    assert [str(mount.source) for mount in build_work_order(row).mounts] == ["/srv"]
     ask(alice, WITHDRAW, Allowance="host_paths", Path="/srv", For=["bob"])
     with pytest.raises(ExecutorError) as refused:
-        order_for(row)
+        build_work_order(row)
     assert refused.value.cause is Cause.CONFINEMENT
     assert "(alice) to run: ./dms allow host_paths /srv --for bob" in refused.value.detail
     assert Deployment.objects.get(pk=deployment.pk).owner == bob

@@ -25,7 +25,7 @@ from dmsweb.cli.files.compose import converted
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.scan import Reader, scan
 from dmsweb.cli.files.uploads import Uploads
-from workers.storage.files.store import Store
+from workers.storage.files.store import BundleStore
 
 
 class Played:
@@ -33,7 +33,7 @@ class Played:
 
     output = Output()
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: BundleStore) -> None:
         self.store = store
         self.bodies: list[bytes] = []
         self.breaks_after = 1_000
@@ -71,7 +71,7 @@ def test_an_interrupted_upload_continues(
 ) -> None:
     monkeypatch.setattr("dmsweb.cli.common.patience.PATIENCE_S", 0.0)
     monkeypatch.setattr(uploading, "GROUP_BYTES", BUNDLE_CHUNK_BYTES)
-    site: Any = Played(Store(tmp_path / "store"))
+    site: Any = Played(BundleStore(tmp_path / "store"))
     site.breaks_after = 4
     with pytest.raises(Refusal, match="broke"):
         uploading.upload(site, folder, "top")
@@ -93,7 +93,7 @@ def test_a_missing_group_that_overtakes_a_stored_one_does_not_send_it_again(tmp_
     monkeypatch.setattr(uploading, "GROUP_BYTES", 1)
     threads = Mock()
     monkeypatch.setattr(uploading, "ThreadPoolExecutor", lambda *_, **__: threads)
-    site = Played(Store(tmp_path / "store"))
+    site = Played(BundleStore(tmp_path / "store"))
     site.store.add(b"stored")
     sender = uploading.Sender(site, Mock())
     for chunk in (b"stored", b"new"):
@@ -128,7 +128,7 @@ def test_what_the_folder_ignores_stays_behind(tmp_path: Path) -> None:
 
 
 def test_a_file_that_changes_meanwhile_is_named(tmp_path: Path, folder: Path) -> None:
-    site: Any = Played(Store(tmp_path / "store"))
+    site: Any = Played(BundleStore(tmp_path / "store"))
     uploads = Uploads()
     uploads.folder = folder.parent
     uploads.pack_path("./top")
@@ -161,7 +161,7 @@ def test_links_that_lead_out_stay_behind_and_are_named(folder: Path) -> None:
 
 
 def test_a_changed_time_sends_no_content_again(tmp_path: Path, folder: Path) -> None:
-    site: Any = Played(Store(tmp_path / "store"))
+    site: Any = Played(BundleStore(tmp_path / "store"))
     first = uploading.upload(site, folder, "top", dated=True)
     for path in folder.iterdir():
         os.utime(path, (5, 5))
@@ -191,7 +191,7 @@ def project(tmp_path: Path) -> Path:
 
 
 def translated(project: Path, service: str) -> Any:
-    site: Any = Played(Store(project / "store"))
+    site: Any = Played(BundleStore(project / "store"))
     content = f"services: {{web: {{image: x, {service}}}}}".encode()
     return converted(["compose.yaml"], project, content=content, uploads=Uploads(site=site)).ensemble
 

@@ -16,8 +16,8 @@ from dmsweb.cli.files.context import packed_by, with_contexts
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.scan import scan
 from dmsweb.cli.files.uploads import Uploads
-from workers.storage.files.context import Folder
-from workers.storage.files.store import Store
+from workers.storage.files.context import BundleBuildContext
+from workers.storage.files.store import BundleStore
 
 TEXT = """\
 allocations:
@@ -81,11 +81,11 @@ def test_an_image_gets_nothing_that_docker_leaves_out(
     top = written(
         tmp_path / "top", {"Dockerfile": "FROM x", "tls/server.key": "private", "data/a": "", **files}
     )
-    store = Store(tmp_path / "store")
+    store = BundleStore(tmp_path / "store")
     ignored = IgnoreRules.for_build(files_of(top), "Dockerfile") if by_command_line else None
     digest = scan(top, lambda _, data: store.add(data), ignored=ignored).digest
     assert by_command_line == (store.file(digest, "tls/server.key", 100) is None)
-    folder = Folder(store, digest, lambda: None, again=False)
+    folder = BundleBuildContext(store, digest, lambda: None, refetchable=False)
     with tarfile.open(fileobj=io.BytesIO(b"".join(folder.archive({".dockerignore": b""}, ["/"])))) as tar:
         assert [os.path.normpath(one.name) for one in tar if one.isreg()] == [".dockerignore", *left]
     assert folder.read("Dockerfile") == b"FROM x"

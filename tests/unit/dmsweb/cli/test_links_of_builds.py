@@ -19,13 +19,13 @@ from deployments.spec.formats.entries import (
 from deployments.spec.formats.ignore import IgnoreRules
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.scan import scan
-from workers.storage.files.context import Folder
-from workers.storage.files.store import Store
-from workers.storage.files.trees import tree_of
+from workers.storage.files.context import BundleBuildContext
+from workers.storage.files.store import BundleStore
+from workers.storage.files.trees import ensure_bundle_tree
 
 
 def test_only_a_build_gets_a_link_that_leads_out(tmp_path: Path) -> None:
-    top, store = tmp_path / "top", Store(tmp_path / "store")
+    top, store = tmp_path / "top", BundleStore(tmp_path / "store")
     (top / "enabled").mkdir(parents=True)
     (top / "enabled/site").symlink_to("/etc/available/site")
     (top / "ignored").symlink_to("/etc")
@@ -35,9 +35,9 @@ def test_only_a_build_gets_a_link_that_leads_out(tmp_path: Path) -> None:
     found = scan(top, lambda _, data: store.add(data), ignored=ignored, for_image=True)
     assert not found.left_out
     store.commit_bundle(found.digest)
-    folder = Folder(store, found.digest, lambda: None, again=False)
+    folder = BundleBuildContext(store, found.digest, lambda: None, refetchable=False)
     assert list(folder.entries())[2:] == [BundleEntry(b"enabled/site", LINK, to=b"/etc/available/site")]
-    assert not any(path.is_symlink() for path in tree_of(store, found.digest).rglob("*"))
+    assert not any(path.is_symlink() for path in ensure_bundle_tree(store, found.digest).rglob("*"))
     with tarfile.open(fileobj=io.BytesIO(b"".join(folder.archive({}, [""])))) as archive:
         assert not any(entry.issym() for entry in archive)
 

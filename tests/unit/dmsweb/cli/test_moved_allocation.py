@@ -32,7 +32,7 @@ from tests.support.rows import instance_row
 from tests.unit.deployments import world
 from tests.unit.dmsweb.elsewhere import Spread
 from tests.unit.dmsweb.moved import Moved, move
-from workers.streams import questions
+from workers.streams import stream_requests
 from workers.streams.log import source
 
 pytestmark = pytest.mark.slow
@@ -59,13 +59,15 @@ def moved(people: Any, monkeypatch: pytest.MonkeyPatch) -> Moved:
     """The moved service. Each further machine answers for a log with its name and the attempt that it was asked for."""
     monkeypatch.setenv("DMS_NODE_ID", str(people.node.pk))
 
-    def read_stream(node: Node, asked: questions.LogText, *_: Any) -> Iterator[bytes]:
+    def read_stream(node: Node, asked: stream_requests.LogText, *_: Any) -> Iterator[bytes]:
         number = asked.query.attempt or Allocation.objects.get(pk=asked.allocation).attempt
         yield f"{node.name} attempt {number}\n".encode()
 
-    monkeypatch.setattr(source, "read_stream", read_stream)
+    monkeypatch.setattr(source, "read_node_stream", read_stream)
     monkeypatch.setattr(
-        source, "ask_node", lambda _, asked: b"[]" if isinstance(asked, questions.LogAttempts) else b'""'
+        source,
+        "request_from_node",
+        lambda _, asked: b"[]" if isinstance(asked, stream_requests.LogAttempts) else b'""',
     )
     monkeypatch.setattr(WORKER_INTERFACES, "logs", source.AllocationLogs())
     made = move(people)

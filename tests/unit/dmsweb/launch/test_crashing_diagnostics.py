@@ -27,10 +27,10 @@ def test_doctor_reports_crash_and_continues(tmp_path: Path, monkeypatch: pytest.
 
 def test_worker_reports_other_executors(monkeypatch: pytest.MonkeyPatch) -> None:
     executors = {
-        "process": SimpleNamespace(availability=crash),
-        "docker": SimpleNamespace(availability=lambda: Availability(True)),
+        "process": SimpleNamespace(check_availability=crash),
+        "docker": SimpleNamespace(check_availability=lambda: Availability(True)),
     }
-    monkeypatch.setattr(registry, "executors", lambda _: executors)
+    monkeypatch.setattr(registry, "get_executors", lambda _: executors)
     report = registry.availability_report()
     assert report["docker"].available and not report["process"].available
     assert "no such call" in report["process"].detail
@@ -39,5 +39,5 @@ def test_worker_reports_other_executors(monkeypatch: pytest.MonkeyPatch) -> None
 @pytest.mark.parametrize("detector", ["gpu_nvidia.read_nvidia_gpus", "gpu.read_sysfs_gpus"])
 def test_gpu_detection_logs_crash(detector: str, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
     monkeypatch.setattr(f"workers.probes.{detector}", crash)
-    gpu.gpus()
+    gpu.list_gpu_uses()
     assert "no such call" in caplog.text

@@ -208,12 +208,12 @@ def test_a_sandbox_whose_limits_cannot_be_set_does_not_count(monkeypatch: pytest
     """Root runs nothing without control groups, and other users run only the work of their own site."""
 
     def none(*_: object, **__: object) -> None:
-        raise cgroups.GroupsLacking("no part of it is delegated to this user")
+        raise cgroups.CgroupsUnavailableError("no part of it is delegated to this user")
 
-    monkeypatch.setattr(cgroups.Groups, "create", none)
+    monkeypatch.setattr(cgroups.CgroupManager, "create", none)
     found = sandbox.sandbox()
     assert (found.ok, "no part of it is delegated" in found.detail) == (False, True)
-    assert found.hint == cgroups.remedy()
+    assert found.hint == cgroups.describe_cgroup_fix()
 
 
 @pytest.mark.parametrize(
@@ -235,13 +235,16 @@ def test_the_advice_for_namespaces_changes_only_what_forbids_them(
     require("bwrap")
     (tmp_path / setting).parent.mkdir()
     (tmp_path / setting).write_text(f"{value}\n")
-    advice = namespaces.remedy(tmp_path)
+    advice = namespaces.describe_namespace_fix(tmp_path)
     assert said in advice
     assert advice.count("sysctl") == (value == "0")
 
 
 def test_the_manual_has_the_profile_that_doctor_gives() -> None:
-    assert f"'{namespaces.profile(Path('/usr/bin/bwrap'))}'" in (ROOT / "docs/machine.md").read_text()
+    assert (
+        f"'{namespaces.format_apparmor_profile(Path('/usr/bin/bwrap'))}'"
+        in (ROOT / "docs/machine.md").read_text()
+    )
 
 
 def test_namespaces_count_as_allowed_if_only_bubblewrap_may_make_them(
@@ -365,7 +368,7 @@ def test_the_identity_provider(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_doctor_asks_for_the_programs_of_which_routers_are_made():
     # The doctor runs before the environment exists, so it cannot import the executors' lists.
-    assert (programs.ROUTER, programs.CARRIER) == (router.PROGRAMS, router.CARRIER)
+    assert (programs.ROUTER, programs.CARRIER) == (router.PROGRAMS, router.WIREGUARD_GO)
     assert programs.FIREWALL.items() <= watchdog.IMAGE.needed.items()
 
 

@@ -24,7 +24,7 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.array.batch import Batch
 from tests.unit.dmsweb.pages.test_pages_form import NEW, SUMMARY, fields
-from workers.streams.log.storage import RESULTS, attempt_folder, keep_pieces
+from workers.streams.log.storage import RESULTS, get_attempt_folder, store_log_pieces
 
 pytestmark = pytest.mark.slow
 
@@ -173,8 +173,8 @@ def test_the_archive_has_the_logs_and_the_harmless_results_of_each_ended_task(pe
     batch.turn()
     row = Allocation.objects.get(deployment=batch.task(0).deployment_id)
     long = b"a long log\n" * 100_000
-    keep_pieces(row, row.attempt, [[(1, 1, long), (2, 2, b"warned\n")]])
-    with tarfile.open(attempt_folder(row, row.attempt) / RESULTS, "w") as left:
+    store_log_pieces(row, row.attempt, [[(1, 1, long), (2, 2, b"warned\n")]])
+    with tarfile.open(get_attempt_folder(row, row.attempt) / RESULTS, "w") as left:
         for name in ("out/empty", "../../1/results/planted"):
             left.addfile(tarfile.TarInfo(name))
 

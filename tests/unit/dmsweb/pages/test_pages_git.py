@@ -7,8 +7,8 @@ import pytest
 from deployments.access.worker_interfaces import WORKER_INTERFACES
 from deployments.spec.ensemble import parse_ensemble
 from tests.support.git_server import git, serving
-from workers.storage.files.git import fetched
-from workers.storage.files.store import Store
+from workers.storage.files.git import fetch_git_commit
+from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE
 
 pytestmark = pytest.mark.slow
@@ -20,9 +20,11 @@ DOCKERFILE = "FROM dms.local/base:1\n"
 def read(people, tmp_path, monkeypatch):
     """Return a function that serves a repository with these files, and gives its address to the form."""
     monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
-    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: Store.of(tmp_path, did))
+    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: BundleStore.for_owner(tmp_path, did))
     monkeypatch.setattr(
-        WORKER_INTERFACES, "repository", lambda did, named: fetched(Store.of(tmp_path, did), named)
+        WORKER_INTERFACES,
+        "repository",
+        lambda did, named: fetch_git_commit(BundleStore.for_owner(tmp_path, did), named),
     )
 
     def answer(files):

@@ -25,7 +25,7 @@ from node.actors.invocation import invoke
 from node.outside import OUTSIDE as OF_THE_NODE
 from tests.unit.deployments import world
 from tests.unit.deployments.updating import played, service, tree, worked
-from workers.streams.connection import copies
+from workers.streams.connection import replicas
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 STOP_FIRST = {"order": "stop-first"}
@@ -110,7 +110,7 @@ async def shop(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Sh
     monkeypatch.setattr(WORKER_INTERFACES, "connections", made)
     monkeypatch.setattr(front, "GATE", gate.Gate())
     monkeypatch.setattr(http, "POOL", http.Pool())
-    monkeypatch.setattr(copies, "NUMBERS", replace(NUMBERS, visit_route_s=1e-6))
+    monkeypatch.setattr(replicas, "NUMBERS", replace(NUMBERS, visit_route_s=1e-6))
     yield made
 
 
@@ -156,7 +156,7 @@ async def test_only_a_safe_request_without_an_answer_is_repeated(shop: Shop, met
 
 
 async def test_an_outdated_route_fails_no_request(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(copies, "NUMBERS", replace(NUMBERS, visit_route_s=600))
+    monkeypatch.setattr(replicas, "NUMBERS", replace(NUMBERS, visit_route_s=600))
     await do(shop.run, web=service())
     assert await strangers(1, "POST") == {"web 1"}
     await do(shop.apply, web=service(2))
@@ -185,7 +185,7 @@ async def test_requests_wait_through_a_gap(shop: Shop) -> None:
 
 
 async def test_after_a_long_gap_the_page_says_why(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(copies, "NUMBERS", replace(NUMBERS, visit_wait_s=0.3))
+    monkeypatch.setattr(replicas, "NUMBERS", replace(NUMBERS, visit_wait_s=0.3))
     await do(shop.run, web=service())
     await do(shop.apply, web=service(2, update=STOP_FIRST), play=False)
     await do(shop.until, desired="retire")

@@ -23,7 +23,7 @@ from tests.unit.deployments.sleeping import fall_asleep
 from tests.unit.deployments.updating import played, service, tree
 from tests.unit.dmsweb.proxy.test_visits_of_copies import application, do, shop, visitor
 from tests.unit.dmsweb.sockets.client import Socket
-from workers.streams.connection import copies
+from workers.streams.connection import replicas
 
 __all__ = ["shop"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
@@ -66,7 +66,7 @@ async def private(shop, **more):
 
 
 async def test_programs_are_held_up_to_a_number_and_then_answered(sleeper, monkeypatch):
-    monkeypatch.setattr(copies, "NUMBERS", replace(copies.NUMBERS, visit_held_max=3))
+    monkeypatch.setattr(replicas, "NUMBERS", replace(replicas.NUMBERS, visit_held_max=3))
     asking = [asyncio.create_task(visitor().post("/")) for _ in range(4)]
     refused = await next(asyncio.as_completed(asking))
     assert (refused.status_code, refused.headers["retry-after"]) == (503, "2")
@@ -80,7 +80,7 @@ async def hold_six_requests(shop, first_share, **fields):
     """Wake a service with six slow requests, and return them once its first replica has its share."""
     await do(shop.run, root={"sleep_after": "30m"}, web=service(**fields))
     await do(fall_asleep, row=shop.row)
-    port = copies.service_port(shop.row.pk, "web", 80)
+    port = replicas.get_service_port(shop.row.pk, "web", 80)
     requests = [asyncio.create_task(visitor().get("/slow")) for _ in range(6)]
     await until(lambda: port.waiting == 6 and is_woken())
     await do(played, row=shop.row)
@@ -176,7 +176,7 @@ async def test_a_copy_that_still_loads_gets_no_request_and_the_wait_has_an_end(s
     await do(sleeper.ask, verb="start", ID="shop")
     await do(played, row=sleeper.row)
     await Allocation.objects.aupdate(health="starting")
-    monkeypatch.setattr(copies, "NUMBERS", replace(copies.NUMBERS, visit_wake_s=0.5))
+    monkeypatch.setattr(replicas, "NUMBERS", replace(replicas.NUMBERS, visit_wake_s=0.5))
     assert (await visitor().post("/")).text == "it has started, and gets ready\n"
     assert not sleeper.heard
 
@@ -232,7 +232,7 @@ def test_the_rhythm_of_an_idle_editor_is_polling_and_typing_is_not():
 
 async def test_noting_a_use_adds_no_query_to_a_request(shop, monkeypatch):
     monkeypatch.setattr(meter, "INTERVAL_S", 10**9)
-    monkeypatch.setattr(copies, "NUMBERS", replace(copies.NUMBERS, visit_route_s=600))
+    monkeypatch.setattr(replicas, "NUMBERS", replace(replicas.NUMBERS, visit_route_s=600))
     await do(shop.run, root={"sleep_after": "30m"}, web=service())
     await visitor().get("/")
     queries, execute = [], CursorWrapper.execute

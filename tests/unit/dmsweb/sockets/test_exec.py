@@ -474,18 +474,18 @@ async def test_sessions_of_a_dead_process_are_ended_and_old_ones_forgotten(
     monkeypatch.setattr(terminals, "AllocationTerminals", lambda: source)
 
     def check():
-        terminals.clear_up()
+        terminals.clean_up_lost_sessions()
         assert ExecSession.objects.get().ended_at is None
         ExecSession.objects.update(seen_at=timezone.now() - timedelta(seconds=120))
-        terminals.clear_up()
-        terminals.clear_up()
+        terminals.clean_up_lost_sessions()
+        terminals.clean_up_lost_sessions()
         assert source.ended == ["played"]
         assert ExecSession.objects.get().reason == "lost"
         assert AuditEntry.objects.filter(path=EXEC, outcome="failed").count() == 1
         ask(people, session.allocation)
         ExecSession.objects.filter(opened_at=None).update(expires_at=timezone.now() - timedelta(seconds=120))
         ExecSession.objects.exclude(ended_at=None).update(ended_at=timezone.now() - timedelta(days=365))
-        terminals.clear_up()
+        terminals.clean_up_lost_sessions()
         assert not ExecSession.objects.exists()
 
     await sync_to_async(check)()

@@ -144,14 +144,14 @@ def test_the_certificate_at_the_address_of_the_site_is_read_and_told_once(
             monitor.certificates()
         assert len(told(here)) == expected
     assert Notice.objects.get().title.startswith(f"The certificate of {settings.DMS_PUBLIC_URL} ends on ")
-    assert certificates.validity_at(settings.DMS_PUBLIC_URL) is None
+    assert certificates.fetch_certificate_validity(settings.DMS_PUBLIC_URL) is None
 
 
 def test_the_own_certificate_is_read_from_its_file(tmp_path: Path) -> None:
-    validity = certificates.validity_in(TlsProxy(tmp_path, age=timedelta(days=80)).certificate)
+    validity = certificates.read_certificate_validity(TlsProxy(tmp_path, age=timedelta(days=80)).certificate)
     assert validity is not None
     assert validity.expires_soon(timezone.now())
-    assert certificates.validity_in(tmp_path / "key.pem") is None
+    assert certificates.read_certificate_validity(tmp_path / "key.pem") is None
 
 
 def test_a_grant_that_ends_soon_is_told_once(here: House) -> None:

@@ -15,7 +15,7 @@ from node.image.rules import (
     resolve_image_ids,
     select_images_to_delete,
 )
-from workers.images.stock import layers
+from workers.images.inventory import parse_image_layers
 
 NOW = datetime(2026, 1, 31, tzinfo=UTC)
 BASE, PYTHON, NODE = Layer("base", 100), Layer("python", 40), Layer("node", 30)
@@ -86,9 +86,9 @@ def test_images_share_a_layer_only_with_the_same_history_and_content() -> None:
         return [{"Created": 1, "CreatedBy": step, "Size": size} for step, size in reversed(steps)]
 
     base, empty = ("ADD rootfs", 100), ("CMD sh", 0)
-    one = layers(["x", "y", "z"], history(base, empty, ("WORKDIR /app", 0), ("COPY a", 7)))
-    two = layers(["x", "q"], history(base, empty, ("COPY b", 8)))
-    other = layers(["w"], history(base, empty))
+    one = parse_image_layers(["x", "y", "z"], history(base, empty, ("WORKDIR /app", 0), ("COPY a", 7)))
+    two = parse_image_layers(["x", "q"], history(base, empty, ("COPY b", 8)))
+    other = parse_image_layers(["w"], history(base, empty))
     assert [layer.size for layer in one] == [100, 7]
     assert one[0] == two[0] != other[0]
     assert one[1] != two[1]

@@ -109,9 +109,9 @@ def test_what_nobody_has_measured_is_said(two: tuple[Node, Node]) -> None:
 
 LOOK = """
 from dmsweb.celery import app
-from workers.runtime.queues import consumed, offer
-offer(app, "n", ())
-print(",".join(consumed(app)))
+from workers.runtime.queues import list_consumed_queues, configure_worker_queues
+configure_worker_queues(app, "n", ())
+print(",".join(list_consumed_queues(app)))
 """
 
 

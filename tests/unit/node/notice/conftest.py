@@ -20,7 +20,7 @@ from node.notice.services import notify_person
 from tests.support.receivers import HOST, Mails, Webhooks
 from tests.unit.dmsweb.conftest import People
 from tests.unit.dmsweb.conftest import people as people  # noqa: PLC0414 - a fixture
-from workers.notice.sending import send
+from workers.notice.senders import send_to_channel
 from workers.storage.files.web import ALLOWED_VARIABLE
 
 
@@ -43,7 +43,7 @@ def work(later_s: float = 0) -> None:
     Delivery.objects.update(due_at=F("due_at") - passed, asked_at=F("asked_at") - passed)
     route_new_notices()
     for key in list_due_channel_ids(timezone.now()):
-        while deliver_next_notice(key, send):
+        while deliver_next_notice(key, send_to_channel):
             pass
 
 

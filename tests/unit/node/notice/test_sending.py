@@ -26,7 +26,7 @@ from node.notice.services import notify_operators
 from node.workers.stopping import Interrupted
 from tests.support.receivers import HOST, Webhooks
 from tests.unit.node.notice.conftest import ask, tell, work
-from workers.notice.sending import send
+from workers.notice.senders import send_to_channel
 from workers.storage.files.web import ALLOWED_VARIABLE
 
 pytestmark = pytest.mark.slow
@@ -77,7 +77,7 @@ def test_a_receiver_that_was_down_gets_everything_later_with_the_same_id(people,
 
 def test_a_worker_that_dies_after_sending_causes_a_repeat_with_the_same_id(people, hooks, secret):
     def dying(*given):
-        send(*given)
+        send_to_channel(*given)
         raise Interrupted
 
     tell(people)

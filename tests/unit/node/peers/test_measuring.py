@@ -18,7 +18,7 @@ from node.peers.services.peers import upsert_peer
 from tests.support.tls_proxy import tls_proxy
 from tests.unit.node.doorway import house
 from tests.unit.node.other_site import Other, reachable
-from workers.transport.https import Https
+from workers.transport.https import HttpsTransport
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 
@@ -88,7 +88,7 @@ def answering() -> Iterator[tuple[str, int]]:
 def test_a_site_with_a_certificate_of_its_own_is_measured(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(OUTSIDE.transports, "https", Https())
+    monkeypatch.setitem(OUTSIDE.transports, "https", HttpsTransport())
     other = Other()
     with house(), answering() as upstream, tls_proxy(tmp_path) as proxy:
         proxy.upstream = upstream

@@ -24,7 +24,7 @@ from node.peers.services import revocations as revoking
 from node.peers.services.outgoing import REVOKE
 from tests.unit.node.doorway import Sender, content, house
 from tests.unit.node.other_site import Other
-from workers.p2p.loop.broadcasts.envelopes import Envelopes
+from workers.p2p.loop.broadcasts.envelopes import BroadcastInspector
 from workers.p2p.site import SiteCalls
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
@@ -108,7 +108,7 @@ def test_what_is_told_is_taken_in_by_who_hears_it(here, topic):
 
 def test_what_was_heard_there_is_not_told_again(here, topic):
     token = revoked_by(Other())
-    SiteCalls(lambda addresses: None).gossip(gossip(token).to_json(), "12D3KooWx")
+    SiteCalls(lambda addresses: None).receive_gossip(gossip(token).to_json(), "12D3KooWx")
     assert Anchor.objects.filter(kind=Anchor.Kind.REVOKE, key=token.key).exists()
     assert revoking.gossip_revocations([token.key]) == 0
     assert topic.told == []
@@ -123,14 +123,14 @@ def test_what_is_told_once_is_not_told_again(here, topic):
 def test_what_came_from_a_stranger_is_neither_taken_in_nor_kept_from_others(here, topic):
     token = revoked_by(Other())
     stranger = Sender().message(None, REVOKE, {"Token": TokenList((token,)).document()}, topic=REVOCATION)
-    SiteCalls(lambda addresses: None).gossip(stranger.to_json(), "12D3KooWx")
+    SiteCalls(lambda addresses: None).receive_gossip(stranger.to_json(), "12D3KooWx")
     assert not Anchor.objects.filter(key=token.key).exists()
     accept_revocations([token])
     assert revoking.gossip_revocations([token.key]) == 1
 
 
 def judged(envelope: Envelope):
-    return GossipAdmission(Envelopes(), AdmissionLimits()).judge_message(
+    return GossipAdmission(BroadcastInspector(), AdmissionLimits()).judge_message(
         "peer", REVOCATION, envelope.to_json(), time.time()
     )
 

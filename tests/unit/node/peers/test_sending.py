@@ -22,7 +22,7 @@ from tests.support.tls_proxy import tls_proxy
 from tests.unit.node.doorway import house
 from tests.unit.node.other_site import ADDRESS, Other, reachable
 from workers.transport import https
-from workers.transport.https import Https
+from workers.transport.https import HttpsTransport
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 # For what answers at once, unless the machine is busy with something else.
@@ -217,7 +217,7 @@ def http(status: str, body: bytes = b"", *headers: str) -> bytes:
 
 def failure(address: str, timeout_s: float = PATIENCE_S) -> Unreachable:
     with pytest.raises(Unreachable) as found:
-        Https().send_envelope(b"{}", address, "invoke", timeout_s, PATIENCE_S)
+        HttpsTransport().send_envelope(b"{}", address, "invoke", timeout_s, PATIENCE_S)
     return found.value
 
 
@@ -229,7 +229,7 @@ def test_each_step_that_fails_is_named():
     assert (refused.step, refused.again) == ("connect", True)
     assert refused.detail.endswith("cannot be reached: no connection (Connection refused)")
     with pytest.raises(Refusal, match="plain HTTP"):
-        Https().send_envelope(b"{}", "http://192.0.2.1", "invoke", 1.0, 3.0)
+        HttpsTransport().send_envelope(b"{}", "http://192.0.2.1", "invoke", 1.0, 3.0)
 
 
 @pytest.mark.parametrize(
@@ -272,7 +272,7 @@ def test_a_certificate_counts_when_its_authority_does(tmp_path, monkeypatch):
         address = f"https://localhost:{proxy.port}"
         assert failure(address).step == "tls"
         monkeypatch.setenv("DMS_PEER_CA", str(proxy.certificate))
-        assert Https().send_envelope(b"{}", address, "invoke", PATIENCE_S, PATIENCE_S) == b"{}"
+        assert HttpsTransport().send_envelope(b"{}", address, "invoke", PATIENCE_S, PATIENCE_S) == b"{}"
         assert failure(f"https://127.0.0.1:{proxy.port}").step == "tls"
     served.close()
 
@@ -280,7 +280,7 @@ def test_a_certificate_counts_when_its_authority_does(tmp_path, monkeypatch):
 def test_an_answer_knows_the_address_from_which_it_came():
     served = Served(http("200 OK", b"{}"))
     try:
-        answer = Https().send_envelope(
+        answer = HttpsTransport().send_envelope(
             b"{}", f"http://localhost:{served.port}", "invoke", PATIENCE_S, PATIENCE_S
         )
     finally:
@@ -313,7 +313,9 @@ def test_an_unsigned_no_is_told_as_such():
     )
     try:
         with pytest.raises(RefusedThere) as refused:
-            Https().send_envelope(b"{}", f"http://127.0.0.1:{served.port}", "invoke", PATIENCE_S, PATIENCE_S)
+            HttpsTransport().send_envelope(
+                b"{}", f"http://127.0.0.1:{served.port}", "invoke", PATIENCE_S, PATIENCE_S
+            )
     finally:
         served.close()
     assert (refused.value.code, refused.value.members["signed"]) == ("unknown_receiver", False)
@@ -325,7 +327,7 @@ def test_a_certificate_that_the_site_made_itself_counts_by_its_fingerprint(tmp_p
         proxy.upstream = ("127.0.0.1", served.port)
         address = f"https://127.0.0.1:{proxy.port}"
         assert (
-            Https().send_envelope(
+            HttpsTransport().send_envelope(
                 b"{}", append_certificate_pin(address, proxy.fingerprint), "invoke", PATIENCE_S, PATIENCE_S
             )
             == b"{}"
@@ -400,7 +402,7 @@ def kept(monkeypatch):
     """A transport that has kept a connection, the address of its other end, and the socket there."""
     monkeypatch.setattr(https, "NUMBERS", replace(NUMBERS, peer_unacknowledged_s=0.5))
     with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor() as pool:
-        transport, address = Https(), f"http://127.0.0.1:{server.getsockname()[1]}"
+        transport, address = HttpsTransport(), f"http://127.0.0.1:{server.getsockname()[1]}"
         first = pool.submit(transport.handle, address, PATIENCE_S)
         with server.accept()[0] as link:
             link.recv(65_536)

@@ -12,7 +12,7 @@ import requests
 from urllib3 import HTTPResponse
 
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.events import watch
+from workers.executors.docker.events import watch_exits
 
 
 class Restarting:
@@ -21,10 +21,10 @@ class Restarting:
     def __init__(self, *streams: list[str]) -> None:
         self.streams = list(streams)
 
-    def errors(self, what: str) -> AbstractContextManager[None]:
+    def translate_errors(self, action: str) -> AbstractContextManager[None]:
         return nullcontext()
 
-    def open(self, method: str, path: str, **_: Any) -> requests.Response:
+    def open_stream(self, method: str, path: str, **_: Any) -> requests.Response:
         lines = [{"Actor": {"Attributes": {"dms.execution": name}}} for name in self.streams.pop(0)]
         body = "".join(json.dumps(line) + "\n" for line in lines).encode()
         response = requests.Response()
@@ -42,5 +42,5 @@ def test_the_next_engine_reports_the_ends_that_the_one_before_could_not_explain(
             stop.set()
 
     engine = Restarting(["early", "late"], [])
-    watch(cast("Engine", engine), "did:key:node", ended, stop, ended_now=lambda: next(listed))
+    watch_exits(cast("Engine", engine), "did:key:node", ended, stop, list_ended=lambda: next(listed))
     assert told == ["early", "late", "early", "late"]

@@ -14,8 +14,8 @@ from deployments.spec.translate import translate_compose
 from node.allowance.rules import ALLOWANCES
 from tests.unit.workers.executors.test_docker_spec import AROUND, request
 from workers.executors.docker.rules import container, state
-from workers.executors.docker.rules.healthcheck import image_check
-from workers.executors.docker.starting.resuming import fingerprint
+from workers.executors.docker.rules.healthcheck import parse_image_healthcheck
+from workers.executors.docker.starting.resumptions import fingerprint_container
 
 TEXT = """
 version: "V1"
@@ -35,7 +35,7 @@ def made(option: str, **changes: Any) -> dict[str, Any]:
     assert result.ensemble is not None, result.errors
     assert not result.warnings
     params = result.ensemble.allocations["web"].workload.document()
-    document = container.container(request(params=params, **changes), AROUND)
+    document = container.build_container_document(request(params=params, **changes), AROUND)
     return document | document["HostConfig"]
 
 
@@ -138,7 +138,7 @@ def test_with_default_rights_a_container_goes_without_only_what_it_names(
 
 
 def test_a_kept_container_serves_no_attempt_with_other_rights() -> None:
-    assert fingerprint(request(default_rights=True)) != fingerprint(request())
+    assert fingerprint_container(request(default_rights=True)) != fingerprint_container(request())
 
 
 def test_one_device_can_be_allowed_alone() -> None:
@@ -150,7 +150,9 @@ def test_one_device_can_be_allowed_alone() -> None:
         "the node's allowance devices /dev/sda",
     )
     assert "./dms allow devices /dev/sda --for NAME" in refused.hint
-    config = container.container(request(params=params, allowances=frozenset(allowed)), AROUND)["HostConfig"]
+    config = container.build_container_document(
+        request(params=params, allowances=frozenset(allowed)), AROUND
+    )["HostConfig"]
     assert [device["PathOnHost"] for device in config["Devices"]] == ["/dev/dri"]
 
 
@@ -165,7 +167,7 @@ def test_labels_never_hide_a_container_from_its_site() -> None:
     assert made('labels: ["a=b=c"]')["Labels"]["a"] == "b=c"
     assert "traefik.enable" not in made("labels: {traefik.enable: true}", of_other_site=True)["Labels"]
     direct = {"image": "app", "labels": {"dms.node": "another"}}
-    assert container.labels(request(params=direct))["dms.node"] == "did:key:n"
+    assert container.build_container_labels(request(params=direct))["dms.node"] == "did:key:n"
 
 
 @pytest.mark.parametrize(
@@ -212,16 +214,16 @@ def test_a_wrong_option_is_named(option: str, word: str) -> None:
     ],
 )
 def test_the_check_of_an_image(config: dict[str, Any], expected: dict[str, Any] | None) -> None:
-    found = image_check(config)
+    found = parse_image_healthcheck(config)
     assert found == (expected and {"type": "command", "on_unhealthy": "keep"} | expected)
-    document = container.container(request(), AROUND, check=found)
+    document = container.build_container_document(request(), AROUND, check=found)
     assert document["Healthcheck"] == {"Test": ["NONE"]}
     marks = {"State": {"Status": "running"}, "Config": {"Labels": document["Labels"]}}
-    assert state.execution(marks).image_check == found
+    assert state.parse_inspected_container(marks).image_check == found
 
 
 def test_a_cpuset_goes_from_a_compose_file_to_the_engine_and_not_to_an_earlier_release() -> None:
     ensemble = translate_compose("services: {web: {image: app, cpuset: '0-1'}}").ensemble
     asked = request(workload=ensemble.allocations["web"].workload)
-    assert container.container(asked, AROUND)["HostConfig"]["CpusetCpus"] == "0-1"
+    assert container.build_container_document(asked, AROUND)["HostConfig"]["CpusetCpus"] == "0-1"
     assert "cpuset" in RequestedEnsemble.from_ensemble(ensemble).later_features

@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 
 from deployments.rules.ports import PortBinding
 from deployments.spec.ensemble.workload.model import Workload
-from workers.executors.base import Cause, ExecutorError, State
-from workers.executors.docker.gpu import gpu_options
+from workers.executors.base import Cause, ExecutionState, ExecutorError
+from workers.executors.docker.gpu import build_gpu_options
 from workers.executors.docker.rules import container, state
 from workers.executors.order import ExecutionRequest, Mount
 
-AROUND = container.Surroundings(
+AROUND = container.HostSettings(
     network="dms-net", bind_address="0.0.0.0", pids_max=64, log_max_bytes=1000, host_config={}
 )
 
@@ -43,7 +43,9 @@ def request(**changes: Any) -> ExecutionRequest:
 def test_ports_mounts_and_limits() -> None:
     ports = (PortBinding(20000, 80), PortBinding(20001, 80), PortBinding(20000, 53, "udp"))
     mounts = (Mount(Path("/v/data"), "/data", True),)
-    document = container.container(request(ports=ports, mounts=mounts, hosts={"db": "10.0.0.2"}), AROUND)
+    document = container.build_container_document(
+        request(ports=ports, mounts=mounts, hosts={"db": "10.0.0.2"}), AROUND
+    )
     config = document["HostConfig"]
     assert config["PortBindings"] == {
         "80/tcp": [{"HostIp": "0.0.0.0", "HostPort": "20000"}, {"HostIp": "0.0.0.0", "HostPort": "20001"}],
@@ -59,7 +61,9 @@ def test_ports_mounts_and_limits() -> None:
 
 @given(cpu=st.integers(0, 10_000), ram=st.integers(0, 1 << 40))
 def test_no_request_is_without_limits(cpu: int, ram: int) -> None:
-    config = container.container(request(cpu_centicores=cpu, ram_bytes=ram), AROUND)["HostConfig"]
+    config = container.build_container_document(request(cpu_centicores=cpu, ram_bytes=ram), AROUND)[
+        "HostConfig"
+    ]
     assert config["NanoCpus"] > 0 and config["Memory"] == config["MemorySwap"] >= container.RAM_MIN_BYTES
     assert config["PidsLimit"] == 64 and config["SecurityOpt"] == ["no-new-privileges"]
     assert not {"Privileged", "PidMode", "IpcMode", "CapAdd", "Devices"} & set(config)
@@ -67,10 +71,10 @@ def test_no_request_is_without_limits(cpu: int, ram: int) -> None:
 
 def test_the_kernel_ends_first_who_may_go_furthest_over() -> None:
     total = 8 << 30
-    assert container.oom_score(1 << 30, 1 << 30, total) == 200
-    assert container.oom_score(1 << 30, 4 << 30, total) == 875
-    assert container.oom_score(1 << 20, 4 << 30, total) == 999
-    assert container.oom_score(1 << 30, 4 << 30, 0) == 200
+    assert container.compute_oom_score(1 << 30, 1 << 30, total) == 200
+    assert container.compute_oom_score(1 << 30, 4 << 30, total) == 875
+    assert container.compute_oom_score(1 << 20, 4 << 30, total) == 999
+    assert container.compute_oom_score(1 << 30, 4 << 30, 0) == 200
 
 
 def test_what_only_the_owner_can_enable_needs_the_allowance() -> None:
@@ -82,15 +86,15 @@ def test_what_only_the_owner_can_enable_needs_the_allowance() -> None:
         "pid": "host",
     }
     with pytest.raises(ExecutorError) as refusal:
-        container.refuse_unconfined(request(params=asked))
+        container.require_confinement(request(params=asked))
     assert refusal.value.cause is Cause.CONFINEMENT
     for word in ("privileged", "cap_add", "network_mode", "pid"):
         assert word in refusal.value.detail
     # Even without that check nothing of it reaches the engine.
-    config = container.container(request(params=asked), AROUND)["HostConfig"]
+    config = container.build_container_document(request(params=asked), AROUND)["HostConfig"]
     assert not {"Privileged", "PidMode", "CapAdd"} & set(config) and config["NetworkMode"] == "dms-net"
     allowed = frozenset({"privileged", "kernel_capabilities", "host_namespaces"})
-    document = container.container(request(params=asked, allowances=allowed), AROUND)
+    document = container.build_container_document(request(params=asked, allowances=allowed), AROUND)
     config = document["HostConfig"]
     assert config["Privileged"] and config["CapAdd"] == ["NET_RAW"]
     assert (config["NetworkMode"], config["PidMode"]) == ("host", "host")
@@ -110,13 +114,13 @@ def test_what_only_the_owner_can_enable_needs_the_allowance() -> None:
 def test_the_command_line_follows_the_engines_rule(
     params: dict[str, Any], image: dict[str, Any], line: list[str]
 ) -> None:
-    assert container.command_line(Workload.from_params(params), image) == line
-    assert container.wrapped(line)[2:] == line
+    assert container.resolve_command_line(Workload.from_params(params), image) == line
+    assert container.wrap_with_provisioning(line)[2:] == line
 
 
 def test_a_container_without_an_image_is_refused() -> None:
     with pytest.raises(ExecutorError, match="execution.image"):
-        container.container(request(params={}), AROUND)
+        container.build_container_document(request(params={}), AROUND)
 
 
 def gpu(vendor: str, **fields: Any) -> dict[str, Any]:
@@ -127,7 +131,7 @@ def test_gpus_by_vendor() -> None:
     nodes = {"0000:03:00.0": ["/dev/dri/card1", "/dev/dri/renderD129"], "": []}
 
     def options(*gpus: dict[str, Any]) -> dict[str, Any]:
-        return gpu_options(gpus, nodes_of=nodes.__getitem__, groups_of=lambda paths: ["44", "107"])
+        return build_gpu_options(gpus, list_nodes=nodes.__getitem__, list_groups=lambda paths: ["44", "107"])
 
     assert options() == {}
     assert options(gpu("NVIDIA", uuid="GPU-1"), gpu("NVIDIA", index=3)) == {
@@ -162,7 +166,7 @@ def test_gpus_by_vendor() -> None:
     ],
 )
 def test_causes(code: int, oom: bool, error: str, cause: Cause) -> None:
-    assert state.why(code, oom=oom, error=error, memory_bytes=1)[0] is cause
+    assert state.classify_exit(code, oom=oom, error=error, memory_bytes=1)[0] is cause
 
 
 def test_times_and_states_of_an_inspection() -> None:
@@ -175,10 +179,12 @@ def test_times_and_states_of_an_inspection() -> None:
         },
         "NetworkSettings": {"Networks": {"a": {"IPAddress": ""}, "b": {"IPAddress": "10.0.0.9"}}},
     }
-    found = state.execution(document)
-    assert (found.state, found.priv_addr) == (State.EXITED, "10.0.0.9")
+    found = state.parse_inspected_container(document)
+    assert (found.state, found.priv_addr) == (ExecutionState.EXITED, "10.0.0.9")
     assert found.started_at is not None and found.started_at.microsecond == 123456
     assert found.ended_at == found.started_at  # never before the start
-    assert state.moment("0001-01-01T00:00:00Z") is None
-    assert state.moment("2026-01-02T03:04:05.5+02:00") == state.moment("2026-01-02T01:04:05.500000000Z")
-    assert state.execution({"State": {"Status": "paused"}}).state is State.RUNNING
+    assert state.parse_engine_time("0001-01-01T00:00:00Z") is None
+    assert state.parse_engine_time("2026-01-02T03:04:05.5+02:00") == state.parse_engine_time(
+        "2026-01-02T01:04:05.500000000Z"
+    )
+    assert state.parse_inspected_container({"State": {"Status": "paused"}}).state is ExecutionState.RUNNING

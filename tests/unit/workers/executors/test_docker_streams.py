@@ -15,11 +15,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.causes import Causes
-from workers.executors.docker.engine import Engine, candidates, obstacle
-from workers.executors.docker.streams import frames, pumping
-from workers.images.rules import Progress, failure
-from workers.network.names.subnets import free_subnet
+from workers.executors.docker.causes import ExitCauseStore
+from workers.executors.docker.engine import Engine, find_socket_problem, list_engine_addresses
+from workers.executors.docker.streams import iter_frames, read_batches_in_thread
+from workers.images.rules import PullProgress, build_pull_error
+from workers.network.names.subnets import find_free_subnet
 
 
 def framed(stream: int, payload: bytes) -> bytes:
@@ -31,12 +31,12 @@ def test_frames_survive_any_cut(parts: list[tuple[int, bytes]], data: st.DataObj
     body = b"".join(framed(stream, payload) for stream, payload in parts)
     cuts = sorted(data.draw(st.lists(st.integers(0, len(body)), max_size=8)))
     chunks = [body[a:b] for a, b in zip([0, *cuts], [*cuts, len(body)], strict=True)]
-    assert list(frames(chunks)) == parts
+    assert list(iter_frames(chunks)) == parts
 
 
 def test_the_last_words_of_a_broken_stream_are_kept() -> None:
     body = framed(1, b"whole") + framed(2, b"cut off here")[:-4]
-    assert list(frames([body])) == [(1, b"whole"), (2, b"cut off ")]
+    assert list(iter_frames([body])) == [(1, b"whole"), (2, b"cut off ")]
 
 
 def test_items_that_wait_come_together_and_before_the_fault() -> None:
@@ -49,7 +49,7 @@ def test_items_that_wait_come_together_and_before_the_fault() -> None:
             yield number
         raise OSError("broken")
 
-    reading = pumping(items(), lambda: False, lambda: None)
+    reading = read_batches_in_thread(items(), lambda: False, lambda: None)
     found = [next(reading)]
     assert many.wait(30)
     with pytest.raises(OSError, match="broken"):
@@ -63,7 +63,7 @@ def event(layer: str, status: str, current: int = 0, total: int = 0) -> dict[str
 
 
 def test_progress_rises_from_layer_to_layer() -> None:
-    seen = Progress()
+    seen = PullProgress()
     told = [
         seen.feed(event(*parts))
         for parts in (
@@ -82,7 +82,7 @@ def test_progress_rises_from_layer_to_layer() -> None:
 
 
 def test_retrying_ends_when_the_layer_goes_on() -> None:
-    seen = Progress()
+    seen = PullProgress()
     for status, retrying in (
         ("Pulling fs layer", False),
         ("Retrying in 5 seconds", True),
@@ -107,7 +107,7 @@ def test_retrying_ends_when_the_layer_goes_on() -> None:
     )
 )
 def test_progress_never_falls_nor_leaves_its_range(events: list[dict[str, Any]]) -> None:
-    seen = Progress()
+    seen = PullProgress()
     told = [percent for entry in events if (percent := seen.feed(entry)) is not None]
     assert told == sorted(set(told)) and all(0 < percent <= 100 for percent in told)
 
@@ -132,14 +132,14 @@ def test_progress_never_falls_nor_leaves_its_range(events: list[dict[str, Any]])
     ],
 )
 def test_failures_by_name(text: str, cause: Cause) -> None:
-    error = failure("x:9", text)
+    error = build_pull_error("x:9", text)
     assert error.cause is cause and text in error.detail
     assert error.transient is (cause is Cause.REGISTRY_UNREACHABLE)
 
 
 @pytest.mark.parametrize(("text", "status"), [("toomanyrequests: pull rate limit", 500), ("slow down", 429)])
 def test_rate_limit_suggests_a_login(text: str, status: int) -> None:
-    detail = failure("x:9", text, status=status).detail
+    detail = build_pull_error("x:9", text, status=status).detail
     assert "registry login" in detail and "cannot be reached" not in detail
 
 
@@ -172,7 +172,7 @@ MISLEADING = "127.0.0.1:54012/lab/unauthorized-tool:not-found"
     ],
 )
 def test_words_in_the_name_of_an_image_are_no_cause(text: str, cause: Cause) -> None:
-    assert failure(MISLEADING, text).cause is cause
+    assert build_pull_error(MISLEADING, text).cause is cause
 
 
 @pytest.mark.parametrize(
@@ -185,17 +185,17 @@ def test_words_in_the_name_of_an_image_are_no_cause(text: str, cause: Cause) -> 
     ],
 )
 def test_a_message_without_a_known_kind_counts_by_its_status(status: int, cause: Cause) -> None:
-    assert failure("x:9", "wovon man nicht sprechen kann", status=status).cause is cause
+    assert build_pull_error("x:9", "wovon man nicht sprechen kann", status=status).cause is cause
 
 
 def test_an_image_may_be_called_like_a_failure() -> None:
     denied = (
         "pull access denied for denied, repository does not exist or may require 'docker login': denied: "
     )
-    assert failure("denied", f"{denied}requested access to the resource is denied").cause is (
+    assert build_pull_error("denied", f"{denied}requested access to the resource is denied").cause is (
         Cause.IMAGE_UNAUTHORIZED
     )
-    assert failure("denied:eof", "manifest for denied:eof not found: manifest unknown").cause is (
+    assert build_pull_error("denied:eof", "manifest for denied:eof not found: manifest unknown").cause is (
         Cause.IMAGE_MISSING
     )
 
@@ -203,38 +203,38 @@ def test_an_image_may_be_called_like_a_failure() -> None:
 def test_a_free_subnet_overlaps_nothing() -> None:
     pool = IPv4Network("10.9.0.0/22")
     taken = [IPv4Network("10.9.0.0/24"), IPv4Network("10.9.2.128/25"), IPv4Network("172.17.0.0/16")]
-    assert free_subnet(pool, 24, taken) == IPv4Network("10.9.1.0/24")
-    assert free_subnet(pool, 24, [*taken, IPv4Network("10.9.1.0/24")]) == IPv4Network("10.9.3.0/24")
-    assert free_subnet(pool, 24, taken, begin=259) == IPv4Network("10.9.3.0/24")
-    assert free_subnet(pool, 24, taken, begin=256) == IPv4Network("10.9.1.0/24")
-    assert free_subnet(pool, 24, [IPv4Network("10.0.0.0/8")]) is None
+    assert find_free_subnet(pool, 24, taken) == IPv4Network("10.9.1.0/24")
+    assert find_free_subnet(pool, 24, [*taken, IPv4Network("10.9.1.0/24")]) == IPv4Network("10.9.3.0/24")
+    assert find_free_subnet(pool, 24, taken, begin=259) == IPv4Network("10.9.3.0/24")
+    assert find_free_subnet(pool, 24, taken, begin=256) == IPv4Network("10.9.1.0/24")
+    assert find_free_subnet(pool, 24, [IPv4Network("10.0.0.0/8")]) is None
 
 
 def test_where_engines_are_looked_for() -> None:
-    assert candidates({"DOCKER_HOST": "tcp://far:2376"}, 7) == ["tcp://far:2376"]
-    found = candidates({}, 7)
+    assert list_engine_addresses({"DOCKER_HOST": "tcp://far:2376"}, 7) == ["tcp://far:2376"]
+    found = list_engine_addresses({}, 7)
     assert found[0] == "unix:///var/run/docker.sock"
     assert "unix:///run/podman/podman.sock" in found
     assert "unix:///run/user/7/podman/podman.sock" in found
-    assert "unix:///my/run/podman/podman.sock" in candidates({"XDG_RUNTIME_DIR": "/my/run"}, 7)
+    assert "unix:///my/run/podman/podman.sock" in list_engine_addresses({"XDG_RUNTIME_DIR": "/my/run"}, 7)
 
 
 def test_why_an_engine_cannot_be_used(tmp_path: Path) -> None:
-    missing = Engine({"DOCKER_HOST": f"unix://{tmp_path}/none.sock"}).availability()
+    missing = Engine({"DOCKER_HOST": f"unix://{tmp_path}/none.sock"}).check_availability()
     assert not missing.available and "no engine socket" in missing.detail and missing.hint
     (tmp_path / "file").touch()
-    found = obstacle(f"unix://{tmp_path}/file")
+    found = find_socket_problem(f"unix://{tmp_path}/file")
     assert found is not None and "not a socket" in found.detail
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(tmp_path / "dead.sock"))
     dead_engine = Engine({"DOCKER_HOST": f"unix://{tmp_path}/dead.sock"})
-    found = dead_engine.availability()
+    found = dead_engine.check_availability()
     assert not found.available and found.detail.endswith("does not answer: connection refused")
     assert "systemctl" in found.hint
     with pytest.raises(ExecutorError) as refusal:
         dead_engine.client()
     assert (refusal.value.cause, refusal.value.transient) == (Cause.ENGINE_UNREACHABLE, True)
-    nonsense = Engine({"DOCKER_HOST": "nonsense://x"}).availability()
+    nonsense = Engine({"DOCKER_HOST": "nonsense://x"}).check_availability()
     assert not nonsense.available and "DOCKER_HOST" in nonsense.hint
 
 
@@ -242,15 +242,15 @@ def test_no_permission_names_the_group(tmp_path: Path, monkeypatch: pytest.Monke
     with socket.socket(socket.AF_UNIX) as listening:
         listening.bind(str(tmp_path / "s"))
         monkeypatch.setattr(os, "access", lambda path, mode: False)  # root may do everything
-        found = obstacle(f"unix://{tmp_path}/s")
+        found = find_socket_problem(f"unix://{tmp_path}/s")
     assert found is not None and "usermod -aG docker" in found.hint
 
 
 def test_the_first_cause_is_kept(tmp_path: Path) -> None:
-    causes = Causes(tmp_path / "causes")
+    causes = ExitCauseStore(tmp_path / "causes")
     assert causes.recall("e") is None
     assert causes.remember("e", Cause.STOPPED, "asked") and not causes.remember("e", Cause.KILLED, "later")
-    assert Causes(tmp_path / "causes").recall("e") == (Cause.STOPPED, "asked")
+    assert ExitCauseStore(tmp_path / "causes").recall("e") == (Cause.STOPPED, "asked")
     causes.forget("e")
     causes.forget("e")
     assert causes.recall("e") is None

@@ -12,56 +12,66 @@ import pytest
 from deployments.storage.secret.rules.registries import list_dockerfile_images
 from workers.executors.docker.rules.dockerfile import (
     SHELL,
-    Step,
-    Unbuildable,
-    command_of,
-    expanding,
-    line_of,
-    needed,
-    sources_of,
-    stages_of,
-    steps_of,
+    DockerfileError,
+    Instruction,
+    build_run_command,
+    format_engine_line,
+    list_context_sources,
+    list_required_stages,
+    open_expansion,
+    parse_instructions,
+    parse_stages,
 )
-from workers.executors.docker.rules.instructions.copies import Copy, changed, copy_of, owner_in
-from workers.executors.docker.rules.instructions.mounts import Mount, RunOptions, options_of
-from workers.executors.docker.rules.instructions.words import BadWord, Expansion, literal, words_of
+from workers.executors.docker.rules.instructions.copies import (
+    Copy,
+    apply_chmod,
+    parse_copy_instruction,
+    resolve_owner_ids,
+)
+from workers.executors.docker.rules.instructions.mounts import RunMount, RunOptions, parse_run_options
+from workers.executors.docker.rules.instructions.words import (
+    Expansion,
+    ExpansionError,
+    quote_literal,
+    split_instruction_words,
+)
 
 
-def one(text: str) -> Step:
-    (step,) = steps_of(text)
+def one(text: str) -> Instruction:
+    (step,) = parse_instructions(text)
     return step
 
 
 def options(text: str, **variables: str) -> RunOptions:
-    with expanding(step := one(text), variables) as expansion:
-        return options_of(step, expansion, "/app")
+    with open_expansion(step := one(text), variables) as expansion:
+        return parse_run_options(step, expansion, "/app")
 
 
 def copy(text: str, **variables: str) -> Copy:
-    with expanding(step := one(text), variables) as expansion:
-        return copy_of(step, expansion, "/app")
+    with open_expansion(step := one(text), variables) as expansion:
+        return parse_copy_instruction(step, expansion, "/app")
 
 
 def read(text: str) -> None:
-    for step in steps_of(text):
-        with expanding(step, {"U": "http://127.0.0.1/"}) as expansion:
+    for step in parse_instructions(text):
+        with open_expansion(step, {"U": "http://127.0.0.1/"}) as expansion:
             if step.word == "RUN":
-                options_of(step, expansion, "/")
-                command_of(step, SHELL, {})
+                parse_run_options(step, expansion, "/")
+                build_run_command(step, SHELL, {})
             elif step.word in ("COPY", "ADD"):
-                copy_of(step, expansion, "/")
+                parse_copy_instruction(step, expansion, "/")
             else:
-                line_of(step)
+                format_engine_line(step)
 
 
 def test_lines_that_continue_become_one_and_comments_go() -> None:
     text = "\ufeff# syntax=a/b:1\r\nFROM a\r\n\r\nRUN one \\\r\n  # why\r\n\r\n && two \\  \r\n && three\r\n"
-    assert [(step.line, step.word, step.rest) for step in steps_of(text)] == [
+    assert [(step.line, step.word, step.rest) for step in parse_instructions(text)] == [
         (2, "FROM", "a"),
         (4, "RUN", "one  && two  && three"),
     ]
     # The engine must not take the next line for the rest of this one.
-    assert line_of(one("ENV A=b\\ \\\n\n")) == "ENV A=b"
+    assert format_engine_line(one("ENV A=b\\ \\\n\n")) == "ENV A=b"
 
 
 def test_only_the_stages_that_the_result_needs_are_built() -> None:
@@ -69,33 +79,37 @@ def test_only_the_stages_that_the_result_needs_are_built() -> None:
         "ARG V=3\nFROM a AS dev\nFROM b:${V} AS Base\nFROM base AS test\nFROM c AS tools\n"
         "FROM base\nCOPY --from=TOOLS /x /x\nRUN --mount=from=0,target=/y make\n"
     )
-    stages = stages_of(text, {})
+    stages = parse_stages(text, {})
     assert [(stage.base, stage.name) for stage in stages[:3]] == [("a", "dev"), ("b:3", "base"), (1, "test")]
-    assert [stage.number for stage in needed(stages, "")] == [0, 1, 3, 4]
-    assert [stage.number for stage in needed(stages, "test")] == [1, 2]
-    assert stages_of(text, {"V": "4"})[1].base == "b:4"
-    with pytest.raises(Unbuildable, match="no stage 'live'; stages: dev, base, test, tools"):
-        needed(stages, "live")
+    assert [stage.number for stage in list_required_stages(stages, "")] == [0, 1, 3, 4]
+    assert [stage.number for stage in list_required_stages(stages, "test")] == [1, 2]
+    assert parse_stages(text, {"V": "4"})[1].base == "b:4"
+    with pytest.raises(DockerfileError, match="no stage 'live'; stages: dev, base, test, tools"):
+        list_required_stages(stages, "live")
 
 
 def test_a_command_gets_the_arguments_of_its_build() -> None:
-    assert command_of(one("RUN make $A"), SHELL, {}) == ["/bin/sh", "-c", "make $A"]
-    assert command_of(one("RUN make"), ("bash", "-ec"), {"A": "b c"}) == [
+    assert build_run_command(one("RUN make $A"), SHELL, {}) == ["/bin/sh", "-c", "make $A"]
+    assert build_run_command(one("RUN make"), ("bash", "-ec"), {"A": "b c"}) == [
         "bash",
         "-ec",
         "export A='b c'; make",
     ]
-    assert command_of(one('RUN ["make", "$A"]'), SHELL, {}) == ["make", "$A"]
-    assert command_of(one('RUN ["make"]'), SHELL, {"A": "b"})[2:] == ['export A=b; exec "$@"', "sh", "make"]
-    assert command_of(one("RUN [ -e /x ]"), SHELL, {})[2] == "[ -e /x ]"
+    assert build_run_command(one('RUN ["make", "$A"]'), SHELL, {}) == ["make", "$A"]
+    assert build_run_command(one('RUN ["make"]'), SHELL, {"A": "b"})[2:] == [
+        'export A=b; exec "$@"',
+        "sh",
+        "make",
+    ]
+    assert build_run_command(one("RUN [ -e /x ]"), SHELL, {})[2] == "[ -e /x ]"
     script = one("RUN --network=none <<-'EOF'\n\tset -e\n\techo $((1 << 2))\n\tEOF\n")
-    assert command_of(script, SHELL, {})[2] == "set -e\necho $((1 << 2))\n"
+    assert build_run_command(script, SHELL, {})[2] == "set -e\necho $((1 << 2))\n"
 
 
 def test_lines_below_a_command_are_its_input() -> None:
     script = one("RUN bash -e <<EOF && cat <<'B'\necho $A\nEOF\nmore\nB\n")
-    assert command_of(script, SHELL, {})[2] == "bash -e <<EOF && cat <<'B'\necho $A\nEOF\nmore\nB"
-    with pytest.raises(Unbuildable, match="no line EOF ends it"):
+    assert build_run_command(script, SHELL, {})[2] == "bash -e <<EOF && cat <<'B'\necho $A\nEOF\nmore\nB"
+    with pytest.raises(DockerfileError, match="no line EOF ends it"):
         one("RUN <<EOF\necho\n")
 
 
@@ -105,15 +119,15 @@ def test_a_mount_has_the_defaults_of_buildkit() -> None:
         " --mount=type=secret,id=npmrc --mount=type=secret,id=key,env=KEY,required --mount=type=ssh uv sync"
     )
     assert options(text, C="/c/").mounts == (
-        Mount(kind="cache", target="/c", name="/c"),
-        Mount(kind="bind", target="/app/uv.lock", source="/uv.lock", read_only=True),
-        Mount(kind="bind", target="/y", stage="t"),
-        Mount(kind="secret", target="/run/secrets/npmrc", name="npmrc", read_only=True, mode=0o400),
-        Mount(
+        RunMount(kind="cache", target="/c", name="/c"),
+        RunMount(kind="bind", target="/app/uv.lock", source="/uv.lock", read_only=True),
+        RunMount(kind="bind", target="/y", stage="t"),
+        RunMount(kind="secret", target="/run/secrets/npmrc", name="npmrc", read_only=True, mode=0o400),
+        RunMount(
             kind="secret", target="", name="key", read_only=True, mode=0o400, variable="KEY", required=True
         ),
     )
-    assert command_of(one(text), SHELL, {})[2] == "uv sync"
+    assert build_run_command(one(text), SHELL, {})[2] == "uv sync"
     # The site decides with this list who may change a deployment, and which login the build gets.
     assert list_dockerfile_images(f"FROM a\n{text} --from=other") == ["a", "t"]
 
@@ -143,23 +157,23 @@ def test_a_mount_has_the_defaults_of_buildkit() -> None:
     ],
 )
 def test_what_cannot_be_built_is_named_with_its_line(step: str, said: str) -> None:
-    with pytest.raises(Unbuildable) as refused:
+    with pytest.raises(DockerfileError) as refused:
         read(f"\n\n{step}\n")
     assert said in str(refused.value) and str(refused.value).startswith("line 3: ")
 
 
 def test_the_engine_gets_only_the_files_that_it_needs() -> None:
     lines = ["ENV A=b", "COPY --from=x /y /y", "COPY --chown=1 ./a/b.txt c*/d e$F /x", 'ADD ["g h/i", "/y"]']
-    assert sources_of(lines) == ["a/b.txt", "", "", "g h/i"]
-    assert sources_of(["COPY a/b/c*.txt /x"]) == ["a/b"]
-    assert sources_of(["COPY . ."]) == [""]
+    assert list_context_sources(lines) == ["a/b.txt", "", "", "g h/i"]
+    assert list_context_sources(["COPY a/b/c*.txt /x"]) == ["a/b"]
+    assert list_context_sources(["COPY . ."]) == [""]
 
 
 def test_the_engine_gets_no_variable_and_no_address() -> None:
     found = copy("ADD $A .", A="a b$C")
-    assert found.line(found.sources[0]) == r'ADD ["\"./a b\\$C\"", "/app/"]'
+    assert found.format_line(found.sources[0]) == r'ADD ["\"./a b\\$C\"", "/app/"]'
     found = copy("COPY --from=x a /b")
-    assert found.is_plain and found.line("/a", "id") == 'COPY --from=id ["/a", "/b"]'
+    assert found.is_plain and found.format_line("/a", "id") == 'COPY --from=id ["/a", "/b"]'
     assert not any(copy(f"COPY {rest} /b").is_plain for rest in ("a b", "a*", "--chown=a a", "--link a"))
 
 
@@ -190,16 +204,16 @@ def test_a_word_means_what_it_does_in_a_shell() -> None:
     shown = subprocess.run(
         ["/bin/bash"], input=script, env=variables, capture_output=True, text=True, check=True
     )
-    values = [Expansion(variables).word(f"x{word}") for word in words]
+    values = [Expansion(variables).expand_word(f"x{word}") for word in words]
     assert values == shown.stdout.splitlines()
-    assert words_of(" ".join(words)) == words
-    assert [Expansion(variables).word(literal(value)) for value in values] == values
+    assert split_instruction_words(" ".join(words)) == words
+    assert [Expansion(variables).expand_word(quote_literal(value)) for value in values] == values
 
 
 @pytest.mark.parametrize("word", ["${A:-" * 1000, "$A" * 1000, "${A/*a*a*a*b/}", "${A//a/$A}"])
 def test_a_word_takes_little_time_and_memory(word: str) -> None:
-    with pytest.raises(BadWord, match="more than"):
-        Expansion({"A": "a" * 1000}).word(word)
+    with pytest.raises(ExpansionError, match="more than"):
+        Expansion({"A": "a" * 1000}).expand_word(word)
 
 
 def test_a_mode_changes_as_with_chmod(tmp_path: Path) -> None:
@@ -215,13 +229,13 @@ def test_a_mode_changes_as_with_chmod(tmp_path: Path) -> None:
             for _ in range(chance.randint(1, 3))
         )
         subprocess.run(["chmod", change, path], check=True)
-        assert changed(mode, change, folder=folder) == path.stat().st_mode & 0o7777, (oct(mode), change)
+        assert apply_chmod(mode, change, folder=folder) == path.stat().st_mode & 0o7777, (oct(mode), change)
         path.chmod(0o700)  # or pytest cannot delete it without root
 
 
 def test_an_owner_is_looked_up_in_the_image() -> None:
     tables = ("broken\napp:x:7:8::/:\n", "staff:x:50:\n")
-    owners = [owner_in(owner, *tables) for owner in ("app", "app:staff", "5", "5:6", "nobody")]
+    owners = [resolve_owner_ids(owner, *tables) for owner in ("app", "app:staff", "5", "5:6", "nobody")]
     assert owners == [(7, 8), (7, 50), (5, 5), (5, 6), (0, 0)]
 
 
@@ -239,5 +253,5 @@ def test_any_instruction_is_read_or_refused_with_its_line() -> None:
     ]
     pieces += ["<<-E", "\nE\n", "${U", "%", "/", ":?", "env=", "7", " a ", "--link"]
     for _ in range(5_000):
-        with suppress(Unbuildable):
+        with suppress(DockerfileError):
             read(chance.choice(("RUN ", "COPY ")) + "".join(chance.choices(pieces, k=chance.randint(1, 9))))

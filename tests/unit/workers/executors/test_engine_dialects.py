@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from node.image.rules import Layer
 from node.machine.rules.engines import EngineTraits
-from workers.executors.docker.dialects.podman import facts_of, parted
-from workers.images.stock import spread
+from workers.executors.docker.dialects.podman import normalize_path_stat, split_archive_by_mount
+from workers.images.inventory import scale_layer_sizes
 
 STORE = {"DockerRootDir": "/docker", "DriverStatus": [["driver-type", "io.containerd.snapshotter.v1"]]}
 PATHS = st.lists(st.sampled_from(["a", "b", "é" * 60]), min_size=1, max_size=3).map("/".join)
@@ -48,13 +48,13 @@ def test_podman_knows_the_gpus_of_nvidias_cdi_file(tmp_path: Path) -> None:
 
 
 def test_the_layers_of_the_containerd_store_add_up_to_the_image() -> None:
-    assert spread([Layer("a", 100), Layer("b", 200)], 601) == (Layer("a", 200), Layer("b", 401))
+    assert scale_layer_sizes([Layer("a", 100), Layer("b", 200)], 601) == (Layer("a", 200), Layer("b", 401))
 
 
 def test_a_file_is_no_link_to_itself() -> None:
-    assert facts_of("/etc/", {"linkTarget": "/etc"})["linkTarget"] == ""
-    assert facts_of("/etc", {"linkTarget": ""})["linkTarget"] == ""
-    assert facts_of("/bin/sh", {"linkTarget": "/bin/busybox"})["linkTarget"] == "/bin/busybox"
+    assert normalize_path_stat("/etc/", {"linkTarget": "/etc"})["linkTarget"] == ""
+    assert normalize_path_stat("/etc", {"linkTarget": ""})["linkTarget"] == ""
+    assert normalize_path_stat("/bin/sh", {"linkTarget": "/bin/busybox"})["linkTarget"] == "/bin/busybox"
 
 
 @seed(35)
@@ -70,7 +70,7 @@ def test_each_entry_of_an_archive_goes_to_its_innermost_mount(
             entry.size, entry.uid = len(content or b""), 70
             tar.addfile(entry, io.BytesIO(content or b""))
     mounts, arrived = [top / name for name in mounted], []
-    for folder, chunks in parted([whole.getvalue()], top, mounts):
+    for folder, chunks in split_archive_by_mount([whole.getvalue()], top, mounts):
         with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as tar:
             for entry in tar:
                 path, file = folder / entry.name, tar.extractfile(entry)

@@ -20,7 +20,7 @@ def process(proc: Path, pid: int, lines: str, **files: str) -> None:
         write(proc / str(pid) / name, text)
 
 
-def legacy(tmp_path: Path) -> tuple[usage.Mounts, Path]:
+def legacy(tmp_path: Path) -> tuple[usage.CgroupMounts, Path]:
     names = ("cpuacct", "memory", "blkio", "pids")
     places = {name: tmp_path / "cg" / name for name in names}
     inner = {name: place / "docker" / MARK for name, place in places.items()}
@@ -38,14 +38,14 @@ def legacy(tmp_path: Path) -> tuple[usage.Mounts, Path]:
     lines = "".join(f"{number}:{name}:/docker/{MARK}/below\n" for number, name in enumerate(names))
     process(proc, 7, lines, io="rchar: 1\nread_bytes: 4\nwrite_bytes: 500\n")
     process(proc, 8, lines, io="rchar: 1\nread_bytes: 5\nwrite_bytes: 400\n")
-    return usage.Mounts(places, None), proc
+    return usage.CgroupMounts(places, None), proc
 
 
 def test_version_1(tmp_path: Path) -> None:
     where, proc = legacy(tmp_path)
-    folders = usage.folders_of(7, MARK, where, proc)
+    folders = usage.find_cgroup_folders(7, MARK, where, proc)
     assert folders is not None
-    told = usage.stats(folders, proc)
+    told = usage.read_cgroup_stats(folders, proc)
     assert told is not None
     assert (told.cpu_ns, told.ram_used_bytes, told.ram_limit_bytes) == (1_500_000_000, 700, 4096)
     # What went through the page cache is counted by the processes alone; what did not, by the group.
@@ -56,9 +56,9 @@ def test_version_1(tmp_path: Path) -> None:
 def test_version_1_without_a_limit(tmp_path: Path) -> None:
     where, proc = legacy(tmp_path)
     write(where.legacy["memory"] / "docker" / MARK / "memory.limit_in_bytes", "9223372036854771712\n")
-    folders = usage.folders_of(7, MARK, where, proc)
+    folders = usage.find_cgroup_folders(7, MARK, where, proc)
     assert folders is not None
-    told = usage.stats(folders, proc)
+    told = usage.read_cgroup_stats(folders, proc)
     assert told is not None
     assert told.ram_limit_bytes is None
 
@@ -71,9 +71,11 @@ def test_without_a_group_that_counts_the_processes_tell_their_cpu_time(tmp_path:
             proc / str(pid) / "stat",
             f"{pid} (a (b) c) S 1 1 1 0 -1 0 0 0 0 0 {second} {second} 0 {second} 20 0\n",
         )
-    folders = usage.folders_of(7, MARK, usage.Mounts({"memory": where.legacy["memory"]}, None), proc)
+    folders = usage.find_cgroup_folders(
+        7, MARK, usage.CgroupMounts({"memory": where.legacy["memory"]}, None), proc
+    )
     assert folders is not None
-    told = usage.stats(folders, proc)
+    told = usage.read_cgroup_stats(folders, proc)
     assert told is not None
     assert told.cpu_ns == 6_000_000_000
 
@@ -91,9 +93,9 @@ def test_version_2(tmp_path: Path) -> None:
     )
     write(folder / "pids.current", "1\n")
     process(proc, 7, f"0::/system.slice/docker-{MARK}.scope\n", io="read_bytes: 99\nwrite_bytes: 99\n")
-    folders = usage.folders_of(7, MARK, usage.Mounts({}, root), proc)
+    folders = usage.find_cgroup_folders(7, MARK, usage.CgroupMounts({}, root), proc)
     assert folders is not None
-    told = usage.stats(folders, proc)
+    told = usage.read_cgroup_stats(folders, proc)
     assert told is not None
     assert (told.cpu_ns, told.ram_used_bytes, told.ram_limit_bytes) == (2_500_000, 600, None)
     assert (told.read_bytes, told.written_bytes, told.pids) == (11, 22, 1)
@@ -102,26 +104,26 @@ def test_version_2(tmp_path: Path) -> None:
 def test_another_process_with_that_pid_is_nobody(tmp_path: Path) -> None:
     where, proc = legacy(tmp_path)
     process(proc, 7, "1:memory:/docker/somebody-else\n")
-    assert usage.folders_of(7, MARK, where, proc) is None
-    assert usage.folders_of(99, MARK, where, proc) is None
+    assert usage.find_cgroup_folders(7, MARK, where, proc) is None
+    assert usage.find_cgroup_folders(99, MARK, where, proc) is None
 
 
 def test_a_group_that_has_just_gone_tells_nothing(tmp_path: Path) -> None:
     where, proc = legacy(tmp_path)
-    folders = usage.folders_of(7, MARK, where, proc)
+    folders = usage.find_cgroup_folders(7, MARK, where, proc)
     assert folders is not None
     (where.legacy["memory"] / "docker" / MARK / "cgroup.procs").unlink()
-    assert usage.stats(folders, proc) is None
+    assert usage.read_cgroup_stats(folders, proc) is None
 
 
 def test_network_without_the_loopback(tmp_path: Path) -> None:
     head = "Inter-|   Receive  |  Transmit\n face |bytes packets\n"
     rows = "    lo: 9 0 0 0 0 0 0 0 9 0 0 0 0 0 0 0\n  eth0: 200 2 0 0 0 0 0 0 50 1 0 0 0 0 0 0\n"
     write(tmp_path / "7" / "net" / "dev", head + rows)
-    assert usage.network(7, tmp_path) == (200, 50)
-    assert usage.network(8, tmp_path) == (None, None)
+    assert usage.read_network_counters(7, tmp_path) == (200, 50)
+    assert usage.read_network_counters(8, tmp_path) == (None, None)
 
 
 def test_mounts_of_this_machine_are_found() -> None:
-    where = usage.mounts()
+    where = usage.read_cgroup_mounts()
     assert where.unified is not None or "memory" in where.legacy

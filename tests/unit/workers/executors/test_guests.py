@@ -11,10 +11,10 @@ import pytest
 from deployments.access.worker_interfaces import ExecCommand
 from tests.unit.workers.executors.test_docker_spec import request
 from workers.executors.base import ExecutorError
-from workers.executors.vm.agent import Agent, AgentCommand
-from workers.executors.vm.firmware import Uefi, found_in
-from workers.executors.vm.guest import qemu
-from workers.probes.kvm import group_of_kvm
+from workers.executors.vm.agent import AgentCommand, GuestAgent
+from workers.executors.vm.firmware import UefiFirmware, search_firmware_folders
+from workers.executors.vm.guest import build_qemu_command
+from workers.probes.kvm import find_kvm_group
 
 MIB = 1 << 20
 
@@ -22,7 +22,7 @@ MIB = 1 << 20
 def test_the_options_of_the_emulator() -> None:
     params = {"image": "/files/image", "disks": [{"size": MIB}], "kernel_image": "/files/kernel"}
     asked = request(params=params, ram_bytes=512 * MIB, disk_bytes=256 * MIB, cpu_centicores=150)
-    line = qemu(asked, kvm=False, seeded=True)
+    line = build_qemu_command(asked, kvm=False, seeded=True)
     options = dict(zip(line, line[1:], strict=False))
     assert (options["-smp"], options["-m"]) == ("2", "352")
     # Linux 6.18 panics with five levels of page tables. Translated code has to fit beside the guest's memory.
@@ -32,12 +32,14 @@ def test_the_options_of_the_emulator() -> None:
     # Where the format is left open, a guest can write another one onto its disk, which names a file of the machine.
     drives = [word for before, word in zip(line, line[1:], strict=False) if before == "-drive"]
     assert len(drives) == 3 and all("format=" in drive for drive in drives)
-    accelerators = [word for word in qemu(asked, kvm=True, seeded=False) if word.startswith(("kvm", "tcg"))]
+    accelerators = [
+        word for word in build_qemu_command(asked, kvm=True, seeded=False) if word.startswith(("kvm", "tcg"))
+    ]
     assert accelerators[0] == "kvm"
 
 
 def test_the_uefi_firmware_is_the_first_whole_one_without_secure_boot(tmp_path: Path) -> None:
-    assert found_in([tmp_path, tmp_path / "none"]) is None
+    assert search_firmware_folders([tmp_path, tmp_path / "none"]) is None
     (tmp_path / "10-damaged.json").write_text("[")
     for name, features in (
         ("20-secure", ["secure-boot"]),
@@ -55,7 +57,9 @@ def test_the_uefi_firmware_is_the_first_whole_one_without_secure_boot(tmp_path: 
         (tmp_path / f"{name}.json").write_text(json.dumps(document))
         (tmp_path / name).touch()
     (tmp_path / "30-gone").unlink()
-    assert found_in([tmp_path]) == Uefi(tmp_path / "40-plain", tmp_path / "40-plain", "raw")
+    assert search_firmware_folders([tmp_path]) == UefiFirmware(
+        tmp_path / "40-plain", tmp_path / "40-plain", "raw"
+    )
 
 
 @pytest.mark.parametrize(
@@ -64,7 +68,7 @@ def test_the_uefi_firmware_is_the_first_whole_one_without_secure_boot(tmp_path: 
 )
 def test_an_agent_that_answers_anything_is_an_error_of_the_command(tmp_path: Path, said: bytes) -> None:
     with pytest.raises(ExecutorError, match="guest agent"):
-        AgentCommand(Agent(lambda words: said, "vm", tmp_path), ExecCommand(argv=("ls",)))
+        AgentCommand(GuestAgent(lambda words: said, "vm", tmp_path), ExecCommand(argv=("ls",)))
 
 
 @pytest.mark.parametrize(
@@ -72,7 +76,7 @@ def test_an_agent_that_answers_anything_is_an_error_of_the_command(tmp_path: Pat
 )
 def test_so_is_the_state_of_a_command_in_another_form(tmp_path: Path, state: object) -> None:
     answers = iter([{"pid": 7}, state])
-    agent = Agent(lambda words: json.dumps({"return": next(answers)}).encode(), "vm", tmp_path)
+    agent = GuestAgent(lambda words: json.dumps({"return": next(answers)}).encode(), "vm", tmp_path)
     command = AgentCommand(agent, ExecCommand(argv=("ls",)))
     with pytest.raises(ExecutorError, match="not understood"):
         command.read()
@@ -96,14 +100,14 @@ def test_a_command_is_killed_only_while_its_number_is_its_own(tmp_path: Path, st
         started.append(request["arguments"]["path"])
         return b'{"return": {"pid": 7}}'
 
-    AgentCommand(Agent(guest, "vm", tmp_path), ExecCommand(argv=("sleep", "9"))).close()
+    AgentCommand(GuestAgent(guest, "vm", tmp_path), ExecCommand(argv=("sleep", "9"))).close()
     assert started == programs
 
 
 def test_kvm_is_used_only_where_nobody_may_open_it_and_it_runs(tmp_path: Path) -> None:
     device = tmp_path / "kvm"
-    assert group_of_kvm(device) is None
+    assert find_kvm_group(device) is None
     device.touch()
     for mode in (0o600, 0o666):  # of root alone; and open to all, but not KVM
         device.chmod(mode)
-        assert group_of_kvm(device) is None
+        assert find_kvm_group(device) is None

@@ -14,8 +14,8 @@ from deployments.spec.ensemble.workload.hooks import HOOKS, PreStartHook
 from deployments.spec.translate import translate_compose
 from deployments.spec.translate.notes import Translation
 from tests.unit.workers.executors.test_docker_spec import request
-from workers.executors.docker.hooks.journal import CUT, OUTPUT_MAX_BYTES, Journal
-from workers.executors.docker.hooks.rules import request_for
+from workers.executors.docker.hooks.journal import OUTPUT_MAX_BYTES, TRUNCATION_NOTICE, HookJournal
+from workers.executors.docker.hooks.rules import build_hook_request
 
 
 def web(members: str) -> Translation:
@@ -63,7 +63,7 @@ def test_deploy_lists_a_hook_that_runs_more_often_than_in_compose(more: str, sai
 )
 def test_the_login_of_a_service_goes_only_to_its_registry(image: str, gets: bool) -> None:
     given = request(params={"image": "one.example/app", "registry_login": {"username": "a", "password": "b"}})
-    assert bool(request_for(given, PreStartHook(image=image)).workload.registry_login) == gets
+    assert bool(build_hook_request(given, PreStartHook(image=image)).workload.registry_login) == gets
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -72,17 +72,17 @@ def test_the_output_of_hooks_lies_between_the_lines_of_the_container(tmp_path: P
     lines = [(at, chance.choice((1, 2)), b"%d\n" % at) for at in range(1, 30)]
     own = sorted(chance.sample(lines, 10))
     theirs = [line for line in lines if line not in own]
-    journal = Journal(tmp_path)
+    journal = HookJournal(tmp_path)
     journal.write([own])
     cut, tail = chance.randrange(len(theirs)), chance.randrange(1, 35)
     for query, expected in ((LogQuery(), lines), (LogQuery(tail=tail), lines[-tail:])):
-        batches = journal.merged(query, lambda _: iter([theirs[:cut], theirs[cut:]]), lambda: False)
+        batches = journal.merge_into_log(query, lambda _: iter([theirs[:cut], theirs[cut:]]), lambda: False)
         assert [piece for batch in batches for piece in batch] == expected
 
 
 def test_the_output_of_hooks_is_cut_at_its_limit(tmp_path: Path) -> None:
-    journal = Journal(tmp_path)
+    journal = HookJournal(tmp_path)
     journal.write([[(at, 1, b"x" * 300_000)] for at in range(9)])
-    pieces, size = journal.pieces()
-    assert pieces[-1][2].endswith(CUT)
+    pieces, size = journal.read_output()
+    assert pieces[-1][2].endswith(TRUNCATION_NOTICE)
     assert size < OUTPUT_MAX_BYTES + 100

@@ -10,7 +10,7 @@ import pytest
 from tests.support.nvidia import ADDRESSES, UUIDS, emulated
 from workers.executors.base import ExecutorError
 from workers.executors.docker import nvidia
-from workers.executors.docker.gpu import gpu_options
+from workers.executors.docker.gpu import build_gpu_options
 
 
 def gpu(number: int, **fields: Any) -> dict[str, Any]:
@@ -18,7 +18,7 @@ def gpu(number: int, **fields: Any) -> dict[str, Any]:
 
 
 def test_a_container_gets_its_own_device_files_and_the_libraries(tmp_path: Path) -> None:
-    options = emulated(tmp_path).files([gpu(1)])
+    options = emulated(tmp_path).build_passthrough_options([gpu(1)])
     inside = [device["PathInContainer"] for device in options["Devices"]]
     # The second card of the bus is the driver's device 0.
     assert inside == ["/dev/nvidia0", "/dev/nvidiactl", "/dev/nvidia-uvm"]
@@ -26,13 +26,13 @@ def test_a_container_gets_its_own_device_files_and_the_libraries(tmp_path: Path)
     assert libraries >= {"libcuda.so.1", "libnvidia-ml.so.1"}
     assert not libraries & {"libc.so.6", "libnvidia-glcore.so.550.1"}
     assert all(mount["ReadOnly"] for mount in options["Mounts"])
-    by_address = emulated(tmp_path).files([gpu(0, uuid="")])
+    by_address = emulated(tmp_path).build_passthrough_options([gpu(0, uuid="")])
     assert by_address["Devices"][0]["PathInContainer"] == "/dev/nvidia1"
 
 
 def test_the_device_files_are_named_beside_the_request_to_the_toolkit(tmp_path: Path) -> None:
     def named(one: dict[str, Any]) -> list[str]:
-        options = gpu_options([one], driver=emulated(tmp_path), toolkit=True)
+        options = build_gpu_options([one], driver=emulated(tmp_path), toolkit=True)
         assert options["DeviceRequests"][0]["DeviceIDs"] == [one["uuid"]] and "Mounts" not in options
         return [device["PathInContainer"].removeprefix("/dev/") for device in options["Devices"]]
 
@@ -44,16 +44,16 @@ def test_what_is_missing_is_named(tmp_path: Path) -> None:
     driver = emulated(tmp_path)
     for wrong, said in ((gpu(0, uuid="GPU-x", pci_address=""), "GPU-x"), (gpu(0, uuid="MIG-1"), "toolkit")):
         with pytest.raises(ExecutorError, match=said):
-            driver.files([wrong])
+            driver.build_passthrough_options([wrong])
     (driver.devices / "nvidia-uvm").unlink()
     with pytest.raises(ExecutorError, match="nvidia-modprobe"):
-        driver.files([gpu(0)])
+        driver.build_passthrough_options([gpu(0)])
 
 
 def test_the_environment_names_the_gpus_and_nothing_changes_that() -> None:
     given = ["A=1", "NVIDIA_VISIBLE_DEVICES=all"]
-    assert nvidia.environment(given, []) == ["A=1", "NVIDIA_VISIBLE_DEVICES=void"]
+    assert nvidia.build_gpu_environment(given, []) == ["A=1", "NVIDIA_VISIBLE_DEVICES=void"]
     both = f"NVIDIA_VISIBLE_DEVICES={UUIDS[0]},{UUIDS[1]}"
-    assert nvidia.environment(given, [gpu(0), gpu(1)]) == ["A=1", both, "CUDA_VISIBLE_DEVICES=0,1"]
-    part = nvidia.environment(["CUDA_VISIBLE_DEVICES=1"], [gpu(0), gpu(1)], searched="/opt/lib")
+    assert nvidia.build_gpu_environment(given, [gpu(0), gpu(1)]) == ["A=1", both, "CUDA_VISIBLE_DEVICES=0,1"]
+    part = nvidia.build_gpu_environment(["CUDA_VISIBLE_DEVICES=1"], [gpu(0), gpu(1)], library_path="/opt/lib")
     assert part == [both, "CUDA_VISIBLE_DEVICES=1", f"LD_LIBRARY_PATH={nvidia.LIBRARIES}:/opt/lib"]

@@ -21,7 +21,7 @@ from deployments.access.logs.cursor import Cursor
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import LogPiece
 from workers.executors.process import logs
-from workers.executors.process.shim import Log
+from workers.executors.process.shim import RotatingLog
 from workers.streams.log import files as logfiles
 from workers.streams.log import reader
 
@@ -37,7 +37,7 @@ class Written:
         self.thread.start()
 
     def _write(self) -> None:
-        files = [Log(str(self.folder / f"{name}.log"), 1 << 26) for name in logfiles.NAMES.values()]
+        files = [RotatingLog(str(self.folder / f"{name}.log"), 1 << 26) for name in logfiles.NAMES.values()]
         number = 0
         while not self.over.is_set() and (not self.lines or number < self.lines):
             if self.lines and number == self.lines // 2:
@@ -58,13 +58,13 @@ class Written:
         shutil.copytree(self.folder, self.kept_in)
         shutil.rmtree(self.folder)
 
-    def live(self, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
-        return logs.read(self.folder, query, ended=self.over.is_set, stopped=stopped)
+    def read_live(self, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
+        return logs.read_shim_logs(self.folder, query, ended=self.over.is_set, stopped=stopped)
 
-    def kept(self, query: LogQuery) -> Iterator[list[LogPiece]]:
-        return logfiles.read(self.kept_in, query.stream, tail=query.tail, since_ns=query.since_ns)
+    def read_stored(self, query: LogQuery) -> Iterator[list[LogPiece]]:
+        return logfiles.read_log_files(self.kept_in, query.stream, tail=query.tail, since_ns=query.since_ns)
 
-    def runs(self) -> bool:
+    def is_running(self) -> bool:
         return not self.over.is_set()
 
 
@@ -77,7 +77,7 @@ def test_a_view_of_what_goes_on_for_ever_skips_and_says_so(
     monkeypatch.setattr(logs, "PORTION_BYTES", 1_024)
     log = Written(tmp_path)
     try:
-        read = reader.read(log, LogQuery(follow=True, tail=0), Cursor(attempt=1), lambda: False)
+        read = reader.read_attempt_log(log, LogQuery(follow=True, tail=0), Cursor(attempt=1), lambda: False)
         notice = next(piece for batch in read for piece in batch if not piece[1])
         assert b" s of it skipped: " in notice[2]
         read.close()  # type: ignore[attr-defined]
@@ -95,37 +95,37 @@ def test_a_slow_log_on_a_busy_machine_skips_nothing_and_repeats_nothing() -> Non
     def live(query: LogQuery, _: Any) -> Iterator[list[LogPiece]]:
         return ([one] for one in pieces if one[0] >= (query.since_ns or 0))
 
-    source = SimpleNamespace(live=live, runs=lambda: True)
+    source = SimpleNamespace(read_live=live, is_running=lambda: True)
     with mock.patch.object(reader.time, "time_ns", lambda: next(clock, now)):
-        batches = reader._live(source, LogQuery(follow=True), Cursor(attempt=1), lambda: False)
+        batches = reader._follow_live(source, LogQuery(follow=True), Cursor(attempt=1), lambda: False)
         assert [piece[2] for batch in batches for piece in batch] == [b"one\n", b"two\n"]
 
 
 def test_a_reader_that_comes_as_the_log_is_made_gets_its_times(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    tail, usual = logs.Tail(tmp_path / "stdout.log", 1), os.open
+    tail, usual = logs.LogTail(tmp_path / "stdout.log", 1), os.open
 
     def watched(path: str, flags: int, *more: int) -> int:
         handle = usual(path, flags, *more)
         if flags & os.O_CREAT:
-            tail.to_end()
+            tail.seek_to_end()
         return handle
 
     with monkeypatch.context() as patched:
         patched.setattr(os, "open", watched)
-        log = Log(str(tail.path), 1 << 20)
+        log = RotatingLog(str(tail.path), 1 << 20)
     with closing(log), closing(tail):
         log.write(b"first\n", 5_000_000_000)
-        assert list(tail.more()) == [(5_000_000_000, 1, b"first\n")]
+        assert list(tail.read_new_pieces()) == [(5_000_000_000, 1, b"first\n")]
 
 
 @pytest.mark.parametrize("tail", [None, 7])
 def test_who_pauses_over_the_end_reads_on_in_what_is_kept(tmp_path: Path, tail: int | None) -> None:
     log = Written(tmp_path, lines=100_000)
-    while logfiles.written(log.folder)[0][1] < 288_894:  # 50,000 lines
+    while logfiles.measure_written_logs(log.folder)[0][1] < 288_894:  # 50,000 lines
         time.sleep(0.01)
-    read = reader.read(log, LogQuery(follow=True, tail=tail), Cursor(attempt=1), lambda: False)
+    read = reader.read_attempt_log(log, LogQuery(follow=True, tail=tail), Cursor(attempt=1), lambda: False)
     batches = [next(read)]
     log.end()
     batches += read

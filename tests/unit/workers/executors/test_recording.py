@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from workers.executors.docker.recording import Writer
+from workers.executors.docker.recording import RecordingWriter
 
 
 @pytest.mark.parametrize(("sent", "whole"), [(b"", False), (struct.pack(">BxxxL", 1, 3) + b"out", True)])
@@ -16,10 +16,10 @@ def test_an_empty_recording_leaves_readers_the_log_of_the_engine(
     tmp_path: Path, sent: bytes, whole: bool
 ) -> None:
     engine, connection = socket.socketpair()
-    writer = Writer(tmp_path / "recorded", connection, b"", lambda: True)
+    writer = RecordingWriter(tmp_path / "recorded", connection, b"", lambda: True)
     with engine:
         engine.sendall(sent)
     while writer.read():
         continue
     writer.close()
-    assert (writer.recording.whole, writer.recording.grows) == (whole, False)
+    assert (writer.recording.is_complete, writer.recording.is_growing) == (whole, False)

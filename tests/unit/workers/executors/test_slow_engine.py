@@ -39,12 +39,12 @@ def test_an_engine_that_is_slow_to_describe_itself_is_available_with_its_facts()
         threading.Thread(target=server.serve_forever).start()
         try:
             engine = Engine({"DOCKER_HOST": f"tcp://127.0.0.1:{server.server_port}"})
-            assert engine.availability().available and engine.is_apart
+            assert engine.check_availability().available and engine.is_apart
         finally:
             server.shutdown()
 
 
 def test_an_engine_that_answers_no_ping_is_not_available():
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        found = Engine({"DOCKER_HOST": f"tcp://127.0.0.1:{silent.getsockname()[1]}"}).availability()
+        found = Engine({"DOCKER_HOST": f"tcp://127.0.0.1:{silent.getsockname()[1]}"}).check_availability()
     assert not found.available and "has not answered in time" in found.detail

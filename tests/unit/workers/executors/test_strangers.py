@@ -6,7 +6,7 @@ import pytest
 
 from node.models import ForeignContainer
 from tests.unit.deployments.world import make_node
-from workers.executors.base import Cause, ExecutorError, ExternalContainer, Stats
+from workers.executors.base import Cause, ExecutionStats, ExecutorError, ExternalContainer
 from workers.executors.services import ExternalContainerWatch
 
 pytestmark = pytest.mark.django_db
@@ -18,11 +18,11 @@ class Engine:
         self.turn = 0
         self.away = False
 
-    def external_containers(self, node_did: str) -> list[ExternalContainer]:
+    def list_external_containers(self, node_did: str) -> list[ExternalContainer]:
         if self.away:
             raise ExecutorError(Cause.ENGINE_UNREACHABLE, "it hangs", transient=True)
         self.turn += 1
-        stats = Stats(
+        stats = ExecutionStats(
             read_ns=self.turn * 30 * SECOND_NS, cpu_ns=self.turn * 3 * SECOND_NS, ram_used_bytes=5 << 20
         )
         return [
@@ -36,12 +36,12 @@ class Engine:
 def test_the_second_look_tells_the_cpu_and_an_engine_that_is_away_forgets_nothing() -> None:
     engine = Engine()
     watch = ExternalContainerWatch(make_node(), {"docker": engine})  # type: ignore[dict-item]
-    assert watch.turn() == 2
+    assert watch.poll() == 2
     assert ForeignContainer.objects.get(name="database").cpu_percent is None
-    assert watch.turn() == 2
+    assert watch.poll() == 2
     row = ForeignContainer.objects.get(name="database")
     assert (row.cpu_percent, row.ram_used_bytes, row.executor) == (10.0, 5 << 20, "docker")
     assert ForeignContainer.objects.get(name="old").ram_used_bytes is None
     engine.away = True
-    assert watch.turn() == 0
+    assert watch.poll() == 0
     assert ForeignContainer.objects.count() == 2

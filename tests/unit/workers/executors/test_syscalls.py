@@ -18,7 +18,7 @@ def without_wrappers(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_session_receives_signal() -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE, start_new_session=True) as child:
-        assert sessions.send(child.pid, signal.SIGTERM)
+        assert sessions.signal_session(child.pid, signal.SIGTERM)
         assert child.wait(10) == -signal.SIGTERM
 
 

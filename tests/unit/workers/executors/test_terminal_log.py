@@ -6,13 +6,13 @@ import random
 
 import pytest
 
-from workers.executors.docker.logs import entries_of
+from workers.executors.docker.logs import parse_log_entries
 
 STAMP = b"2026-01-31T12:00:00.000000001Z "
 
 
 def entries(chunks: list[bytes]) -> list[tuple[int, bytes]]:
-    return [entry for batch in entries_of(chunks) for entry in batch]
+    return [entry for batch in parse_log_entries(chunks) for entry in batch]
 
 
 @pytest.mark.parametrize("seed", range(20))

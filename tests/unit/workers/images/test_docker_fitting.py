@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from workers.images.platforms import misfit
+from workers.images.platforms import describe_platform_mismatch
 
 QEMU = "enabled\ninterpreter /usr/bin/qemu-aarch64-static\nflags: F\noffset 0\nmagic {magic}\nmask ff\n"
 ARM64 = "7f454c460201010000000000000000000200b700"
@@ -25,7 +25,7 @@ ARM64 = "7f454c460201010000000000000000000200b700"
     ],
 )
 def test_images_and_machines(image: str, machine: str, fits: bool, tmp_path: Path) -> None:
-    found = misfit({"Os": "linux", "Architecture": image}, ("linux", machine), tmp_path)
+    found = describe_platform_mismatch({"Os": "linux", "Architecture": image}, ("linux", machine), tmp_path)
     assert (found == "") is fits
 
 
@@ -33,9 +33,16 @@ def test_an_emulator_of_the_kernel_counts_while_it_is_enabled(tmp_path: Path) ->
     image, machine = {"Os": "linux", "Architecture": "arm64"}, ("linux", "amd64")
     entry = tmp_path / "qemu-aarch64"
     entry.write_text(QEMU.format(magic=ARM64))
-    assert misfit(image, machine, tmp_path) == ""
-    assert "made for linux/riscv64" in misfit(image | {"Architecture": "riscv64"}, machine, tmp_path)
+    assert describe_platform_mismatch(image, machine, tmp_path) == ""
+    assert "made for linux/riscv64" in describe_platform_mismatch(
+        image | {"Architecture": "riscv64"}, machine, tmp_path
+    )
     entry.write_text(QEMU.format(magic=ARM64).replace("enabled", "disabled"))
-    assert misfit(image, machine, tmp_path) == "it is made for linux/arm64, and this machine is linux/amd64"
-    assert misfit(image, machine, None) == ""  # an engine elsewhere: its kernel is not to be seen
-    assert misfit(image | {"Os": "windows"}, machine, None) != ""
+    assert (
+        describe_platform_mismatch(image, machine, tmp_path)
+        == "it is made for linux/arm64, and this machine is linux/amd64"
+    )
+    assert (
+        describe_platform_mismatch(image, machine, None) == ""
+    )  # an engine elsewhere: its kernel is not to be seen
+    assert describe_platform_mismatch(image | {"Os": "windows"}, machine, None) != ""

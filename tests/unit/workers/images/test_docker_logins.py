@@ -14,7 +14,7 @@ import pytest
 from capabilities.config.numbers import NUMBERS
 from deployments.spec.ensemble.workload.model import Workload
 from workers.images import logins
-from workers.images.logins import Login, operators, own
+from workers.images.logins import RegistryAuth, find_workload_login, load_operator_login
 
 pytestmark = pytest.mark.slow
 
@@ -36,7 +36,7 @@ def helper(config: Path, script: str) -> None:
     program.chmod(0o755)
 
 
-def sent(login: Login) -> dict[str, Any]:
+def sent(login: RegistryAuth) -> dict[str, Any]:
     return {name.lower(): value for name, value in json.loads(base64.urlsafe_b64decode(login.header)).items()}
 
 
@@ -51,9 +51,9 @@ def sent(login: Login) -> dict[str, Any]:
 )
 def test_a_login_is_found_by_its_registry(key: str, repository: str, config: Path) -> None:
     config.write_text(json.dumps({"auths": {key: AUTH, "other.example.org": {"auth": "%"}}}))
-    found = sent(operators(repository))
+    found = sent(load_operator_login(repository))
     assert (found["username"], found["password"]) == ("user", SECRET)
-    assert operators("elsewhere.example.org/tool") == Login()
+    assert load_operator_login("elsewhere.example.org/tool") == RegistryAuth()
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_a_helper_goes_first_and_its_fault_stops_nothing(
     config.write_text(
         json.dumps({"credHelpers": {"r.example.org": "mine"}, "auths": {"r.example.org": AUTH}})
     )
-    found = operators("r.example.org/tool")
+    found = load_operator_login("r.example.org/tool")
     assert sent(found)["username"] == name
     assert found.fault.startswith(fault) and SECRET not in found.fault
 
@@ -83,12 +83,12 @@ def test_a_helper_goes_first_and_its_fault_stops_nothing(
 @pytest.mark.parametrize("text", ["{", '{"auths": {"r.example.org": {"auth": "%"}}}', '{"auths": 7}'])
 def test_a_damaged_file_is_no_login(text: str, config: Path) -> None:
     config.write_text(text)
-    found = operators("r.example.org/tool")
+    found = load_operator_login("r.example.org/tool")
     assert found.header == "" and "config.json cannot be used" in found.fault
 
 
 def test_a_workload_may_bring_its_own() -> None:
     given = {"registry_login": {"username": "me", "password": SECRET}}
-    login = own(Workload.from_params(given))
+    login = find_workload_login(Workload.from_params(given))
     assert login is not None and sent(login) == {"username": "me", "password": SECRET}
-    assert own(Workload()) is None
+    assert find_workload_login(Workload()) is None

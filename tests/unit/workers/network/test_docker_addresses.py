@@ -5,9 +5,9 @@ from __future__ import annotations
 from ipaddress import IPv4Network
 
 from deployments.access.subnet.rules.wire import AddressShare
-from workers.network.names.parts import SegmentShare
-from workers.network.names.pools import LATEST, AddressPool, AddressPools, Entry
-from workers.network.names.routes import TABLES, captured, routes_in
+from workers.network.names.machine_shares import SegmentShare
+from workers.network.names.pools import LATEST, AddressAssignment, AddressPool, AddressPools
+from workers.network.names.routes import TABLES, find_route_conflict, parse_routing_tables
 
 LATER = 1e6
 
@@ -16,8 +16,10 @@ def pool() -> AddressPool:
     return AddressPool("id", "10.0.0.128/25")
 
 
-def taken(found: AddressPool, holder: str, *used: Entry, now: float = 0, key: str = "web") -> Entry:
-    entry = found.take(holder, key, {one.address for one in used}, now)
+def taken(
+    found: AddressPool, holder: str, *used: AddressAssignment, now: float = 0, key: str = "web"
+) -> AddressAssignment:
+    entry = found.assign_address(holder, key, {one.address for one in used}, now)
     assert entry is not None
     return entry
 
@@ -43,18 +45,18 @@ def share(*ranges: str) -> SegmentShare:
 
 def test_a_member_of_a_network_over_several_machines_gives_out_only_its_share():
     found, place = pool(), share("10.0.0.252/30")
-    given = [found.take(name, name, (), 0, place).address for name in ("one", "two")]
+    given = [found.assign_address(name, name, (), 0, place).address for name in ("one", "two")]
     assert given == ["10.0.0.252", "10.0.0.253"]  # the others are those of the router and of broadcasts
-    assert found.take("three", "three", given, 1, place) is None
-    assert found.take("three", "three", given[1:], 1, place).address == given[0]
+    assert found.assign_address("three", "three", given, 1, place) is None
+    assert found.assign_address("three", "three", given[1:], 1, place).address == given[0]
 
 
 def test_an_address_that_has_left_the_share_is_not_given_out_again():
     found = pool()
     kept, lost = taken(found, "one").address, taken(found, "db", key="db").address
     place = share(f"{kept}/32", "10.0.0.252/30")
-    assert found.take("one", "web", (), 1, place).address == kept
-    assert found.take("db", "db", (), 1, place).address == "10.0.0.252" != lost
+    assert found.assign_address("one", "web", (), 1, place).address == kept
+    assert found.assign_address("db", "db", (), 1, place).address == "10.0.0.252" != lost
 
 
 def test_an_attempt_does_not_get_the_address_of_one_that_still_runs():
@@ -64,9 +66,9 @@ def test_an_attempt_does_not_get_the_address_of_one_that_still_runs():
 
 
 def test_the_engine_chooses_when_the_node_has_no_address():
-    assert AddressPool("id").take("one", "web", (), 0) is None
+    assert AddressPool("id").assign_address("one", "web", (), 0) is None
     small = AddressPool("id", "10.0.0.4/30")
-    assert [small.take(name, name, (), 0) is None for name in "abc"] == [False, False, True]
+    assert [small.assign_address(name, name, (), 0) is None for name in "abc"] == [False, False, True]
 
 
 def test_a_name_keeps_its_latest_addresses_and_the_one_from_the_start_of_a_neighbour():
@@ -82,7 +84,7 @@ def test_a_name_keeps_its_latest_addresses_and_the_one_from_the_start_of_a_neigh
 
 
 def test_the_next_worker_finds_the_addresses_and_a_damaged_file_counts_as_none(tmp_path):
-    with AddressPools(tmp_path / "pools", tmp_path / "lock").changing("shop") as changed:
+    with AddressPools(tmp_path / "pools", tmp_path / "lock").edit("shop") as changed:
         changed.range = pool().range
         taken(changed, "one")
     pools = AddressPools(tmp_path / "pools", tmp_path / "lock")
@@ -93,18 +95,22 @@ def test_the_next_worker_finds_the_addresses_and_a_damaged_file_counts_as_none(t
 
 def test_a_fixed_address_goes_to_nobody_else_and_leaves_the_names_that_had_it():
     pool = AddressPool("n", "10.0.0.0/29")
-    assert pool.take("a1", "a", (), 0) == Entry("a1", "a", "10.0.0.1", 0, 0)
+    assert pool.assign_address("a1", "a", (), 0) == AddressAssignment("a1", "a", "10.0.0.1", 0, 0)
     pool.fixed = ["10.0.0.1", "10.0.0.2"]
-    assert pool.take("a2", "a", (), 1) == Entry("a2", "a", "10.0.0.3", 1, 1)
-    pool.fix("b1", "b", "10.0.0.1", 2)
-    assert [[one.address for one in pool.named(key)] for key in "ab"] == [["10.0.0.3"], ["10.0.0.1"]]
+    assert pool.assign_address("a2", "a", (), 1) == AddressAssignment("a2", "a", "10.0.0.3", 1, 1)
+    pool.assign_fixed_address("b1", "b", "10.0.0.1", 2)
+    assert [[one.address for one in pool.list_named(key)] for key in "ab"] == [["10.0.0.3"], ["10.0.0.1"]]
 
 
 def test_a_full_range_gives_out_the_oldest_address_that_no_container_has():
     pool = AddressPool(
-        "n", "10.0.0.0/30", [Entry("a1", "a", "10.0.0.1", 0, 0), Entry("a2", "a", "10.0.0.2", 1, 1)]
+        "n",
+        "10.0.0.0/30",
+        [AddressAssignment("a1", "a", "10.0.0.1", 0, 0), AddressAssignment("a2", "a", "10.0.0.2", 1, 1)],
     )
-    assert pool.take("a3", "a", {"10.0.0.2"}, 1000) == Entry("a3", "a", "10.0.0.1", None, 1000)
+    assert pool.assign_address("a3", "a", {"10.0.0.2"}, 1000) == AddressAssignment(
+        "a3", "a", "10.0.0.1", None, 1000
+    )
 
 
 def test_a_subnet_may_cover_a_way_out_but_no_route_of_any_table():
@@ -113,7 +119,7 @@ def test_a_subnet_may_cover_a_way_out_but_no_route_of_any_table():
         "Main:\n     |-- 10.8.0.0\n        /24 link UNICAST\n        /16 universe UNICAST\n"
     )
     vpn, bridge = IPv4Network("10.8.0.0/16"), IPv4Network("10.8.0.0/24")
-    assert routes_in(tables) == [bridge, vpn]
-    assert captured(bridge, routes_in(tables), [bridge]) == vpn
-    assert captured(IPv4Network("10.9.0.0/16"), routes_in(tables), []) is None
-    assert IPv4Network("127.0.0.1/32") in routes_in(TABLES.read_text())
+    assert parse_routing_tables(tables) == [bridge, vpn]
+    assert find_route_conflict(bridge, parse_routing_tables(tables), [bridge]) == vpn
+    assert find_route_conflict(IPv4Network("10.9.0.0/16"), parse_routing_tables(tables), []) is None
+    assert IPv4Network("127.0.0.1/32") in parse_routing_tables(TABLES.read_text())

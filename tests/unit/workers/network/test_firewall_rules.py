@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from capabilities.rules.hosts import is_public
 from node.firewall.rules.egress import Egress, FirewallOpening, Reach
 from workers.network.firewall import rules
-from workers.network.firewall.files import Files, Loaded, Order
+from workers.network.firewall.files import EgressPolicy, FirewallStore, LoadedTable
 
 LISTINGS = """\
 1: lo    inet 127.0.0.1/8 scope host lo\\       valid_lft forever preferred_lft forever
@@ -31,7 +31,7 @@ nameserver fe80::1
 """
 
 
-def is_closed(around: rules.Surroundings, address: str) -> bool:
+def is_closed(around: rules.HostAddresses, address: str) -> bool:
     return any(IPv4Address(address) in one for one in around.closed)
 
 
@@ -39,54 +39,56 @@ def is_closed(around: rules.Surroundings, address: str) -> bool:
     "address", ["198.51.100.77", "198.51.100.66", "203.0.113.5", "203.0.113.6", "203.0.113.200", "192.0.2.9"]
 )
 def test_own_addresses_routers_and_direct_neighbours_are_closed_though_they_are_public(address):
-    assert is_closed(rules.surroundings_in(LISTINGS), address)
+    assert is_closed(rules.parse_host_addresses(LISTINGS), address)
 
 
 @pytest.mark.parametrize("address", ["198.51.100.1", "203.0.113.7", "192.0.2.200"])
 def test_public_addresses_behind_a_router_or_a_vpn_stay_open(address):
-    assert not is_closed(rules.surroundings_in(LISTINGS), address)
+    assert not is_closed(rules.parse_host_addresses(LISTINGS), address)
 
 
 def test_links_that_only_the_site_sees_are_closed():
-    assert is_closed(rules.surroundings_in("", [IPv4Network("203.0.113.0/24")]), "203.0.113.7")
+    assert is_closed(rules.parse_host_addresses("", [IPv4Network("203.0.113.0/24")]), "203.0.113.7")
 
 
 def test_only_name_servers_that_a_container_can_ask_are_opened():
-    assert rules.surroundings_in(LISTINGS).name_servers == (IPv4Address("192.168.1.1"),)
+    assert rules.parse_host_addresses(LISTINGS).name_servers == (IPv4Address("192.168.1.1"),)
 
 
 @given(st.lists(st.sampled_from([*LISTINGS.split(" "), "999.1.1.1", "1.2.3.4/77", "\n"]) | st.text()))
 def test_no_listing_opens_a_private_range(words):
-    closed = rules.surroundings_in(" ".join(words)).closed
+    closed = rules.parse_host_addresses(" ".join(words)).closed
     assert all(any(map(private.subnet_of, closed)) for private in rules.NOT_PUBLIC)
 
 
 def test_a_bridge_is_latched_until_it_has_its_own_gateway():
     opened, closed, ordinary = (
-        rules.Guarded("id", interface, Egress(Reach.INTERNET), gateway)
+        rules.GuardedBridge("id", interface, Egress(Reach.INTERNET), gateway)
         for interface, gateway in (
             ("dms-aaaaabbbbbb", "10.216.4.1/22"),
             ("dms-c", "10.216.4.1/22"),
             ("br-1", ""),
         )
     )
-    assert rules.latched([opened, closed, ordinary], LISTINGS) == [closed]
+    assert rules.list_latched_bridges([opened, closed, ordinary], LISTINGS) == [closed]
 
 
 def test_the_name_of_an_interface_cannot_add_rules():
     with pytest.raises(ValueError, match="is not the name of an interface"):
-        rules.ruleset("did:key:a", [rules.Guarded("id", 'x" accept', Egress())], rules.Surroundings())
+        rules.render_firewall_ruleset(
+            "did:key:a", [rules.GuardedBridge("id", 'x" accept', Egress())], rules.HostAddresses()
+        )
 
 
 def test_a_damaged_file_gives_no_order_and_no_trust_in_the_table(tmp_path: Path):
-    files = Files(tmp_path)
-    order = Order(Egress(Reach.NOTHING, (FirewallOpening(IPv4Network("10.1.0.0/16"), 445, "tcp"),)))
-    files.put("one", order)
-    files.note(Loaded("shift", "digest", {"network": "digest"}))
-    assert (files.order("one"), files.deployments()) == (order, ["one"])
+    files = FirewallStore(tmp_path)
+    order = EgressPolicy(Egress(Reach.NOTHING, (FirewallOpening(IPv4Network("10.1.0.0/16"), 445, "tcp"),)))
+    files.save_policy("one", order)
+    files.record_table_state(LoadedTable("shift", "digest", {"network": "digest"}))
+    assert (files.find_policy("one"), files.list_deployments()) == (order, ["one"])
     for file in (one for one in tmp_path.rglob("*") if one.is_file()):
         file.write_text(file.read_text()[:9])
-    assert (files.order("one"), files.loaded()) == (None, Loaded())
+    assert (files.find_policy("one"), files.read_table_state()) == (None, LoadedTable())
 
 
 # Azure has two; AWS, Google, Tencent and Scaleway are link-local; then Alibaba and Oracle. Nothing is sent there.
@@ -95,11 +97,13 @@ def test_a_damaged_file_gives_no_order_and_no_trust_in_the_table(tmp_path: Path)
     ["168.63.129.16", "169.254.169.254", "169.254.0.23", "169.254.42.42", "100.100.100.200", "192.0.0.192"],
 )
 def test_no_guest_and_no_download_reaches_the_metadata_of_a_cloud(address):
-    assert is_closed(rules.surroundings_in(""), address)
+    assert is_closed(rules.parse_host_addresses(""), address)
     assert (
         not is_public(address) and not is_public(f"::ffff:{address}") and not is_public(f"64:ff9b::{address}")
     )
 
 
 def test_the_name_server_of_azure_still_answers_guests():
-    assert rules.surroundings_in("nameserver 168.63.129.16").name_servers == (IPv4Address("168.63.129.16"),)
+    assert rules.parse_host_addresses("nameserver 168.63.129.16").name_servers == (
+        IPv4Address("168.63.129.16"),
+    )

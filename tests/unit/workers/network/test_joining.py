@@ -14,8 +14,8 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.access.subnet.routers import Machines, spread, with_engine
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.engine import unreachable
-from workers.network import joining
+from workers.executors.docker.engine import build_unreachable_error
+from workers.network import membership_sync
 
 pytestmark = pytest.mark.django_db
 
@@ -26,7 +26,7 @@ def router(monkeypatch):
     monkeypatch.setattr(OUTSIDE, "probe", None)
     host, other = (with_engine(world.make_node()) for _ in range(2))
     monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
-    monkeypatch.setattr(joining, "get_local_node_ids", lambda: (host.pk, host.identity.did))
+    monkeypatch.setattr(membership_sync, "get_local_node_ids", lambda: (host.pk, host.identity.did))
     handle_node_heartbeat(other, timezone.now(), starting=True)
     deployment = world.submit(host, world.make_owner(), spread({"web": host.peer_id, "db": other.peer_id}))
     while not Router.objects.exists():
@@ -40,22 +40,22 @@ def engine_with(monkeypatch, faults):
             raise faults.pop()
         return Machines().report(wish.plan, wish.member_id)
 
-    monkeypatch.setattr(joining, "_executor", lambda: SimpleNamespace(join=join))
+    monkeypatch.setattr(membership_sync, "_get_executor", lambda: SimpleNamespace(join_network=join))
 
 
 def test_the_plan_is_carried_out_although_answers_get_lost(router, monkeypatch):
-    engine_with(monkeypatch, [unreachable("no answer")] * (joining.TRIES - 1))
-    joining.catch_up(router.deployment_id)
+    engine_with(monkeypatch, [build_unreachable_error("no answer")] * (membership_sync.TRIES - 1))
+    membership_sync.apply_pending_network_plan(router.deployment_id)
     router.refresh_from_db()
     assert router.parsed_report.generation == router.parsed_plan.generation
 
 
 def test_the_task_looks_again_soon_while_the_engine_is_away(router, monkeypatch):
-    engine_with(monkeypatch, [unreachable("no answer")] * joining.TRIES)
-    assert joining.keep(router.deployment_id)
+    engine_with(monkeypatch, [build_unreachable_error("no answer")] * membership_sync.TRIES)
+    assert membership_sync.sync_membership(router.deployment_id)
 
 
 def test_what_the_engine_refuses_is_not_asked_again(router, monkeypatch):
     engine_with(monkeypatch, faults := [ExecutorError(Cause.START_FAILED, "no")] * 2)
-    assert not joining.keep(router.deployment_id)
+    assert not membership_sync.sync_membership(router.deployment_id)
     assert len(faults) == 1

@@ -21,21 +21,28 @@ from deployments.access.subnet.rules.wire import (
     Way,
 )
 from tests.support.plans import contradictory_plan
-from workers.network.router.keys import PORTS_VARIABLE, Identities, Identity, port_range
+from workers.network.router.keys import (
+    PORTS_VARIABLE,
+    RouterIdentity,
+    RouterIdentityStore,
+    read_router_port_range,
+)
 from workers.network.router.rules import names, settings
 from workers.network.router.rules.layout import (
-    NOWHERE,
-    Attachment,
+    UNROUTABLE,
+    RouterAttachment,
     RouterHost,
-    layout_of,
-    numbered,
-    within,
+    assign_stable_numbers,
+    compute_router_layout,
+    is_in_networks,
 )
 
 USUAL, BACK = Network("10.216.4.0/22"), Network("10.216.8.0/22")
-OUTSIDE = Attachment("outside", Network("172.18.0.0/16"), Address("172.18.0.1"))
+OUTSIDE = RouterAttachment("outside", Network("172.18.0.0/16"), Address("172.18.0.1"))
 PLACE = RouterHost(
-    15_000, OUTSIDE, {"": Attachment("usual", USUAL, USUAL[1]), "back": Attachment("back", BACK, BACK[1])}
+    15_000,
+    OUTSIDE,
+    {"": RouterAttachment("usual", USUAL, USUAL[1]), "back": RouterAttachment("back", BACK, BACK[1])},
 )
 
 
@@ -61,7 +68,7 @@ def plan(*others: NetworkMember, **members: object) -> NetworkPlan:
 
 
 def laid_out(planned: NetworkPlan):
-    return layout_of(planned, "me", key(100), PLACE)
+    return compute_router_layout(planned, "me", key(100), PLACE)
 
 
 @pytest.mark.parametrize("seed", range(100))
@@ -74,10 +81,13 @@ def test_no_plan_gives_a_peer_an_address_of_this_machine(seed):
         *(one for interface in layout.interfaces for one in interface.ranges),
     ]
     assert [
-        one for peer in layout.peers for one in peer.ranges if any(map(one.overlaps, (*own, *NOWHERE)))
+        one for peer in layout.peers for one in peer.ranges if any(map(one.overlaps, (*own, *UNROUTABLE)))
     ] == []
     assert [
-        one for peer in layout.peers for one in peer.direct if within(one.host, (USUAL, BACK, *NOWHERE))
+        one
+        for peer in layout.peers
+        for one in peer.direct
+        if is_in_networks(one.host, (USUAL, BACK, *UNROUTABLE))
     ] == []
     assert [one for one in layout.forwards if one.new in (USUAL[0], USUAL[1], USUAL[-1])] == []
     assert len({base64.b64decode(peer.key) for peer in layout.peers}) == len(layout.peers)
@@ -99,7 +109,7 @@ def test_members_without_a_common_segment_still_have_a_link():
 
 def test_a_client_of_another_router_is_reached_through_that_one():
     (peer,) = laid_out(plan(member("far", 1), member("client:1", 4, via="far"))).peers
-    assert (peer.member, within(USUAL[512 + 32 * 4], peer.ranges)) == ("far", True)
+    assert (peer.member, is_in_networks(USUAL[512 + 32 * 4], peer.ranges)) == ("far", True)
 
 
 def test_an_old_address_leads_to_the_last_one_unless_it_has_a_name_again():
@@ -112,16 +122,18 @@ def test_an_old_address_leads_to_the_last_one_unless_it_has_a_name_again():
 
 
 def test_numbers_differ_even_when_the_range_is_full():
-    assert sorted(numbered(map(str, range(50)), range(10, 60)).values()) == list(range(10, 60))
+    assert sorted(assign_stable_numbers(map(str, range(50)), range(10, 60)).values()) == list(range(10, 60))
 
 
 def test_a_name_in_two_segments_of_an_asker_leads_into_the_first():
     known = [Name(name="API", address=USUAL[520]), Name(segment="back", name="api", address=BACK[520])]
-    both, usual, back = names.views_of(laid_out(plan()), {USUAL[521]: frozenset({"", "back"})})
+    both, usual, back = names.build_dns_views(laid_out(plan()), {USUAL[521]: frozenset({"", "back"})})
     assert (
-        names.hosts(both, known) == names.hosts(usual, known) == "10.216.6.8 api\n10.216.6.8 api.internal\n"
+        names.render_hosts_file(both, known)
+        == names.render_hosts_file(usual, known)
+        == "10.216.6.8 api\n10.216.6.8 api.internal\n"
     )
-    assert names.hosts(back, known) == "10.216.10.8 api\n10.216.10.8 api.internal\n"
+    assert names.render_hosts_file(back, known) == "10.216.10.8 api\n10.216.10.8 api.internal\n"
 
 
 def test_a_status_tells_direct_relayed_and_dead_links_apart():
@@ -130,7 +142,7 @@ def test_a_status_tells_direct_relayed_and_dead_links_apart():
     line = (
         f"links 1f {a},203.0.113.2:7,12.345 {b},{layout.peers[0].address}:1030,- {c},172.18.0.1:40000,0.4\n"
     )
-    assert settings.links(layout, settings.status_of(line)) == (
+    assert settings.compute_peer_links(layout, settings.parse_router_status(line)) == (
         Link(to="a", way=Way.DIRECT, seen_at=Endpoint(host="203.0.113.2", port=7), round_trip_ms=12),
         Link(to="b", way=Way.RELAYED),
         Link(to="c", way=Way.DIRECT, round_trip_ms=0.4),
@@ -147,26 +159,26 @@ def test_a_damaged_status_never_raises():
     )
     for _ in range(500):
         line = f"links 1f {layout.peers[0].tag},{dice.choice(hosts)}{dice.choice(ports)},{dice.choice(times)}"
-        status = settings.status_of(line[: dice.randrange(2 * len(line))])
-        assert [link.to for link in settings.links(layout, status)] == ["far"]
+        status = settings.parse_router_status(line[: dice.randrange(2 * len(line))])
+        assert [link.to for link in settings.compute_peer_links(layout, status)] == ["far"]
 
 
 @pytest.mark.parametrize("text", ["80", "9-8", "20000-19999", "70000", "all", "1024-"])
 def test_a_wrong_range_of_ports_is_named_with_a_right_one(text, monkeypatch):
     monkeypatch.setenv(PORTS_VARIABLE, text)
     with pytest.raises(ValueError, match=f"{PORTS_VARIABLE} is '{text}'.*such as 15000-15999"):
-        port_range()
+        read_router_port_range()
 
 
 def test_a_router_tries_its_own_port_first_and_never_that_of_a_stopped_one(tmp_path, monkeypatch):
     monkeypatch.setenv(PORTS_VARIABLE, "15000-15002")
-    identities = Identities(tmp_path)
+    identities = RouterIdentityStore(tmp_path)
     for name, port in (("one", 15_001), ("other", 15_002)):
-        identities.keep(Identity(name, port, key(1)))
-    assert identities.ports(identities.of("one")) == [15_001, 15_000]
+        identities.save(RouterIdentity(name, port, key(1)))
+    assert identities.list_candidate_ports(identities.load_or_generate("one")) == [15_001, 15_000]
 
 
 def test_a_damaged_key_is_replaced(tmp_path):
-    identities = Identities(tmp_path)
-    identities.keep(Identity("one", 15_001, "short"))
-    assert len(base64.b64decode(identities.of("one").public_key)) == 32
+    identities = RouterIdentityStore(tmp_path)
+    identities.save(RouterIdentity("one", 15_001, "short"))
+    assert len(base64.b64decode(identities.load_or_generate("one").public_key)) == 32

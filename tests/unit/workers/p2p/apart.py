@@ -14,20 +14,20 @@ import trio
 
 from capabilities.key.rules.keys import KeyType, PrivateKey
 from tests.unit.workers.p2p.running import Running
-from workers.p2p.loop.connections.hole_punching import Punching
-from workers.p2p.loop.outside import Wanted
-from workers.p2p.rules.settings import Plan
+from workers.p2p.loop.connections.hole_punching import HolePuncher
+from workers.p2p.loop.outside import WantedPeer
+from workers.p2p.rules.settings import HostSettings
 
 
 def punch_at_the_worst_moment() -> None:
     """Let all hosts think of hole punching at the same time, as they do now and then by chance."""
-    initiate = Punching.initiate_hole_punch
+    initiate = HolePuncher.initiate_hole_punch
 
     async def together(self, peer_id):
         await trio.sleep(4 - time.time() % 4)
         return await initiate(self, peer_id)
 
-    Punching.initiate_hole_punch = together
+    HolePuncher.initiate_hole_punch = together
 
 
 def main() -> None:
@@ -36,8 +36,8 @@ def main() -> None:
     said = json.loads(sys.stdin.readline())
     seed = bytes.fromhex(said["seed"])
     host = Running(PrivateKey(KeyType.Ed25519, seed), Path(sys.argv[1]))
-    host.wants = [Wanted(peer_id, ()) for peer_id in said["wants"]]
-    host.start(Plan(seed=seed, listen=tuple(said["listen"]), bootstrap=tuple(said["bootstrap"])))
+    host.wants = [WantedPeer(peer_id, ()) for peer_id in said["wants"]]
+    host.start(HostSettings(seed=seed, listen=tuple(said["listen"]), bootstrap=tuple(said["bootstrap"])))
     print("up", flush=True)
     sys.stdin.read()
     host.stop()

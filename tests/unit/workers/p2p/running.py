@@ -25,11 +25,11 @@ from node.actors.rules.handle import EMPTY, Handle
 from node.network.membership import MembershipProtocol
 from node.network.messages import MemberMessage, OutboundMemberMessage
 from tests.support.services import PATIENCE_S, free_port
-from workers.p2p.control import Control
+from workers.p2p.control import HostControlClient
 from workers.p2p.loop import main, members
-from workers.p2p.loop.outside import Said, Wanted
-from workers.p2p.ports import port_choose
-from workers.p2p.rules.settings import Plan, announced_addresses
+from workers.p2p.loop.outside import SiteResponse, WantedPeer
+from workers.p2p.ports import choose_p2p_port
+from workers.p2p.rules.settings import HostSettings, list_announced_addresses
 
 START_S = 20.0
 
@@ -54,7 +54,7 @@ class Running:
     key: PrivateKey
     folder: Path
     refuse: dict[str, Refusal] = field(default_factory=dict)
-    wants: list[Wanted] = field(default_factory=list)
+    wants: list[WantedPeer] = field(default_factory=list)
     seen: list[Envelope] = field(default_factory=list)
     gossiped: list[bytes] = field(default_factory=list)
     met_with: list[str] = field(default_factory=list)
@@ -65,22 +65,22 @@ class Running:
     ended: BaseException | None = None
     up: threading.Event = field(default_factory=threading.Event)
     nonce: int = 0
-    plan: Plan | None = None
+    plan: HostSettings | None = None
     _scope: Any = None
     _thread: threading.Thread | None = None
 
-    def receive(self, data: bytes, peer_id: str) -> Said:
+    def receive(self, data: bytes, peer_id: str) -> SiteResponse:
         found = Envelope.parse(data)
         found.verify()
         self.seen.append(found)
         if found.behavior in self.refuse:
-            return Said(problem=self.refuse[found.behavior].to_problem())
+            return SiteResponse(problem=self.refuse[found.behavior].to_problem())
         if not found.reply_to:
-            return Said()
+            return SiteResponse()
         reply = found.reply({"of": peer_id}, nonce=time.time_ns(), source=self.handle).sign(self.key)
-        return Said(answer=reply.to_json())
+        return SiteResponse(answer=reply.to_json())
 
-    def gossip(self, data: bytes, peer_id: str) -> tuple[str, bytes] | None:
+    def receive_gossip(self, data: bytes, peer_id: str) -> tuple[str, bytes] | None:
         self.gossiped.append(data)
         found = Envelope.parse(data)
         if not found.reply_to or self.silent:
@@ -88,18 +88,18 @@ class Running:
         reply = found.reply({"of": peer_id}, nonce=time.time_ns(), source=self.handle).sign(self.key)
         return found.sender.host, reply.to_json()
 
-    def wanted(self) -> Sequence[Wanted]:
+    def wanted(self) -> Sequence[WantedPeer]:
         return self.wants
 
     def met(self, peer_id: str, addresses: Sequence[str]) -> bool:
         self.met_with.append(peer_id)
         return True
 
-    def listening(self, addresses: Sequence[str]) -> None:
+    def record_addresses(self, addresses: Sequence[str]) -> None:
         self.addresses = tuple(addresses)
         self.up.set()
 
-    def changed(self) -> None:
+    def notify_peers_changed(self) -> None:
         self.changes += 1
 
     @property
@@ -107,8 +107,8 @@ class Running:
         return Handle.from_key(self.key.public)
 
     @property
-    def control(self) -> Control:
-        return Control(self.folder / "s")
+    def control(self) -> HostControlClient:
+        return HostControlClient(self.folder / "s")
 
     @property
     def peer_id(self) -> str:
@@ -163,7 +163,7 @@ class Running:
         found: dict[str, Any] = self.look("peers")
         return found
 
-    def start(self, plan: Plan) -> None:
+    def start(self, plan: HostSettings) -> None:
         self.up.clear()
         self.ended = None
 
@@ -175,7 +175,7 @@ class Running:
                     plan,
                     self,
                     self.folder / "s",
-                    lambda peer: self.moved or announced_addresses(listening, peer, []),
+                    lambda peer: self.moved or list_announced_addresses(listening, peer, []),
                 )
 
         def thread() -> None:
@@ -240,11 +240,11 @@ def running(**changes: Any) -> Iterator[Callable[..., Running]]:
             place = Path(folder, str(len(made)))
             place.mkdir()
             host = Running(PrivateKey(KeyType.Ed25519, seed), place)
-            port = port_choose(place / "port", "127.0.0.1", free_port())
+            port = choose_p2p_port(place / "port", "127.0.0.1", free_port())
             listen: tuple[str, ...] = (f"/ip4/127.0.0.1/tcp/{port}", f"/ip4/127.0.0.1/udp/{port}/quic-v1")
             if more.pop("tcp_alone", False):
                 listen = listen[:1]
-            plan = Plan(**({"seed": seed, "listen": listen} | changes | more))
+            plan = HostSettings(**({"seed": seed, "listen": listen} | changes | more))
             made.append(host)
             host.start(plan)
             host.plan = plan

@@ -17,8 +17,8 @@ from node.network.scores import PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import Running, engines, patient_goodbyes, running
-from workers.p2p.loop.outside import Said, Wanted
-from workers.p2p.loop.storage import scores_write
+from workers.p2p.loop.outside import SiteResponse, WantedPeer
+from workers.p2p.loop.storage import save_peer_scores
 
 links = pytest.importorskip("workers.p2p.loop.connections.links")
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
@@ -28,7 +28,7 @@ def banning(path: Path, banned: Running) -> Path:
     """Return what a host has kept that has banned this one."""
     scores, now = PeerScores(), time.time()
     scores.record_event(banned.peer_id, ScoreEvent.INVALID, now, 10)
-    scores_write(path, scores.list_scores_to_store(now))
+    save_peer_scores(path, scores.list_scores_to_store(now))
     return path
 
 
@@ -38,7 +38,7 @@ def test_a_banned_site_answers_what_it_is_asked_and_is_heard_with_nothing_else(t
         host = make(scores=banning(tmp_path / "scores", banned))
         said: list[Refusal] = []
 
-        def asks_back(data: bytes, peer_id: str) -> Said:
+        def asks_back(data: bytes, peer_id: str) -> SiteResponse:
             # While it is waited for its answer.
             with pytest.raises(Unreachable) as refused:
                 banned.send_envelope(host.addresses[0], banned.envelope(host.handle))
@@ -57,13 +57,13 @@ def test_who_is_banned_is_neither_dialled_nor_greeted(tmp_path, monkeypatch):
     with running() as make:
         banned, other, third = make(), make(), make()
         host = make(scores=banning(tmp_path / "scores", banned))
-        host.wants = [Wanted(one.peer_id, one.addresses) for one in (banned, other)]
+        host.wants = [WantedPeer(one.peer_id, one.addresses) for one in (banned, other)]
         wait_for(lambda: other.peer_id in host.met_with)
         # It is dialled at a later look than who is banned would have been.
-        host.wants = [*host.wants, Wanted(third.peer_id, third.addresses)]
+        host.wants = [*host.wants, WantedPeer(third.peer_id, third.addresses)]
         wait_for(lambda: third.peer_id in host.met_with)
         assert banned.peer_id not in host.peers()
-        banned.wants = [Wanted(host.peer_id, host.addresses)]
+        banned.wants = [WantedPeer(host.peer_id, host.addresses)]
         wait_for(lambda: banned.peer_id in host.peers())
         last = make(bootstrap=(host.addresses[0],))
         wait_for(lambda: last.peer_id in host.met_with)
@@ -83,7 +83,7 @@ def test_a_banned_site_that_is_started_again_is_held_to_be_there_and_not_asked_f
             rows = by.look("members")
             return rows.get(of.peer_id, {}).get("state")
 
-        banned.wants = [Wanted(host.peer_id, host.addresses)]
+        banned.wants = [WantedPeer(host.peer_id, host.addresses)]
         wait_for(lambda: held() == "alive")
         # It says goodbye to whom it knows.
         wait_for(lambda: held(banned, host) == "alive")

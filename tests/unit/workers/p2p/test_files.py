@@ -14,7 +14,7 @@ pytest.importorskip("libp2p")
 import trio
 
 from capabilities.config.numbers import NUMBERS
-from workers.p2p.control import Control
+from workers.p2p.control import HostControlClient
 
 answering = pytest.importorskip("workers.p2p.loop.control")
 files = pytest.importorskip("workers.p2p.loop.limits")
@@ -33,7 +33,7 @@ def test_questions_are_answered_again_once_files_can_be_opened(tmp_path, limits,
 
     async def within():
         async with trio.open_nursery() as nursery:
-            await nursery.start(answering.serve, tmp_path / "s", asked, None)
+            await nursery.start(answering.serve_control_socket, tmp_path / "s", asked, None)
             with socket.socket(socket.AF_UNIX) as waits:
                 # So few that a file of an earlier test that is closed meanwhile makes no room.
                 resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
@@ -42,7 +42,9 @@ def test_questions_are_answered_again_once_files_can_be_opened(tmp_path, limits,
                     while "accept" not in caplog.text:
                         await trio.sleep(0.01)
                 resource.setrlimit(resource.RLIMIT_NOFILE, limits)
-            ask = functools.partial(Control(tmp_path / "s").ask, {"ask": "x"}, b"more", timeout_s=10.0)
+            ask = functools.partial(
+                HostControlClient(tmp_path / "s").ask, {"ask": "x"}, b"more", timeout_s=10.0
+            )
             assert await trio.to_thread.run_sync(ask) == ({"heard": "x"}, b"more")
             nursery.cancel_scope.cancel()
 
@@ -53,8 +55,8 @@ def test_the_limit_is_raised_as_far_as_it_may_be_and_connections_stay_below_it(m
     few = replace(NUMBERS, p2p_connections_max=400, p2p_connections_opening_max=100, p2p_files_beside=100)
     monkeypatch.setattr(files, "NUMBERS", few)
     resource.setrlimit(resource.RLIMIT_NOFILE, (500, limits[1]))
-    assert files.connections_max() == 400
+    assert files.raise_connection_limit() == 400
     assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == 600
     monkeypatch.setattr(resource, "getrlimit", lambda which: (256, 512))
     monkeypatch.setattr(resource, "setrlimit", lambda which, limit: None)
-    assert files.connections_max() == 256
+    assert files.raise_connection_limit() == 256

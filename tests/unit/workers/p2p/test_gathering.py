@@ -18,7 +18,7 @@ from tests.support.services import wait_for
 from tests.unit.node.doorway import Sender, house
 from tests.unit.node.host_seen import host_sees
 from tests.unit.workers.p2p.running import allowed, gossiping, running
-from workers.transport.libp2p import Libp2p
+from workers.transport.libp2p import Libp2pTransport
 
 pytestmark = [
     pytest.mark.slow,
@@ -50,7 +50,7 @@ def test_a_broadcast_shows_what_each_site_answers_and_who_it_is() -> None:
     with house() as home, running() as make:
         user = Sender().trusted().key
         here = make(seed=home.key.seed())
-        with host_sees(Libp2p(here.folder / "s")):  # type: ignore[arg-type]
+        with host_sees(Libp2pTransport(here.folder / "s")):  # type: ignore[arg-type]
 
             def senders(timeout_s: float = 20.0, host: str = here.peer_id) -> list[str]:
                 status, body = take("broadcast", asked(user, host, timeout_s), "")

@@ -24,14 +24,14 @@ def test_strangers_together_have_a_room_of_their_own_and_give_it_back(monkeypatc
         return bytes(most)
 
     async def within():
-        with room.reading(sent, known=False) as one, room.reading(sent, known=False) as other:
+        with room.limit_reads(sent, is_known=False) as one, room.limit_reads(sent, is_known=False) as other:
             assert len(await one(6)) == 6
             assert len(await other(4)) == 4
             with pytest.raises(Refusal, match="too many"):
                 await other(1)
-            with room.reading(sent, known=True) as known:
+            with room.limit_reads(sent, is_known=True) as known:
                 assert len(await known(100)) == 100
-        with room.reading(sent, known=False) as again:
+        with room.limit_reads(sent, is_known=False) as again:
             assert len(await again(10)) == 10
 
     trio.run(within)

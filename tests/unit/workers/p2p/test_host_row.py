@@ -22,12 +22,12 @@ from node.peers.services.host import (
 )
 
 pytest.importorskip("trio")
-from workers.p2p import hosting
+from workers.p2p import host_runner
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-class Worker(hosting.Host):
+class Worker(host_runner.HostRunner):
     """A network worker whose loop does nothing but run."""
 
     def __init__(self, holder: str) -> None:
@@ -43,21 +43,21 @@ class Worker(hosting.Host):
         self._stop.set()
         self._thread.join()
 
-    def _run(self) -> str:
+    def _run_once(self) -> str:
         self.runs.set()
         self._stop.wait()
         return ""
 
-    def _taken(self, *, running: bool) -> bool:
+    def _try_take_lease(self, *, running: bool) -> bool:
         try:
-            return super()._taken(running=running)
+            return super()._try_take_lease(running=running)
         finally:
             self.looked.set()
 
 
 @pytest.fixture
 def second(monkeypatch: pytest.MonkeyPatch) -> Iterator[Worker]:
-    monkeypatch.setattr(hosting, "NUMBERS", replace(NUMBERS, p2p_beat_s=0.05))
+    monkeypatch.setattr(host_runner, "NUMBERS", replace(NUMBERS, p2p_beat_s=0.05))
     worker = Worker("second")
     yield worker
     worker.stop()
@@ -106,4 +106,4 @@ def test_without_its_database_no_host_begins_and_none_ends(
     assert second.looked.wait(20)
     second.stop()
     assert not second.runs.is_set()
-    assert second._taken(running=True)
+    assert second._try_take_lease(running=True)

@@ -46,7 +46,7 @@ def test_who_asks_everybody_is_answered_where_it_has_asked_from_and_nobody_else_
             sender = replace(Handle.from_key(author.key.public, "user-1"), host=host)
             said: dict[str, Any] = {"capabilities": token, "sender": sender, "topic": "/test/topic"} | more
             question = author.message(None, "/broadcast/heard", {"Text": "x"}, **said)
-            return site.gossip(question.to_json(), published_by)
+            return site.receive_gossip(question.to_json(), published_by)
 
         for published_by, host in ((own, own), (other, own), (other, other)):
             to, reply = answered(published_by, host=host)

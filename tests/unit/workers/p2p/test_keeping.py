@@ -17,7 +17,12 @@ from node.network.scores import PeerScore, PeerScores, ScoreEvent
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import gossiping, running
-from workers.p2p.loop.storage import members_read, members_write, scores_read, scores_write
+from workers.p2p.loop.storage import (
+    load_network_members,
+    load_peer_scores,
+    save_network_members,
+    save_peer_scores,
+)
 
 members = pytest.importorskip("workers.p2p.loop.members")
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("libp2p")]
@@ -37,7 +42,7 @@ def authors(host):
 
 def test_who_was_banned_before_a_restart_is_banned_after_it_until_the_ban_ends(tmp_path, monkeypatch):
     # Nobody passes on what another one has said.
-    monkeypatch.setattr(members.Members, "wanted", lambda _: [])
+    monkeypatch.setattr(members.MembershipService, "wanted", lambda _: [])
     kept = tmp_path / "p2p.scores"
     with running() as make:
         host = make(scores=kept)
@@ -96,14 +101,14 @@ def test_what_was_kept_comes_back_as_it_was_and_a_broken_file_is_begun_anew(tmp_
     scores.record_event("another", ScoreEvent.FLOOD, 1_000.0, 3)
     rows = scores.list_scores_to_store(1_000.0)
     assert rows[0].is_banned(1_000.0)
-    assert scores_read(path) == []
-    scores_write(path, rows)
-    assert scores_read(path) == rows
+    assert load_peer_scores(path) == []
+    save_peer_scores(path, rows)
+    assert load_peer_scores(path) == rows
     assert path.stat().st_mode & 0o777 == 0o600
     for wrong in ("", "[]", '{"form": 1, "scores": [{"peer": 1}]}', '{"form": 1, "scores": 3}'):
         path.write_text(wrong)
         caplog.clear()
-        assert scores_read(path) == []
+        assert load_peer_scores(path) == []
         assert "begin anew" in caplog.text
     assert isinstance(rows[0], PeerScore)
 
@@ -114,22 +119,22 @@ def test_members_come_back_with_since_when_and_why_whatever_the_clock(tmp_path):
         MemberClaim("a", 7, MemberState.GONE, "/ip4/192.0.2.1/tcp/1", "proof"), 40.0, "no answer", seen=30.0
     )
     suspected = RosterMember(MemberClaim("b", 1, MemberState.SUSPECTED, by=("a",)), 95.0, "no answer")
-    assert members_read(path, 0.0, 0.0) == []
-    members_write(path, [gone, suspected], 100.0, 5_000.0)
+    assert load_network_members(path, 0.0, 0.0) == []
+    save_network_members(path, [gone, suspected], 100.0, 5_000.0)
     # An hour later, on a machine that has been started anew.
-    back = members_read(path, 10.0, 8_600.0)
+    back = load_network_members(path, 10.0, 8_600.0)
     assert back[0] == replace(gone, since=10.0 - 3_660.0, seen=10.0 - 3_670.0, forgiven_s=3_600.0)
     assert compute_member_state(back[1], 10.0, MembershipConfig(), 3) is MemberState.SUSPECTED
     # By then the others have forgotten who has died since.
-    assert members_read(path, 10.0, 5_001.0 + MembershipConfig().gone_kept_s) == []
+    assert load_network_members(path, 10.0, 5_001.0 + MembershipConfig().gone_kept_s) == []
     path.write_text('{"form": 1, "at": 0, "members": [{"claim": 1}]}')
-    assert members_read(path, 0.0, 0.0) == []
+    assert load_network_members(path, 0.0, 0.0) == []
 
 
 def test_who_was_gone_before_a_restart_is_gone_after_it(tmp_path):
     kept = tmp_path / "p2p.members"
     gone = RosterMember(MemberClaim("12D3KooWgone", 7, MemberState.GONE), 0.0, "no answer in 4 tries")
-    members_write(kept, [gone], 60.0, time.time())
+    save_network_members(kept, [gone], 60.0, time.time())
     with running() as make:
         host = make(members=kept)
         assert host.plan

@@ -36,7 +36,7 @@ from tests.unit.workers.p2p.running import (
     patient_goodbyes,
     running,
 )
-from workers.p2p.loop.outside import Wanted
+from workers.p2p.loop.outside import WantedPeer
 
 basic_host = pytest.importorskip("libp2p.host.basic_host")
 StreamFailure = pytest.importorskip("libp2p.host.exceptions").StreamFailure
@@ -157,7 +157,7 @@ def test_the_members_of_a_large_network_are_all_told(monkeypatch):
     rows = {f"member{number}": {"state": "alive", "evidence": "e" * 150} for number in range(20_000)}
     with running() as make:
         host = make()
-        monkeypatch.setattr(members.Members, "rows", lambda _: rows)
+        monkeypatch.setattr(members.MembershipService, "build_rows", lambda _: rows)
         assert host.control.ask({"ask": "members"}, timeout_s=20.0)[0]["members"] == rows
 
 
@@ -309,7 +309,7 @@ def test_who_answers_a_hello_and_passes_on_messages_is_credited():
 
 def test_what_is_wrong_on_a_topic_is_not_taken_in_and_costs_who_sends_it(monkeypatch):
     # Nobody passes on what another one has said.
-    monkeypatch.setattr(members.Members, "wanted", lambda _: [])
+    monkeypatch.setattr(members.MembershipService, "wanted", lambda _: [])
     with running() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
@@ -412,15 +412,15 @@ def test_of_many_known_sites_those_that_are_connected_are_kept_and_the_others_ar
 ):
     few = replace(NUMBERS, p2p_wanted_max=1, p2p_wanted_look_s=0.1)
     monkeypatch.setattr(links, "NUMBERS", few)
-    made = noted(monkeypatch, main, "Links")
+    made = noted(monkeypatch, main, "LinkManager")
     with running() as make:
         first, second, here = make(), make(), make()
-        here.wants = [Wanted(first.peer_id, first.addresses)]
+        here.wants = [WantedPeer(first.peer_id, first.addresses)]
         wait_for(lambda: first.peer_id in here.peers())
         # Now the other one has answered last.
-        here.wants = [Wanted(second.peer_id, second.addresses), *here.wants]
-        wait_for(lambda: made[2].knows(second.peer_id))
-        assert made[2].knows(first.peer_id)
+        here.wants = [WantedPeer(second.peer_id, second.addresses), *here.wants]
+        wait_for(lambda: made[2].is_known_site(second.peer_id))
+        assert made[2].is_known_site(first.peer_id)
         assert set(made[2]._wanted) == {first.peer_id}
 
 
@@ -430,14 +430,14 @@ def test_many_that_are_silent_keep_nobody_from_being_dialled(monkeypatch):
     monkeypatch.setattr(dialer, "NUMBERS", many)
     monkeypatch.setattr(links, "NUMBERS", many)
     # Nothing is dialled more slowly because the tests beside keep this machine busy.
-    monkeypatch.setattr(dialer.Timeouts, "late_within", lambda *_: False)
+    monkeypatch.setattr(dialer.LoadAwareTimeouts, "was_late_within", lambda *_: False)
     with running() as make, socket.create_server(("127.0.0.1", 0), backlog=256) as silent:
         here, there = make(tcp_alone=True), make(tcp_alone=True)
         nowhere = (f"/ip4/127.0.0.1/tcp/{silent.getsockname()[1]}",)
-        others = [Wanted(PrivateKey.generate().public.peer_id(), nowhere) for _ in range(60)]
+        others = [WantedPeer(PrivateKey.generate().public.peer_id(), nowhere) for _ in range(60)]
         here.wants = others
         silent.accept()
-        here.wants = [*others, Wanted(there.peer_id, there.addresses)]
+        here.wants = [*others, WantedPeer(there.peer_id, there.addresses)]
         # The library gives one of the silent ones up after 30 s.
         wait_for(lambda: there.peer_id in here.peers(), timeout_s=25)
 
@@ -495,7 +495,7 @@ def all_hold(hosts, of, state, timeout_s):
 
 @pytest.mark.long
 def test_members_find_each_other_by_one_address_and_say_who_is_suspected_and_gone(monkeypatch):
-    monkeypatch.setattr(members.Members, "goodbye", silent)
+    monkeypatch.setattr(members.MembershipService, "announce_leaving", silent)
     with running() as make:
         first = make()
         second, third = (make(bootstrap=(first.addresses[0],)) for _ in range(2))
@@ -522,7 +522,7 @@ def test_who_was_gone_is_dialled_again_by_those_that_it_does_not_know(monkeypatc
         once = {"ask": "connect", "address": back.addresses[0], "timeout_s": PATIENCE_S}
         here.control.ask(once, timeout_s=PATIENCE_S)
         all_hold((here,), back, "alive", 20)
-        monkeypatch.setattr(members.Members, "goodbye", silent)
+        monkeypatch.setattr(members.MembershipService, "announce_leaving", silent)
         back.stop()
         # The less this machine gets to run, the longer it doubts itself first.
         all_hold((here,), back, "gone", 60)
@@ -546,7 +546,7 @@ def test_who_is_stopped_says_goodbye_and_is_back_with_its_start(monkeypatch):
 
 
 def test_a_goodbye_reaches_a_member_that_is_slow_to_read(monkeypatch):
-    frame_read = members.frame_read
+    frame_read = members.read_prefixed_frame
 
     def slow_frame_read(read, most):
         async def late(count):
@@ -555,7 +555,7 @@ def test_a_goodbye_reaches_a_member_that_is_slow_to_read(monkeypatch):
 
         return frame_read(late, most)
 
-    monkeypatch.setattr(members, "frame_read", slow_frame_read)
+    monkeypatch.setattr(members, "read_prefixed_frame", slow_frame_read)
     patient_goodbyes(monkeypatch)
     with running() as make:
         first = make()
@@ -579,13 +579,13 @@ def test_a_host_ends_though_nobody_answers_its_goodbye(monkeypatch):
 
 def test_who_is_found_on_the_local_network_has_a_place_however_many_were_there_before(monkeypatch):
     monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_wanted_max=2))
-    made = noted(monkeypatch, main, "Links")
+    made = noted(monkeypatch, main, "LinkManager")
     with running() as make:
         there = make()
         here = make(bootstrap=(there.addresses[0],))
         wait_for(lambda: there.peer_id in here.peers())
         others = [PrivateKey.generate().public.peer_id() for _ in range(4)]
         for peer_id in (there.peer_id, *others):
-            here.within(partial(made[1]._discovered, peer_id, ("/ip4/127.0.0.1/tcp/1",)))
+            here.within(partial(made[1]._add_local_peer, peer_id, ("/ip4/127.0.0.1/tcp/1",)))
         # Who is connected stays.
         wait_for(lambda: set(made[1]._local) == {there.peer_id, others[-1]})

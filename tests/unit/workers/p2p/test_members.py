@@ -22,7 +22,7 @@ from node.network.membership import MembershipProtocol
 from node.network.messages import MemberMessage, MemberMessageKind, OutboundMemberMessage
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import noted, running
-from workers.p2p.loop.outside import Wanted
+from workers.p2p.loop.outside import WantedPeer
 
 members = pytest.importorskip("workers.p2p.loop.members")
 failing = pytest.importorskip("workers.p2p.loop.connections.failures")
@@ -60,13 +60,15 @@ def kinds(host: Opening) -> list[str]:
 def sends_twice(host: Opening) -> None:
     other = PrivateKey.generate().public.peer_id()
     own = PrivateKey.generate().public.peer_id()
-    connected: Any = SimpleNamespace(own=own, on_met=id, kept=frozenset, connections=lambda _: [1])
+    connected: Any = SimpleNamespace(
+        own=own, add_connect_listener=id, get_pinned_peers=frozenset, connections=lambda _: [1]
+    )
     parts: Any = SimpleNamespace(host=host)
 
     async def within() -> None:
-        one = members.Members(parts, connected, SEED, "")
+        one = members.MembershipService(parts, connected, SEED, "")
         for _ in range(2):
-            await one._sent(OutboundMemberMessage(other, MemberMessage(MemberMessageKind.PING, 1)))
+            await one._send(OutboundMemberMessage(other, MemberMessage(MemberMessageKind.PING, 1)))
 
     trio.run(within)
 
@@ -83,14 +85,14 @@ def test_who_does_not_speak_it_is_left_alone():
     async def asks(own, peer, connection):
         try:
             await own.new_stream(peer, ["/unheard/of"])
-        except failing.FAULTS as fault:
+        except failing.LIBP2P_ERRORS as fault:
             faults.append(fault)
 
     with running() as make:
         strangers.stranger(make().addresses[0], asks)
     (fault,) = faults
-    assert failing.unspoken(fault)
-    assert not failing.unspoken(trio.TooSlowError())
+    assert failing.is_protocol_unsupported(fault)
+    assert not failing.is_protocol_unsupported(trio.TooSlowError())
     host = Opening(fault)
     sends_twice(host)
     assert (host.tries, host.written) == (1, [])
@@ -123,27 +125,27 @@ def test_a_host_ends_though_its_goodbye_fails(monkeypatch):
     async def fails(_):
         raise RuntimeError("it is broken")
 
-    monkeypatch.setattr(members.Members, "goodbye", fails)
+    monkeypatch.setattr(members.MembershipService, "announce_leaving", fails)
     with running() as make:
         make().stop()
 
 
 def test_who_makes_room_is_let_go_and_connects_again_if_it_wants_to(monkeypatch):
-    made = noted(monkeypatch, main, "Links")
+    made = noted(monkeypatch, main, "LinkManager")
     with running() as make:
         here = make()
         there = make(bootstrap=(here.addresses[0],))
         wait_for(lambda: made[0].connections(there.peer_id))
         (before,) = made[0].connections(there.peer_id)
-        here.within(lambda: trio.lowlevel.spawn_system_task(made[0].let_go, there.peer_id))
+        here.within(lambda: trio.lowlevel.spawn_system_task(made[0].disconnect_member, there.peer_id))
         wait_for(lambda: before not in (found := made[0].connections(there.peer_id)) and found)
-        here.wants = [Wanted(there.peer_id, there.addresses)]
-        wait_for(lambda: made[0].knows(there.peer_id))
+        here.wants = [WantedPeer(there.peer_id, there.addresses)]
+        wait_for(lambda: made[0].is_known_site(there.peer_id))
         kept = made[0].connections(there.peer_id)
         done = threading.Event()
 
         async def lets_go() -> None:
-            await made[0].let_go(there.peer_id)
+            await made[0].disconnect_member(there.peer_id)
             done.set()
 
         here.within(lambda: trio.lowlevel.spawn_system_task(lets_go))
@@ -153,13 +155,13 @@ def test_who_makes_room_is_let_go_and_connects_again_if_it_wants_to(monkeypatch)
 
 def test_of_two_that_are_told_of_each_other_one_dials(monkeypatch):
     dialled: list[tuple[str, str]] = []
-    dial = links.Links._dial
+    dial = links.LinkManager._dial
 
     async def noted(own: Any, peer_id: str, address: str) -> None:
         dialled.append((own.own, peer_id))
         await dial(own, peer_id, address)
 
-    monkeypatch.setattr(links.Links, "_dial", noted)
+    monkeypatch.setattr(links.LinkManager, "_dial", noted)
     # However long the other one takes.
     monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_give_way_s=60.0))
     with running() as make:

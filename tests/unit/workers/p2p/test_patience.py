@@ -27,7 +27,7 @@ def passes_until_over(seconds: float, *, each_s: float) -> int:
     async def within() -> None:
         nonlocal turns
         async with trio.open_nursery() as nursery:
-            made = patience.Timeouts()
+            made = patience.LoadAwareTimeouts()
             nursery.start_soon(made.run)
             await trio.testing.wait_all_tasks_blocked()
             with pytest.raises(trio.TooSlowError), made.fail_after(seconds):
@@ -51,7 +51,7 @@ def test_a_host_that_rarely_gets_its_turn_waits_longer_but_not_for_ever() -> Non
 
 def test_what_ends_in_time_is_left_alone() -> None:
     async def within() -> None:
-        with patience.Timeouts().fail_after(1.0) as scope:
+        with patience.LoadAwareTimeouts().fail_after(1.0) as scope:
             await trio.lowlevel.checkpoint()
         assert not scope.cancelled_caught
 
@@ -75,11 +75,11 @@ def test_a_host_that_is_late_finds_out_all_the_same_that_something_else_is_spoke
         clock.jump(60.0)
         await trio.sleep_forever()
 
-    monkeypatch.setattr(links.Links, "_dial", silence)
+    monkeypatch.setattr(links.LinkManager, "_dial", silence)
 
     async def within(address: str) -> None:
         with pytest.raises(Unreachable) as fault:
-            await links.Links(parts, None, ()).connect(peer_id, [address], timeout_s=3.0)
+            await links.LinkManager(parts, None, ()).connect(peer_id, [address], timeout_s=3.0)
         assert fault.value.step == "tls"
 
     with socket.create_server(("127.0.0.1", 0)) as other:

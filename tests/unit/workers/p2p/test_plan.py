@@ -11,16 +11,16 @@ from hypothesis import strategies as st
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from workers.p2p.loop.connections.backoff import Backoff
-from workers.p2p.ports import port_choose
-from workers.p2p.rules.framing import FrameFault, frame_read, framed
-from workers.p2p.rules.settings import announced_addresses, plan_of
+from workers.p2p.ports import choose_p2p_port
+from workers.p2p.rules.framing import FrameError, prefix_with_length, read_prefixed_frame
+from workers.p2p.rules.settings import list_announced_addresses, load_host_settings
 
 PEER = PrivateKey.generate().public.peer_id()
 KEY = "/key/swarm/psk/1.0.0/\n/base16/\n" + "0a" * 32 + "\n"
 
 
 def plan(tmp_path, bind="127.0.0.1", **environ):
-    return plan_of(environ, b"1" * 32, bind=bind, port=9000, swarm_key=tmp_path / "swarm.key")
+    return load_host_settings(environ, b"1" * 32, bind=bind, port=9000, swarm_key=tmp_path / "swarm.key")
 
 
 def test_it_listens_where_the_site_does_by_tcp_and_quic(tmp_path):
@@ -61,11 +61,11 @@ def test_others_are_told_of_interfaces_that_lead_to_other_machines():
         ("eth0", "2001:db8::7"),
     ]
     listening = ("/ip4/0.0.0.0/tcp/9000", "/ip6/::/udp/9000/quic-v1")
-    assert announced_addresses(listening, PEER, interfaces) == (
+    assert list_announced_addresses(listening, PEER, interfaces) == (
         f"/ip4/192.0.2.7/tcp/9000/p2p/{PEER}",
         f"/ip6/2001:db8::7/udp/9000/quic-v1/p2p/{PEER}",
     )
-    assert announced_addresses(listening[:1], PEER, interfaces[:1]) == (
+    assert list_announced_addresses(listening[:1], PEER, interfaces[:1]) == (
         f"/ip4/127.0.0.1/tcp/9000/p2p/{PEER}",
     )
 
@@ -75,9 +75,9 @@ def test_a_busy_port_is_replaced_by_a_free_one_that_stays(tmp_path):
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         usual = taken.getsockname()[1]
-        first = port_choose(tmp_path / "port", "127.0.0.1", usual)
+        first = choose_p2p_port(tmp_path / "port", "127.0.0.1", usual)
         assert first not in (0, usual)
-    assert port_choose(tmp_path / "port", "127.0.0.1", usual) == first
+    assert choose_p2p_port(tmp_path / "port", "127.0.0.1", usual) == first
 
 
 async def read(data, most, parts=7):
@@ -88,23 +88,23 @@ async def read(data, most, parts=7):
         del rest[: len(found)]
         return found
 
-    return await frame_read(some, most)
+    return await read_prefixed_frame(some, most)
 
 
 @given(st.binary(max_size=300))
 async def test_a_message_comes_out_as_it_went_in(data):
-    assert await read(framed(data), 300) == data
+    assert await read(prefix_with_length(data), 300) == data
 
 
 async def test_what_is_too_large_or_broken_off_is_no_message():
     assert await read(b"", 10) is None
     for data, why in (
-        (framed(b"x" * 11), "too large"),
-        (framed(b"x" * 10)[:-1], "after 9 of 10"),
+        (prefix_with_length(b"x" * 11), "too large"),
+        (prefix_with_length(b"x" * 10)[:-1], "after 9 of 10"),
         (b"\x01\x00", "within a length"),
         ((2**63).to_bytes(8, "little"), "too large"),
     ):
-        with pytest.raises(FrameFault, match=why):
+        with pytest.raises(FrameError, match=why):
             await read(data, 10)
 
 
@@ -112,8 +112,8 @@ def test_pauses_grow_to_a_limit_and_begin_anew():
     backoff = Backoff(1.0, 8.0)
     pauses = []
     for _ in range(6):
-        backoff.failure(0.0, 1.0)
+        backoff.record_failure(0.0, 1.0)
         pauses.append(backoff.due_at)
     assert pauses == [1, 2, 4, 8, 8, 8]
-    backoff.success()
+    backoff.reset()
     assert backoff.due_at == 0

@@ -24,7 +24,7 @@ from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import PATIENCE_S, free_port, wait_for
 from tests.unit.workers.p2p.running import Running, gossiping, running
-from workers.p2p.loop.outside import Wanted
+from workers.p2p.loop.outside import WantedPeer
 
 dialer = pytest.importorskip("workers.p2p.loop.connections.dialer")
 reader = pytest.importorskip("workers.p2p.loop.broadcasts.reader")
@@ -44,7 +44,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 def walled(make: Any, relay: Running) -> Running:
     """A host that tells an address at which nobody answers: others reach it over what it opens itself."""
     host: Running = make(announce=(NOWHERE,), bootstrap=(relay.addresses[0],))
-    relay.wants.append(Wanted(host.peer_id, ()))
+    relay.wants.append(WantedPeer(host.peer_id, ()))
     wait_for(lambda: relay.peer_id in host.peers())
     return host
 
@@ -105,8 +105,8 @@ def test_nobody_carries_for_strangers_nor_when_told_not_to() -> None:
         there = make(announce=(NOWHERE,), bootstrap=(relay.addresses[0],))
         wait_for(partial(sees, there, relay))
         for host in (here, there):
-            other.wants.append(Wanted(host.peer_id, ()))
-            host.wants.append(Wanted(other.peer_id, (other.addresses[0],)))
+            other.wants.append(WantedPeer(host.peer_id, ()))
+            host.wants.append(WantedPeer(other.peer_id, (other.addresses[0],)))
             wait_for(partial(sees, host, other))
         assert not reached(here, there)
         assert not reached(there, here)
@@ -123,7 +123,7 @@ def test_the_way_without_a_relay_is_taken_when_there_is_one() -> None:
         # The wall is gone: it is known now where it listens.
         assert there.plan is not None
         listens = there.plan.listen[0]
-        here.wants.append(Wanted(there.peer_id, (listens,)))
+        here.wants.append(WantedPeer(there.peer_id, (listens,)))
         wait_for(lambda: here.peers().get(there.peer_id, {}).get("addresses") == [listens], timeout_s=30)
         # It is dialled once more: gossip holds on to the connection that it had first.
         wait_for(lambda: reached(here, there), what="an answer by it")
@@ -152,7 +152,7 @@ def test_a_way_through_the_relay_that_the_other_opens_during_the_change_ends_too
         monkeypatch.setattr(dialer.Dialer, "_close", slow)
         assert there.plan is not None
         listens = there.plan.listen[0]
-        here.wants.append(Wanted(there.peer_id, (listens,)))
+        here.wants.append(WantedPeer(there.peer_id, (listens,)))
         assert came_back.wait(PATIENCE_S)
         wait_for(lambda: here.peers().get(there.peer_id, {}).get("addresses") == [listens], what="one way")
         wait_for(partial(straight, here, there), what="gossip over the new way")
@@ -185,7 +185,7 @@ def test_gossip_goes_on_if_a_host_learns_of_a_lost_connection_only_after_the_nex
         wait_for(lambda: reached(here, there), what="a way through the relay")
         wait_for(partial(gossiping, here, there), what="gossip through the relay")
         assert there.plan is not None
-        here.wants.append(Wanted(there.peer_id, there.plan.listen[:1]))
+        here.wants.append(WantedPeer(there.peer_id, there.plan.listen[:1]))
         wait_for(partial(straight, here, there), what="gossip over the new way")
         wait_for(partial(gossiping, here, there), what="gossip in both directions")
 
@@ -233,7 +233,7 @@ def test_a_name_that_cannot_be_looked_up_ends_neither_the_host_nor_the_way_round
                 )
             assert fault.value.step == "resolve"
         there = make(announce=(named,), bootstrap=(relay.addresses[0],))
-        relay.wants.append(Wanted(there.peer_id, ()))
+        relay.wants.append(WantedPeer(there.peer_id, ()))
         wait_for(lambda: reached(here, there), what="a way through the relay")
         # The straight way is tried now and then.
         before = len(nameless)
@@ -245,7 +245,7 @@ def test_a_name_that_cannot_be_looked_up_ends_neither_the_host_nor_the_way_round
 @pytest.mark.long
 def test_a_relay_that_talks_nonsense_hides_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[str] = []
-    through = dialer.through
+    through = dialer.connect_through_relay
 
     async def first_is_mad(host: Any, relay: str, peer: str) -> None:
         asked.append(relay)
@@ -253,13 +253,13 @@ def test_a_relay_that_talks_nonsense_hides_no_other(monkeypatch: pytest.MonkeyPa
             raise DecodeError("no message")
         await through(host, relay, peer)
 
-    monkeypatch.setattr(dialer, "through", first_is_mad)
+    monkeypatch.setattr(dialer, "connect_through_relay", first_is_mad)
     with running() as make:
         relays = make(), make()
         here, there = (
             make(announce=(NOWHERE,), bootstrap=[one.addresses[0] for one in relays]) for _ in "ab"
         )
         for relay in relays:
-            relay.wants += [Wanted(host.peer_id, ()) for host in (here, there)]
+            relay.wants += [WantedPeer(host.peer_id, ()) for host in (here, there)]
         wait_for(lambda: reached(here, there), what="a way through the other relay")
         assert here.peers()[there.peer_id]["relay"] != asked[0]

@@ -24,7 +24,7 @@ from node.network.members import RosterMember
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
 from tests.unit.workers.p2p.running import engines, noted, running
-from workers.p2p.rules.framing import frame_read, framed
+from workers.p2p.rules.framing import prefix_with_length, read_prefixed_frame
 
 kademlia = pytest.importorskip("libp2p.kad_dht.pb.kademlia_pb2")
 varint = pytest.importorskip("libp2p.utils.varint")
@@ -91,7 +91,7 @@ def test_one_public_address_has_its_share_of_connections_and_this_machine_is_not
     network: Any = SimpleNamespace(
         common_stream_handler=None, set_stream_handler=lambda _: None, upgrade_inbound_raw_conn=upgraded
     )
-    bounding.set_limits(network)
+    bounding.install_peer_limits(network)
 
     async def come():
         async with trio.open_nursery() as nursery:
@@ -128,7 +128,7 @@ def test_what_fails_even_while_it_is_ended_ends_nothing_else():
     network = SimpleNamespace(
         common_stream_handler=fails, set_stream_handler=handlers.append, upgrade_inbound_raw_conn=fails
     )
-    bounding.set_limits(network)
+    bounding.install_peer_limits(network)
     trio.run(handlers[0], broken)
     trio.run(network._do_handle_inbound_connection, broken, "/ip4/127.0.0.1/tcp/1", None)
 
@@ -148,7 +148,9 @@ def test_streams_that_say_nothing_take_one_peers_share_and_never_all(monkeypatch
     async def silent(stream):
         await trio.sleep_forever()
 
-    bounding.set_limits(SimpleNamespace(common_stream_handler=silent, set_stream_handler=handlers.append))
+    bounding.install_peer_limits(
+        SimpleNamespace(common_stream_handler=silent, set_stream_handler=handlers.append)
+    )
 
     async def streams():
         async with trio.open_nursery() as nursery:
@@ -168,7 +170,7 @@ def test_streams_that_say_nothing_take_one_peers_share_and_never_all(monkeypatch
 def test_a_member_has_one_stream_the_newest(monkeypatch):
     async def opens(own, peer, connection):
         first = await own.new_stream(peer, [members.PROTOCOL])
-        await first.write(framed(b'{"kind": "ping", "seq": 1}'))
+        await first.write(prefix_with_length(b'{"kind": "ping", "seq": 1}'))
         await trio.to_thread.run_sync(wait_for, lambda: engine.taken)
         await pings(own, peer, 1)
         await strangers.ended(first)
@@ -185,7 +187,7 @@ def test_a_member_that_asks_for_somebody_who_cannot_be_ends_nothing():
         asked = trio.Event()
 
         async def hears(stream):
-            while json.loads(await frame_read(stream.read, 1 << 18) or b"{}")["kind"] != "ping":
+            while json.loads(await read_prefixed_frame(stream.read, 1 << 18) or b"{}")["kind"] != "ping":
                 pass
             asked.set()
 
@@ -193,7 +195,7 @@ def test_a_member_that_asks_for_somebody_who_cannot_be_ends_nothing():
         stream = await own.new_stream(peer, [members.PROTOCOL])
         for subject in ("!", str(own.get_id())):
             question = {"kind": "ask", "seq": 1, "of": subject}
-            await stream.write(framed(json.dumps(question).encode()))
+            await stream.write(prefix_with_length(json.dumps(question).encode()))
         # The second is asked of it: the first has been looked at.
         await asked.wait()
 
@@ -229,7 +231,7 @@ def test_who_sends_on_while_nothing_of_it_is_read_is_disconnected():
 
 async def pings(own, peer, count):
     stream = await own.new_stream(peer, [members.PROTOCOL])
-    await stream.write(b"".join(framed(b'{"kind": "ping", "seq": %d}' % n) for n in range(count)))
+    await stream.write(b"".join(prefix_with_length(b'{"kind": "ping", "seq": %d}' % n) for n in range(count)))
 
 
 def test_who_has_gone_without_a_word_is_said_hello_to_no_more(monkeypatch):
@@ -304,12 +306,12 @@ def test_what_a_stranger_says_of_other_topics_and_hosts_is_not_kept_nor_followed
 def test_a_members_proof_that_it_is_there_is_none_that_it_leaves():
     key = PrivateKey.generate()
     here = MemberClaim(key.public.peer_id(), 7, address="/ip4/192.0.2.1/tcp/9000")
-    here = replace(here, proof=members.prove(key, here))
-    assert members.proven(here)
-    assert members.proven(replace(here, state=MemberState.SUSPECTED))
+    here = replace(here, proof=members.sign_member_claim(key, here))
+    assert members.is_claim_signed(here)
+    assert members.is_claim_signed(replace(here, state=MemberState.SUSPECTED))
     left = replace(here, state=MemberState.LEFT)
-    assert not members.proven(left)
-    assert members.proven(replace(left, proof=members.prove(key, left)))
+    assert not members.is_claim_signed(left)
+    assert members.is_claim_signed(replace(left, proof=members.sign_member_claim(key, left)))
 
 
 def test_who_asks_for_the_whole_table_waits_as_long_as_for_what_it_draws(monkeypatch):
@@ -319,7 +321,7 @@ def test_who_asks_for_the_whole_table_waits_as_long_as_for_what_it_draws(monkeyp
     async def asks(own, peer, connection):
         begun = time.monotonic()
         stream = await own.new_stream(peer, [members.PROTOCOL])
-        await stream.write(framed(b'{"kind": "join", "address": "x"}') * 2)
+        await stream.write(prefix_with_length(b'{"kind": "join", "address": "x"}') * 2)
         await trio.to_thread.run_sync(wait_for, lambda: engine.taken >= 2)
         assert time.monotonic() - begun > 0.5
 
@@ -327,7 +329,8 @@ def test_who_asks_for_the_whole_table_waits_as_long_as_for_what_it_draws(monkeyp
         host = make()
         (engine,) = made
         invented = [
-            RosterMember(MemberClaim(f"m{n}", 1), 0.0, "") for n in range(20 * members.TOLD_A_MESSAGE)
+            RosterMember(MemberClaim(f"m{n}", 1), 0.0, "")
+            for n in range(20 * members.SENT_CLAIMS_PER_MESSAGE)
         ]
         host.within(lambda: [engine.roster.put(one) for one in invented])
         wait_for(lambda: len(engine.roster) == len(invented))

@@ -39,7 +39,7 @@ def test_pings_go_over_one_stream_of_each_connection(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(links, "NUMBERS", replace(NUMBERS, p2p_ping_s=0.05))
     opened: Counter[Any] = Counter()
     pinged: list[float] = []
-    ask, once = links.Pings.rtt_ms, links.Pings._once
+    ask, once = links.Pinger.measure_rtt_ms, links.Pinger._ping_once
 
     async def watched(own: Any, connection: Any) -> float:
         pinged.append(await ask(own, connection))
@@ -49,8 +49,8 @@ def test_pings_go_over_one_stream_of_each_connection(monkeypatch: pytest.MonkeyP
         opened[stream] += 1
         return float(await once(own, connection, stream))
 
-    monkeypatch.setattr(links.Pings, "rtt_ms", watched)
-    monkeypatch.setattr(links.Pings, "_once", counted)
+    monkeypatch.setattr(links.Pinger, "measure_rtt_ms", watched)
+    monkeypatch.setattr(links.Pinger, "_ping_once", counted)
     with running() as make:
         here = make(tcp_alone=True)
         there = make(tcp_alone=True, bootstrap=(here.addresses[0],))
@@ -107,7 +107,7 @@ def test_a_write_that_a_peer_never_takes_ends_soon_after_its_callers_limit():
     async def stalled():
         ours, _theirs = trio.testing.lockstep_stream_pair()
         with trio.move_on_after(2) as caller:
-            await streams.write_whole(ours.send_all, ours.aclose, b"frame")
+            await streams.write_whole_frame(ours.send_all, ours.aclose, b"frame")
         assert caller.cancelled_caught
         assert trio.current_time() == 2 + streams.GRACE_S
         with pytest.raises(trio.ClosedResourceError):

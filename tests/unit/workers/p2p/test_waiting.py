@@ -15,11 +15,11 @@ from hypothesis import strategies as st
 
 from node.network.admission import DEPLOYMENT, HELLO, REVOCATION, STATUS
 from tests.support.services import PATIENCE_S, wait_for
-from workers.p2p.loop.broadcasts.gossip import Waiting
+from workers.p2p.loop.broadcasts.gossip import TopicQueues
 from workers.p2p.site import PacedCall
 
 
-def taken(waiting: Waiting, count: int) -> list[tuple[bytes, str]]:
+def taken(waiting: TopicQueues, count: int) -> list[tuple[bytes, str]]:
     async def all_of_them() -> list[tuple[bytes, str]]:
         with trio.fail_after(PATIENCE_S):
             return [await waiting.take() for _ in range(count)]
@@ -28,7 +28,7 @@ def taken(waiting: Waiting, count: int) -> list[tuple[bytes, str]]:
 
 
 def test_a_flood_on_one_topic_pushes_out_nothing_of_another():
-    waiting = Waiting(most=3)
+    waiting = TopicQueues(max_length=3)
     assert waiting.put(HELLO, b"hello", "a")
     kept = [waiting.put(DEPLOYMENT, bytes([number]), "flooder") for number in range(10)]
     assert kept == [True] * 3 + [False] * 7
@@ -41,7 +41,7 @@ def test_a_flood_on_one_topic_pushes_out_nothing_of_another():
 
 @given(st.lists(st.sampled_from([HELLO, DEPLOYMENT, STATUS, REVOCATION]), max_size=40))
 def test_topics_take_turns_and_nothing_is_lost_below_the_bound(topics):
-    waiting = Waiting(most=40)
+    waiting = TopicQueues(max_length=40)
     for number, topic in enumerate(topics):
         assert waiting.put(topic, bytes([number]), topic)
     found = taken(waiting, len(topics))
@@ -64,13 +64,13 @@ def test_what_many_ask_for_at_once_is_done_at_once_and_once_more():
 
     soon = PacedCall(work, pause_s=0.3)
     asked = time.monotonic()
-    soon.ask()
+    soon.schedule()
     assert begun.wait(20)
     for _ in range(50):
-        soon.ask()
+        soon.schedule()
     goes_on.set()
     wait_for(lambda: len(done) == 2, timeout_s=20)
     # The pause is from when it was due: a busy machine may have begun later.
     assert done[1] - asked >= 0.29
-    soon.ask()
+    soon.schedule()
     wait_for(lambda: len(done) == 3, timeout_s=20)

@@ -14,7 +14,7 @@ import pytest
 from node.capability.rules import benchmark
 from node.capability.rules.benchmark import FIGURE_LABELS
 from workers.probes import gpu_copies
-from workers.probes.benchmark import measure
+from workers.probes.benchmark import benchmark_machine
 
 pytestmark = pytest.mark.slow
 
@@ -43,7 +43,7 @@ def test_the_files_of_a_killed_benchmark_are_deleted_by_the_next(tmp_path: Path)
         (tmp_path / name).mkdir()
         if name != "benchmark-running":
             os.utime(tmp_path / name, (0, 0))
-    measure(tmp_path, 0.2, 1, search="", gpu_library=nvml(0))
+    benchmark_machine(tmp_path, 0.2, 1, search="", gpu_library=nvml(0))
     assert {path.name for path in tmp_path.iterdir()} == {"benchmark-running", "volumes"}
 
 
@@ -53,7 +53,7 @@ def test_every_figure_is_there_and_says_how(tmp_path: Path, tools: str) -> None:
         for name in ("sysbench", "fio"):
             (tmp_path / name).write_text("#!/bin/sh\nexit 1\n")
             (tmp_path / name).chmod(0o755)
-    found = measure(tmp_path / "not" / "yet", 1.1, 2, search=str(tmp_path), gpu_library=nvml())
+    found = benchmark_machine(tmp_path / "not" / "yet", 1.1, 2, search=str(tmp_path), gpu_library=nvml())
     assert set(found) == set(FIGURE_LABELS)
     for name, item in found.items():
         assert item.get("value", 0) > 0, (name, item)
@@ -71,11 +71,11 @@ def test_no_gpu_has_no_figure_and_a_silent_one_says_so(tmp_path: Path) -> None:
 
     quick = {"search": str(tmp_path)}
     # So little time is left where the machine is busy with something else.
-    found = measure(tmp_path, 1e-6, 1, gpu_library=nvml(0), **quick)
+    found = benchmark_machine(tmp_path, 1e-6, 1, gpu_library=nvml(0), **quick)
     assert "gpu_memory" not in found
     assert all(item.get("value", 0) > 0 for item in found.values()), found
-    assert "gpu_memory" not in measure(tmp_path, 0.2, 1, gpu_library=nvml(nvmlInit=fails), **quick)
-    silent = measure(tmp_path, 0.2, 1, gpu_library=nvml(nvmlDeviceGetMemoryBusWidth=fails), **quick)
+    assert "gpu_memory" not in benchmark_machine(tmp_path, 0.2, 1, gpu_library=nvml(nvmlInit=fails), **quick)
+    silent = benchmark_machine(tmp_path, 0.2, 1, gpu_library=nvml(nvmlDeviceGetMemoryBusWidth=fails), **quick)
     assert silent["gpu_memory"] == {"error": "not supported"}
 
 
@@ -90,7 +90,7 @@ def test_copies_in_the_gpus_memory_are_read_as_bandwidth_or_refused() -> None:
 
 def test_the_gpus_program_says_which_part_of_the_driver_refused(tmp_path: Path) -> None:
     with pytest.raises(gpu_copies.DriverError, match="no-such-driver"):
-        gpu_copies.driver("no-such-driver.so")
+        gpu_copies.load_cuda_driver("no-such-driver.so")
     program = [sys.executable, "-I", gpu_copies.__file__, "0.1"]
     done = subprocess.run(program, capture_output=True, text=True, timeout=60, check=False)
     if done.returncode == 0:  # a machine with a GPU

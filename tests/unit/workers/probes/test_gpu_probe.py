@@ -17,8 +17,8 @@ from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse
 from workers.executors.base import ExecutorError
 from workers.executors.docker import nvidia
-from workers.executors.docker.gpu import gpu_options, gpu_options_on
-from workers.probes.gpu import gpus
+from workers.executors.docker.gpu import build_gpu_options, choose_gpu_options
+from workers.probes.gpu import list_gpu_uses
 
 GIB = 1 << 30
 
@@ -106,7 +106,7 @@ def test_the_stand_in_has_the_names_of_the_real_module() -> None:
 
 def test_nvidia_cards_with_their_identity_and_use(tmp_path: Path) -> None:
     library = StandIn()
-    first, second = gpus(library, tmp_path)
+    first, second = list_gpu_uses(library, tmp_path)
     assert (first.gpu.index, first.gpu.vendor, first.gpu.model) == (0, "NVIDIA", "NVIDIA A10")
     assert (first.gpu.uuid, first.gpu.pci_address) == ("GPU-0", "00000000:01:00.0")
     assert (first.gpu.vram_bytes, first.busy_percent) == (24 * GIB, 37.0)
@@ -145,7 +145,7 @@ class Sliced(StandIn):
 
 
 def test_slices_take_the_place_of_their_card(tmp_path: Path) -> None:
-    found = [use.gpu for use in gpus(Sliced(), tmp_path)]
+    found = [use.gpu for use in list_gpu_uses(Sliced(), tmp_path)]
     assert [(gpu.index, gpu.uuid, gpu.vram_bytes // GIB) for gpu in found] == [
         (2, "MIG-0", 5),
         (3, "MIG-2", 5),
@@ -153,7 +153,7 @@ def test_slices_take_the_place_of_their_card(tmp_path: Path) -> None:
     ]
     assert found[0].model == "NVIDIA A100 MIG 1g.5gb"
     assert Gpu(pci_address="01:00.0").is_satisfied_by(found[0])
-    (request,) = gpu_options([found[1].document()])["DeviceRequests"]
+    (request,) = build_gpu_options([found[1].document()])["DeviceRequests"]
     assert request["DeviceIDs"] == ["MIG-2"]
 
 
@@ -177,7 +177,7 @@ class Spark(StandIn):
 
 
 def test_a_gpu_without_memory_of_its_own_has_that_of_the_machine(tmp_path: Path) -> None:
-    (use,) = gpus(Spark(), tmp_path)
+    (use,) = list_gpu_uses(Spark(), tmp_path)
     assert (use.gpu.vram_bytes, use.vram_used_bytes) == (psutil.virtual_memory().total, GIB)
     assert Gpu.parse(use.gpu.document()) == use.gpu
     assert use.gpu.unified
@@ -185,16 +185,16 @@ def test_a_gpu_without_memory_of_its_own_has_that_of_the_machine(tmp_path: Path)
 
 
 def test_a_lost_card_does_not_hide_the_other(tmp_path: Path) -> None:
-    assert [use.gpu.uuid for use in gpus(StandIn(broken=0), tmp_path)] == ["GPU-1"]
+    assert [use.gpu.uuid for use in list_gpu_uses(StandIn(broken=0), tmp_path)] == ["GPU-1"]
 
 
 @pytest.mark.parametrize("error", [StandIn.NVMLError_LibraryNotFound(), StandIn.NVMLError("driver mismatch")])
 def test_no_driver_is_no_gpu_and_no_error(tmp_path: Path, error: Exception) -> None:
-    assert gpus(StandIn(init_error=error), tmp_path) == ()
+    assert list_gpu_uses(StandIn(init_error=error), tmp_path) == ()
 
 
 def test_the_real_library_without_a_driver(tmp_path: Path) -> None:
-    assert isinstance(gpus(drm=tmp_path), tuple)
+    assert isinstance(list_gpu_uses(drm=tmp_path), tuple)
 
 
 def card(drm: Path, name: str, address: str, files: dict[str, str]) -> None:
@@ -225,7 +225,7 @@ def test_amd_and_intel_as_far_as_sysfs_tells(tmp_path: Path) -> None:
     card(drm, "card2", "0000:09:00.0", {"vendor": "0x1a03"})
     (drm / "card0-HDMI-A-1").mkdir()
     (drm / "renderD128").mkdir()
-    *nvidia, intel, radeon = gpus(StandIn(), drm)
+    *nvidia, intel, radeon = list_gpu_uses(StandIn(), drm)
     assert len(nvidia) == 2
     assert (intel.gpu.index, intel.gpu.vendor, intel.gpu.model) == (2, "Intel", "Intel 0x56a0")
     assert (intel.gpu.pci_address, intel.gpu.vram_bytes) == ("0000:00:02.0", 0)
@@ -245,17 +245,17 @@ class Jetson(Spark):
 
 
 def test_the_gpu_of_a_jetson_is_found_and_given_through_the_runtime_nvidia(tmp_path: Path) -> None:
-    (use,) = gpus(Jetson(), tmp_path)
-    held, driver = [use.gpu.document()], nvidia.Driver(jetson=tmp_path)
+    (use,) = list_gpu_uses(Jetson(), tmp_path)
+    held, driver = [use.gpu.document()], nvidia.NvidiaDriver(jetson=tmp_path)
 
     def options(*runtimes: str) -> Any:
         engine = SimpleNamespace(
             is_local=True, runtimes=runtimes, traits=EngineTraits.from_engine_info({}, {})
         )
-        return gpu_options_on(engine, held, driver)
+        return choose_gpu_options(engine, held, driver)
 
     assert options("runc", "nvidia") == {"Runtime": "nvidia"}
-    assert "NVIDIA_VISIBLE_DEVICES=0" in nvidia.environment([], held)
+    assert "NVIDIA_VISIBLE_DEVICES=0" in nvidia.build_gpu_environment([], held)
     with pytest.raises(ExecutorError, match="nvidia-ctk runtime configure"):
         options("runc")
     with pytest.raises(ExecutorError, match="runsc cannot give"):

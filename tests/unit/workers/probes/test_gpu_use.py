@@ -12,7 +12,7 @@ import pynvml
 
 from node.machine.rules.gpus import Gpu
 from tests.unit.workers.probes.test_gpu_probe import GIB, StandIn
-from workers.probes.gpu_use import look
+from workers.probes.gpu_use import take_gpu_snapshot
 
 HELD = Gpu(index=0, vendor="NVIDIA", model="NVIDIA A10", uuid="GPU-0", vram_bytes=8 * GIB)
 
@@ -32,20 +32,20 @@ def test_the_name_is_the_real_module_s() -> None:
 
 def test_an_allocation_gets_its_own_memory_and_the_load_of_the_card() -> None:
     library = Working()
-    (portion,) = look(library).portions([HELD], (7, 1234))
+    (portion,) = take_gpu_snapshot(library).compute_portions([HELD], (7, 1234))
     assert (portion["index"], portion["busy_percent"]) == (0, 37.0)
     assert (portion["vram_used_bytes"], portion["vram_granted_bytes"]) == (GIB, 8 * GIB)
     assert library.open == 0
 
 
 def test_a_driver_that_names_no_memory_leaves_it_untold() -> None:
-    (portion,) = look(Working()).portions([Gpu(uuid="GPU-1")], (9,))
+    (portion,) = take_gpu_snapshot(Working()).compute_portions([Gpu(uuid="GPU-1")], (9,))
     assert portion["vram_used_bytes"] is None
     assert portion["vram_used_by_all_bytes"] == GIB
     assert portion["busy_percent"] is None
 
 
 def test_a_lost_card_and_no_driver_are_no_error() -> None:
-    assert look(Working(broken=0)).portions([HELD], (7,)) == []
+    assert take_gpu_snapshot(Working(broken=0)).compute_portions([HELD], (7,)) == []
     none = Working(init_error=StandIn.NVMLError_LibraryNotFound())
-    assert look(none).portions([HELD], (7,)) == []
+    assert take_gpu_snapshot(none).compute_portions([HELD], (7,)) == []

@@ -50,15 +50,15 @@ def file(tmp_path, monkeypatch):
 
 
 def test_a_place_is_read_in_either_form(file):
-    assert geoip.place_of(file, "9.9.9.9") == (SWISS, [47.4, 8.6])
-    assert geoip.place_of(file, "6.1.2.3") == ({"city": "Tokyo"}, [35.7, 139.7])
-    assert geoip.place_of(file, "1.1.1.1") == geoip.place_of(file, "7.7.7.7") == ({}, [])
+    assert geoip.geolocate_address(file, "9.9.9.9") == (SWISS, [47.4, 8.6])
+    assert geoip.geolocate_address(file, "6.1.2.3") == ({"city": "Tokyo"}, [35.7, 139.7])
+    assert geoip.geolocate_address(file, "1.1.1.1") == geoip.geolocate_address(file, "7.7.7.7") == ({}, [])
 
 
 def test_the_middle_of_a_country_and_a_guess_are_no_coordinates(file):
-    assert geoip.place_of(file, "8.1.2.3") == ({"continent": "North America", "country": "US"}, [])
-    assert geoip.place_of(file, "5.1.2.3") == ({"city": "Perth"}, [])
-    assert geoip.place_of(file, "4.1.2.3") == ({"city": "Nowhere"}, [])
+    assert geoip.geolocate_address(file, "8.1.2.3") == ({"continent": "North America", "country": "US"}, [])
+    assert geoip.geolocate_address(file, "5.1.2.3") == ({"city": "Perth"}, [])
+    assert geoip.geolocate_address(file, "4.1.2.3") == ({"city": "Nowhere"}, [])
 
 
 def test_a_file_that_is_no_database_is_said_to_be_none(tmp_path):
@@ -66,7 +66,7 @@ def test_a_file_that_is_no_database_is_said_to_be_none(tmp_path):
         if path.name == "text.mmdb":
             path.write_text("no database")
         with pytest.raises(Refusal, match=path.name) as caught:
-            geoip.place_of(path, "9.9.9.9")
+            geoip.geolocate_address(path, "9.9.9.9")
         assert caught.value.code == "bad_geoip_database"
 
 

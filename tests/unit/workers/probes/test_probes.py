@@ -14,8 +14,8 @@ from dmsweb.home import Home
 from node.machine.rules.hardware import HardwareFacts, MachineUsage
 from tests.support.services import free_port
 from workers.probes import MachineProbe, cgroup, cpu, machine, ports
-from workers.probes.network import own_address, port_busy
-from workers.probes.ports import in_use, port_holder, site_ports
+from workers.probes.network import detect_own_address, is_port_busy
+from workers.probes.ports import describe_busy_ports, describe_port_holder, list_site_ports
 
 
 def test_the_machine_is_measured(tmp_path: Path) -> None:
@@ -46,10 +46,10 @@ def test_a_machine_is_found_at_the_address_that_it_was_given_or_has(monkeypatch:
         ("10.0.0.2", "10.0.0.2"),
     ):
         monkeypatch.setenv("DMS_ADVERTISE", said)
-        assert own_address() == host
+        assert detect_own_address() == host
     monkeypatch.setenv("DMS_ADVERTISE", "none")
     addresses = {found.address for listed in psutil.net_if_addrs().values() for found in listed}
-    found = own_address()
+    found = detect_own_address()
     assert not found or (found in addresses and not ip_address(found).is_loopback)
 
 
@@ -60,19 +60,19 @@ def test_ports_in_use_are_seen_on_any_address_of_either_family() -> None:
         (socket.AF_INET6, socket.SOCK_STREAM, "::1"),
     ):
         with socket.socket(family, kind) as taken:
-            taken.bind((address, port := next(one for one in iter(free_port, 0) if not port_busy(one))))
+            taken.bind((address, port := next(one for one in iter(free_port, 0) if not is_port_busy(one))))
             if kind == socket.SOCK_STREAM:
                 taken.listen()
-            assert port_busy(port), (family, kind)
-        assert not port_busy(port)
+            assert is_port_busy(port), (family, kind)
+        assert not is_port_busy(port)
 
 
 def test_a_port_in_use_is_named_with_its_process() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        assert port_holder(port, names=True).endswith(f"({os.getpid()})")
-        assert f"uses port {port}" in in_use([port])
-    assert port_holder(port, names=True) == in_use([port]) == ""
+        assert describe_port_holder(port, names=True).endswith(f"({os.getpid()})")
+        assert f"uses port {port}" in describe_busy_ports([port])
+    assert describe_port_holder(port, names=True) == describe_busy_ports([port]) == ""
 
 
 def test_the_site_knows_the_ports_that_it_needs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -84,9 +84,9 @@ def test_the_site_knows_the_ports_that_it_needs(tmp_path: Path, monkeypatch: pyt
     redis = "redis://:secret@127.0.0.1:6380/0"
     found = SimpleNamespace(DMS_HOME=home, REDIS_URL=redis, DATABASES={"default": database})
     monkeypatch.setattr(ports, "settings", found)
-    assert set(site_ports()) == {8765, 9010, 6380}
+    assert set(list_site_ports()) == {8765, 9010, 6380}
     database |= {"HOST": "localhost", "PORT": "5433"}
-    assert site_ports()[5433] == "the database of this site"
+    assert list_site_ports()[5433] == "the database of this site"
 
 
 def group(root: Path, files: dict[str, str]) -> None:
@@ -109,9 +109,9 @@ def test_version_2_limits_count_from_every_level(tmp_path: Path) -> None:
             "system/job/memory.max": "max",
         },
     )
-    assert cgroup.cpu_limit_centicores(root, proc) == 150
-    assert cgroup.memory_limit_bytes(root, proc) == 2 << 30
-    assert cgroup.memory_used_bytes(root, proc) == 600_000_000
+    assert cgroup.read_cpu_limit_centicores(root, proc) == 150
+    assert cgroup.read_memory_limit_bytes(root, proc) == 2 << 30
+    assert cgroup.read_memory_used_bytes(root, proc) == 600_000_000
 
 
 def test_version_1_limits(tmp_path: Path) -> None:
@@ -129,24 +129,24 @@ def test_version_1_limits(tmp_path: Path) -> None:
             "cpu/job/cpu.cfs_period_us": "100000",
         },
     )
-    assert cgroup.memory_limit_bytes(root, proc) == 1 << 30
-    assert cgroup.memory_used_bytes(root, proc) == 350
+    assert cgroup.read_memory_limit_bytes(root, proc) == 1 << 30
+    assert cgroup.read_memory_used_bytes(root, proc) == 350
 
 
 def test_no_limit_is_no_number(tmp_path: Path) -> None:
     proc = tmp_path / "proc"
     proc.write_text("0::/\n")
-    assert cgroup.cpu_limit_centicores(tmp_path, proc) is None
-    assert cgroup.memory_limit_bytes(tmp_path, proc) is None
-    assert cgroup.memory_used_bytes(tmp_path, proc) is None
+    assert cgroup.read_cpu_limit_centicores(tmp_path, proc) is None
+    assert cgroup.read_memory_limit_bytes(tmp_path, proc) is None
+    assert cgroup.read_memory_used_bytes(tmp_path, proc) is None
 
 
 def test_a_machine_that_tells_little_about_its_cpu(tmp_path: Path) -> None:
-    traits = cpu.traits(tmp_path / "cpuinfo", tmp_path)
+    traits = cpu.read_cpu_traits(tmp_path / "cpuinfo", tmp_path)
     assert traits.architectures
     assert traits.cache_bytes == 0
     (tmp_path / "cpuinfo").write_text("processor : 0\nCPU implementer : 0x41\nmodel name : Neoverse-N1\n\n")
-    arm = cpu.traits(tmp_path / "cpuinfo", tmp_path)
+    arm = cpu.read_cpu_traits(tmp_path / "cpuinfo", tmp_path)
     assert (arm.vendors, arm.models) == (frozenset({"ARM"}), frozenset({"Neoverse-N1"}))
 
 

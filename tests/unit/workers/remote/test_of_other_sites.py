@@ -95,7 +95,7 @@ class Provider(Other):
 
 @pytest.fixture
 def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[House]:
-    monkeypatch.setattr(storage, "root", lambda: tmp_path)
+    monkeypatch.setattr(storage, "get_logs_root", lambda: tmp_path)
     with house() as made:
         yield made
 
@@ -172,14 +172,14 @@ def test_the_log_of_what_has_ended_is_kept_here(row: Allocation, there: Provider
     part = Part.objects.get()
     told = {"name": "one", "node": "here", "status": "completed", "attempt": 1, "exit_code": 0}
     told["ended_at"] = timezone.now().isoformat()
-    assert logs.due(timezone.now()) == []
+    assert logs.list_pending_remote_logs(timezone.now()) == []
     report = JobState(
         ensemble_id=row.deployment_id, epoch=3, sequence=9, status="Completed", allocations=[told]
     )
     apply_job_report(part, report, timezone.now())
-    assert logs.due(timezone.now()) == [row.pk]
+    assert logs.list_pending_remote_logs(timezone.now()) == [row.pk]
     logs.keep_if_due(row.pk)
-    assert logs.due(timezone.now()) == []
+    assert logs.list_pending_remote_logs(timezone.now()) == []
     there.failures = [Unreachable("connect", "no connection") for _ in range(9)]
     assert text(row) == WHOLE
     assert text(row, stream="stdout", tail=1) == b"line 8\n"
@@ -190,7 +190,7 @@ def test_the_log_of_what_has_ended_is_kept_here(row: Allocation, there: Provider
 def test_a_site_that_never_ends_a_log_is_not_asked_for_ever(
     row: Allocation, there: Provider, monkeypatch: pytest.MonkeyPatch, goes_on: bool
 ) -> None:
-    monkeypatch.setattr(logs, "NUMBERS", replace(NUMBERS, log_max_bytes=2 * logs.LEAST_BYTES))
+    monkeypatch.setattr(logs, "NUMBERS", replace(NUMBERS, log_max_bytes=2 * logs.PART_MIN_BYTES))
     Allocation.objects.update(status="completed", ended_at=timezone.now())
     there.answer = lambda envelope: {
         "Data": pack_log_pieces([]),
@@ -200,18 +200,18 @@ def test_a_site_that_never_ends_a_log_is_not_asked_for_ever(
     }
     logs.keep_if_due(row.pk)
     assert len(there.seen) == (9 if goes_on else 2)
-    assert logs.due(timezone.now()) == []
+    assert logs.list_pending_remote_logs(timezone.now()) == []
 
 
 def test_a_log_that_is_gone_there_is_not_asked_for_for_ever(row: Allocation, there: Provider) -> None:
     Allocation.objects.update(status="completed", ended_at=timezone.now())
     there.failures = [Unreachable("connect", "no connection") for _ in range(2)]
     logs.keep_if_due(row.pk)
-    assert logs.due(timezone.now()) == [row.pk]
+    assert logs.list_pending_remote_logs(timezone.now()) == [row.pk]
     there.failures = []
     there.refusal = Refusal("not_found", "no job", status=404)
     logs.keep_if_due(row.pk)
-    assert logs.due(timezone.now()) == []
+    assert logs.list_pending_remote_logs(timezone.now()) == []
 
 
 def beside_another(row: Allocation) -> None:
@@ -294,15 +294,19 @@ def test_a_stop_that_nobody_answers_stays_wanted_and_is_sent_again(
 def test_usage_is_sampled_once_and_by_the_clock_of_this_site(row: Allocation, there: Provider) -> None:
     sampler = RemoteSampler()
     before = timezone.now()
-    assert [sampler.turn(), sampler.turn(), RemoteSampler().turn()] == [1, 0, 0]
+    assert [sampler.collect_samples(), sampler.collect_samples(), RemoteSampler().collect_samples()] == [
+        1,
+        0,
+        0,
+    ]
     sample = AllocationSample.objects.get()
     assert (sample.allocation_id, sample.cpu_percent, sample.kept, sample.attempt) == (row.pk, 12.5, True, 1)
     assert before <= sample.at + timedelta(seconds=3) <= timezone.now()
     there.refusal = Refusal("not_found", "no job", status=404)
-    assert sampler.turn() == 0
+    assert sampler.collect_samples() == 0
     there.refusal = None
     there.answer = lambda envelope: {"Now": 7, "Samples": "x"}
-    assert RemoteSampler().turn() == 0
+    assert RemoteSampler().collect_samples() == 0
 
 
 def test_of_what_is_told_of_gpus_what_is_known_is_kept(row: Allocation, there: Provider) -> None:
@@ -320,7 +324,7 @@ def test_of_what_is_told_of_gpus_what_is_known_is_kept(row: Allocation, there: P
         "gpus": [gpu] * 100,
     }
     there.answer = lambda envelope: {"Now": "2020-01-01T00:00:03+00:00", "Samples": [sample]}
-    assert RemoteSampler().turn() == 1
+    assert RemoteSampler().collect_samples() == 1
     kept_gpus = AllocationSample.objects.get().gpus
     assert len(kept_gpus) == 64
     assert {name: value for name, value in kept_gpus[0].items() if value is not None} == {

@@ -25,9 +25,9 @@ from node.actors.rules.envelope import Envelope
 from tests.support.archives import archive_of
 from tests.support.rows import spec_document
 from tests.unit.workers.remote.test_of_other_sites import Provider, here, row, there
-from workers.remote.results import due, fetch_if_due
+from workers.remote.results import fetch_if_due, list_pending_remote_results
 from workers.streams.log import retention, storage
-from workers.streams.log.storage import RESULTS, attempt_folder
+from workers.streams.log.storage import RESULTS, get_attempt_folder
 
 __all__ = ["here", "row", "there"]
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
@@ -108,8 +108,8 @@ def test_results_that_arrive_during_a_request_are_found(ended: Allocation) -> No
 
 
 def test_results_of_an_earlier_attempt_do_not_stand_in(ended: Allocation) -> None:
-    attempt_folder(ended, 1).mkdir(parents=True)
-    (attempt_folder(ended, 1) / RESULTS).write_bytes(archive_with(b"outdated"))
+    get_attempt_folder(ended, 1).mkdir(parents=True)
+    (get_attempt_folder(ended, 1) / RESULTS).write_bytes(archive_with(b"outdated"))
     assert read(ended) == "results_awaited"
     fetch_if_due(ended.pk)
     assert read(ended) == b"learned"
@@ -119,14 +119,14 @@ def test_results_come_after_a_weekend_but_not_again_after_their_retention(
     ended: Allocation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Allocation.objects.update(ended_at=timezone.now() - timedelta(days=3))
-    assert due(timezone.now()) == [ended.pk]
+    assert list_pending_remote_results(timezone.now()) == [ended.pk]
     fetch_if_due(ended.pk)
     assert read(ended) == b"learned"
     Deployment.objects.update(status=states.COMPLETED)
     monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1)
-    monkeypatch.setattr(retention, "root", storage.root)
-    retention.sweep(timezone.now())
-    assert read(ended) == "no_results" and due(timezone.now()) == []
+    monkeypatch.setattr(retention, "get_logs_root", storage.get_logs_root)
+    retention.enforce_log_retention(timezone.now())
+    assert read(ended) == "no_results" and list_pending_remote_results(timezone.now()) == []
 
 
 def test_harmful_entries_of_another_site_are_not_stored(ended: Allocation, there: Provider) -> None:
@@ -135,13 +135,15 @@ def test_harmful_entries_of_another_site_are_not_stored(ended: Allocation, there
         archive_of("work/out=learned", "../up", "/etc/passwd", "work/null:c", "way>/etc", "way/x").read(),
     )
     fetch_if_due(ended.pk)
-    with tarfile.open(attempt_folder(ended, 2) / RESULTS) as tar:
+    with tarfile.open(get_attempt_folder(ended, 2) / RESULTS) as tar:
         assert [(one.name, one.mode) for one in tar] == [("work/out", 0o755), ("way", 0o755)]
 
 
 def test_an_archive_of_release_0_2_is_served_without_harmful_entries(ended: Allocation) -> None:
-    attempt_folder(ended, 2).mkdir(parents=True)
-    (attempt_folder(ended, 2) / RESULTS).write_bytes(archive_of("../up", "null:c", "work/out=learned").read())
+    get_attempt_folder(ended, 2).mkdir(parents=True)
+    (get_attempt_folder(ended, 2) / RESULTS).write_bytes(
+        archive_of("../up", "null:c", "work/out=learned").read()
+    )
     whole, rest = (body(build_results_response(ended, ended.owner, "", offset)) for offset in (0, 600))
     with tarfile.open(fileobj=io.BytesIO(whole)) as tar:
         assert tar.getnames() == ["work/out"]

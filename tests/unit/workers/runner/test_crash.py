@@ -27,7 +27,7 @@ from tests.unit.workers.runner.crash.points import given_time, in_memory
 from tests.unit.workers.runner.crash.shapes import part
 from tests.unit.workers.runner.crash.site import Site
 from workers.executors import registry
-from workers.runner import ending, reconciliation
+from workers.runner import reconciliation, stop_actions
 
 # Its worlds are copies of a database in memory.
 pytestmark = [pytest.mark.slow, pytest.mark.sqlite]
@@ -56,10 +56,12 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
         monkeypatch.setattr("uuid.uuid1", lambda: f"{next(numbers)}")
         monkeypatch.setattr(live, "publish_live_update", lambda *_: None)
         monkeypatch.setattr("node.wake.current_app.send_task", lambda task, args, **_: made.send(task, *args))
-        monkeypatch.setattr(ending, "keep_logs", lambda _: happened("log kept"))
-        monkeypatch.setattr(reconciliation, "keep_logs", lambda _: happened("log kept"))
+        monkeypatch.setattr(stop_actions, "store_attempt_log", lambda _: happened("log kept"))
+        monkeypatch.setattr(reconciliation, "store_attempt_log", lambda _: happened("log kept"))
         monkeypatch.setattr(OUTSIDE, "probe", None)
-        monkeypatch.setitem(registry._made, (os.getpid(), made.node.identity.did), {"docker": made.engine})
+        monkeypatch.setitem(
+            registry._executors_by_process, (os.getpid(), made.node.identity.did), {"docker": made.engine}
+        )
         logging.getLogger().addHandler(made.swallowed)
         logging.disable(logging.WARNING)
         yield made
@@ -106,7 +108,7 @@ def test_after_a_restart_of_the_engine_a_service_waits_for_what_it_depends_on(si
     assert [one.allocation_id for one in alive()] == [base.pk, app.pk]
     site.engine_restarts()
     # The worker hears of the end of `app` first.
-    site.runner.note_ends([app.execution_id])
+    site.runner.record_exits([app.execution_id])
     site.runner.sync()
     assert [one.allocation_id for one in alive()] == [base.pk, app.pk]
 

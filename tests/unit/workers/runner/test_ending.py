@@ -15,8 +15,8 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from tests.support import runner as run
 from tests.unit.deployments import world
-from workers.executors.base import Cause, Execution, State
-from workers.runner import ending, reconciliation, sync
+from workers.executors.base import Cause, Execution, ExecutionState
+from workers.runner import reconciliation, stop_actions, sync
 
 pytestmark = pytest.mark.slow
 
@@ -39,21 +39,23 @@ def test_a_deployment_has_ended_once_the_last_of_its_executions_is_removed(
     def remove(execution_id: str) -> None:
         if execution_id == one.execution_id:
             # The other one ends, and is gone, while this one is still being removed.
-            runner.note_ends([two.execution_id])
+            runner.record_exits([two.execution_id])
             for _ in range(3):
-                runner.make_pass()
+                runner.run_pass()
         seen.append((execution_id, Deployment.objects.get().status in states.TERMINAL))
 
     def inspect(execution_id: str) -> Execution:
-        return Execution(execution_id, "", deployment.pk, State.EXITED, exit_code=0, cause=Cause.COMPLETED)
+        return Execution(
+            execution_id, "", deployment.pk, ExecutionState.EXITED, exit_code=0, cause=Cause.COMPLETED
+        )
 
     executor = SimpleNamespace(
         inspect=inspect, remove=remove, remove_deployment=lambda *_: None, rescue_volumes=lambda *_: None
     )
-    monkeypatch.setattr(ending, "executor_of", lambda _: executor)
-    monkeypatch.setattr(ending, "keep_logs", lambda _: None)
+    monkeypatch.setattr(stop_actions, "get_allocation_executor", lambda _: executor)
+    monkeypatch.setattr(stop_actions, "store_attempt_log", lambda _: None)
     runner = run.InlineRunner(node.pk)
-    runner.note_ends([one.execution_id])
+    runner.record_exits([one.execution_id])
     runner.sync()
     assert seen == [(two.execution_id, False), (one.execution_id, False)]
     assert Deployment.objects.get().status == states.COMPLETED
@@ -73,13 +75,13 @@ def test_the_end_of_an_execution_cleans_up_only_if_the_deployment_has_ended_befo
     cleaned: list[str] = []
     executor = SimpleNamespace(
         inspect=lambda key: Execution(
-            key, "", deployment.pk, State.EXITED, exit_code=0, cause=Cause.COMPLETED
+            key, "", deployment.pk, ExecutionState.EXITED, exit_code=0, cause=Cause.COMPLETED
         ),
         remove=lambda _: ended_meanwhile and deployment_advance(deployment.pk),
         rescue_volumes=lambda *_: None,
     )
-    monkeypatch.setattr(ending, "executor_of", lambda _: executor)
-    monkeypatch.setattr(ending, "keep_logs", lambda _: None)
+    monkeypatch.setattr(stop_actions, "get_allocation_executor", lambda _: executor)
+    monkeypatch.setattr(stop_actions, "store_attempt_log", lambda _: None)
     monkeypatch.setattr(sync, "wake_nodes", lambda changed, task: cleaned.extend(key for _, key in changed))
     run.collect(row.execution_id)
     assert (Deployment.objects.get().status, cleaned) == (states.COMPLETED, [deployment.pk] * ended_meanwhile)
@@ -100,11 +102,13 @@ def test_a_task_that_had_completed_when_its_stop_came_is_not_done_again(monkeypa
     row = running()
     Allocation.objects.update(desired=states.Desired.RETIRE)
     ended = Execution(
-        row.execution_id, "", row.deployment_id, State.EXITED, exit_code=0, cause=Cause.COMPLETED
+        row.execution_id, "", row.deployment_id, ExecutionState.EXITED, exit_code=0, cause=Cause.COMPLETED
     )
     nothing = dict.fromkeys(("remove", "remove_deployment", "rescue_volumes"), lambda *_: None)
-    monkeypatch.setattr(ending, "executor_of", lambda _: SimpleNamespace(stop=lambda *_: ended, **nothing))
-    monkeypatch.setattr(ending, "keep_logs", lambda _: None)
+    monkeypatch.setattr(
+        stop_actions, "get_allocation_executor", lambda _: SimpleNamespace(stop=lambda *_: ended, **nothing)
+    )
+    monkeypatch.setattr(stop_actions, "store_attempt_log", lambda _: None)
     run.allocation_stop(row.pk)
     assert list(Allocation.objects.values_list("status", "desired")) == [("completed", "run")]
 
@@ -114,13 +118,13 @@ def test_a_kill_hurries_a_stop_that_is_under_way(monkeypatch):
     row, killed = running("service"), []
     Allocation.objects.update(desired=states.Desired.STOP)
     executor = SimpleNamespace(kill=lambda execution_id, *_: killed.append(execution_id))
-    monkeypatch.setattr(reconciliation, "executors", lambda _: {row.executor: executor})
-    runner = sync.Runner(row.node_id, spawn=lambda work: None)  # its stop never ends
-    runner.make_pass()
-    reconciliation.take_up(row.node, runner)
+    monkeypatch.setattr(reconciliation, "get_executors", lambda _: {row.executor: executor})
+    runner = sync.NodeRunner(row.node_id, spawn=lambda work: None)  # its stop never ends
+    runner.run_pass()
+    reconciliation.resume_pending_work(row.node, runner)
     assert not killed
     set_grace_period(Allocation.objects.all(), 0)
-    reconciliation.take_up(row.node, runner)
+    reconciliation.resume_pending_work(row.node, runner)
     assert killed == [row.execution_id]
 
 

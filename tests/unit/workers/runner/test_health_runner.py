@@ -16,7 +16,7 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from workers.executors.base import Cause, ExecutorError
 from workers.runner.health import runner as module
-from workers.runner.health.runner import Alarm, Runner
+from workers.runner.health.runner import HealthCheckRunner, HealthWakeup
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True)]
 CHECK = {"type": "command", "exec": ["check"], "interval": "10s", "retries": 2}
@@ -62,7 +62,7 @@ class Bench:
         self.now = 1000.0
         self.engine = Engine()
         self.hands = Held()
-        self.alarm = Alarm()
+        self.alarm = HealthWakeup()
         self.node = world.make_node(
             cpu_centicores=100_000, ram_bytes=900 * world.GIB, disk_bytes=9000 * world.GIB
         )
@@ -80,12 +80,14 @@ class Bench:
     def renew(self) -> None:
         """Begin anew, as a restarted worker."""
         having: Any = {"process": self.engine}
-        self.runner = Runner(self.node.pk, having, begin=self.hands, alarm=self.alarm, clock=lambda: self.now)
+        self.runner = HealthCheckRunner(
+            self.node.pk, having, begin=self.hands, alarm=self.alarm, clock=lambda: self.now
+        )
 
     def turn(self, later_s: float = 0.0) -> int:
         """Let time pass and take a turn; return how many were asked."""
         self.now += later_s
-        self.runner.turn()
+        self.runner.dispatch_due_checks()
         return self.hands.do()
 
     @property
@@ -167,7 +169,7 @@ def test_what_stops_is_neither_asked_nor_ended(changes: dict[str, Any]) -> None:
     bench.engine.code = 1
     bench.turn(10)
     bench.now += 10
-    bench.runner.turn()  # the second failure is under way when its end is asked for
+    bench.runner.dispatch_due_checks()  # the second failure is under way when its end is asked for
     Allocation.objects.update(**changes)
     bench.hands.do()
     assert bench.engine.killed == []
@@ -181,7 +183,7 @@ def test_a_new_attempt_begins_anew() -> None:
     bench.turn(1)
     assert world.started(bench.row)
     assert (bench.row.health, bench.row.health_checked_at) == ("starting", None)
-    bench.alarm.rows()
+    bench.alarm.request_reload()
     assert bench.turn() == 1
     assert bench.row.health == "healthy"
 
@@ -221,7 +223,7 @@ def test_a_note_that_the_database_does_not_take_is_written_after_the_next_answer
 def test_one_owners_checks_leave_hands_for_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", None)  # or the machine would need 15 GiB of free memory
     bench = Bench(count=30, owners=2)
-    bench.runner.turn()
+    bench.runner.dispatch_due_checks()
     asked = len(bench.hands.work)
     assert asked == 2 * NUMBERS.health_checks_of_owner_at_once
     assert bench.hands.do() == asked
@@ -233,10 +235,10 @@ def test_with_nothing_to_check_it_rests_until_something_starts() -> None:
     bench = Bench()
     Allocation.objects.update(status=Allocation.Status.PENDING)
     assert bench.turn() == 0
-    assert bench.runner.turn() == NUMBERS.health_rows_idle_s
+    assert bench.runner.dispatch_due_checks() == NUMBERS.health_rows_idle_s
     Allocation.objects.update(status=Allocation.Status.RUNNING)
     assert bench.turn(5) == 0
-    bench.alarm.rows()
+    bench.alarm.request_reload()
     assert bench.turn() == 1
 
 

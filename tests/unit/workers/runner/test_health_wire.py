@@ -18,8 +18,8 @@ from deployments.spec.ensemble.model import ExpectedResponse, HealthcheckSpec
 from tests.support.examples import examples
 from tests.support.require import ROOT, require
 from workers.runner.health import checks as module
-from workers.runner.health.checks import Asked, ask
-from workers.runner.health.connection import NotAnAllocation, bridge_of
+from workers.runner.health.checks import HealthCheckTarget, run_health_check
+from workers.runner.health.connection import ForeignAddressError, require_local_bridge
 
 PIECES = st.sampled_from(
     [
@@ -67,11 +67,11 @@ def said(answer: bytes) -> socket.socket:
 def test_every_answer_gets_a_verdict(
     monkeypatch: pytest.MonkeyPatch, answer: bytes, kind: str, value: str
 ) -> None:
-    monkeypatch.setattr(module, "connected", lambda *_: said(answer))
+    monkeypatch.setattr(module, "connect_to_execution", lambda *_: said(answer))
     spec = HealthcheckSpec(kind, endpoint="/", port=80, response=ExpectedResponse(value=value))
     executor: Any = None
     began = time.monotonic()
-    found = ask(Asked("e", "a", "a", spec), executor, "10.0.0.2", timeout_s=20)
+    found = run_health_check(HealthCheckTarget("e", "a", "a", spec), executor, "10.0.0.2", timeout_s=20)
     assert found.good in (True, False)
     assert found.text.isprintable() and len(found.text) < 400
     assert time.monotonic() - began < 20
@@ -85,13 +85,13 @@ def test_every_answer_gets_a_verdict(
     "address", ["", "127.0.0.1", "::1", "0.0.0.0", "169.254.169.254", "224.0.0.1", "web", "10.1"]
 )
 def test_addresses_that_are_nobodys_own(address: str) -> None:
-    with pytest.raises(NotAnAllocation):
-        bridge_of(address)
+    with pytest.raises(ForeignAddressError):
+        require_local_bridge(address)
 
 
 LOOK = (
-    "from workers.runner.health.connection import bridge_of, is_bridge; "
-    "print(bridge_of('10.9.9.5'), is_bridge('lo'))"
+    "from workers.runner.health.connection import require_local_bridge, is_bridge; "
+    "print(require_local_bridge('10.9.9.5'), is_bridge('lo'))"
 )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from pathlib import Path
 
-from workers.runner.health.listeners import only_loopback
+from workers.runner.health.listeners import find_loopback_only_address
 
 HEADER = "  sl  local_address rem_address   st tx_queue rx_queue\n"
 
@@ -16,8 +16,8 @@ def test_a_real_listener_is_found_and_its_connections_are_not() -> None:
         socket.create_connection(server.getsockname()) as client,
     ):
         tables = Path("/proc/net/tcp").read_text(encoding="ascii")
-        assert only_loopback(tables, server.getsockname()[1]) == "127.0.0.2"
-        assert only_loopback(tables, client.getsockname()[1]) == ""
+        assert find_loopback_only_address(tables, server.getsockname()[1]) == "127.0.0.2"
+        assert find_loopback_only_address(tables, client.getsockname()[1]) == ""
 
 
 def test_a_port_that_also_listens_elsewhere_is_not_blamed() -> None:
@@ -26,7 +26,7 @@ def test_a_port_that_also_listens_elsewhere_is_not_blamed() -> None:
         printed = ("".join(f"{word:08X}" for word in memoryview(one).cast("I")) for one in words)
         return HEADER + "".join(f"   0: {one}:0050 {'0' * 32}:0000 0A 00000000:00000000\n" for one in printed)
 
-    assert only_loopback(table("::1"), 80) == "::1"
-    assert only_loopback(table("::ffff:127.0.0.1"), 80) == "127.0.0.1"
-    assert only_loopback(table("::1", "::"), 80) == ""
-    assert only_loopback("sh: cat: not found", 80) == ""
+    assert find_loopback_only_address(table("::1"), 80) == "::1"
+    assert find_loopback_only_address(table("::ffff:127.0.0.1"), 80) == "127.0.0.1"
+    assert find_loopback_only_address(table("::1", "::"), 80) == ""
+    assert find_loopback_only_address("sh: cat: not found", 80) == ""

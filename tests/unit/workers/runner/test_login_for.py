@@ -10,7 +10,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from tests.unit.deployments import world
-from workers.runner.request import order_for
+from workers.runner.request import build_work_order
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 
@@ -22,9 +22,9 @@ def test_a_workload_of_another_site_does_not_get_the_operators_login(settings: A
     while deployment_advance(deployment.pk) != states.PROVISIONING:
         pass
     row = Allocation.objects.get()
-    assert not order_for(row).for_other_site
+    assert not build_work_order(row).for_other_site
     Deployment.objects.update(site="did:key:another")
     row = Allocation.objects.get(pk=row.pk)
-    assert order_for(row).for_other_site
+    assert build_work_order(row).for_other_site
     settings.REGISTRY_LOGIN_FOR_PEERS = True
-    assert not order_for(row).for_other_site
+    assert not build_work_order(row).for_other_site

@@ -13,11 +13,11 @@ from hypothesis import strategies as st
 
 from deployments.lifecycle.allocation.rules.assignments import Assignment, DesiredAction
 from tests.support.require import ROOT
-from workers.runner.reconcile import LANES, Action, NodeState, Verb, reconcile_node
+from workers.runner.reconcile import LANES, ActionKind, NodeAction, NodeState, reconcile_node
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
-LIMITS = {Verb.START: 4, Verb.STOP: 2, Verb.DRAIN: 2, Verb.SETTLE: 1}
+LIMITS = {ActionKind.START: 4, ActionKind.STOP: 2, ActionKind.DRAIN: 2, ActionKind.SETTLE: 1}
 
 
 def assigned(key: str, wish: DesiredAction, **more) -> Assignment:
@@ -45,7 +45,7 @@ def situations(draw) -> tuple[list[Assignment], frozenset[str]]:
 @given(situations(), st.randoms(use_true_random=False))
 def test_all_that_is_due_is_done_once_and_within_the_limits(situation, chance):
     assignments, ended = situation
-    left, under_way, now, begun = list(assignments), list[Action](), NOW, Counter()
+    left, under_way, now, begun = list(assignments), list[NodeAction](), NOW, Counter()
     while True:
         node = NodeState(limits=LIMITS, ended=ended, under_way=under_way)
         step = reconcile_node(left, node, now)
@@ -58,8 +58,8 @@ def test_all_that_is_due_is_done_once_and_within_the_limits(situation, chance):
         assert all(lanes[lane] <= limit for lane, limit in LIMITS.items())
         for action in step.begin:
             one = action.assignment
-            assert (action.verb is Verb.COLLECT) == (one.running and one.execution_id in ended)
-            assert action.verb is Verb.COLLECT or one.due_at <= now
+            assert (action.verb is ActionKind.COLLECT) == (one.running and one.execution_id in ended)
+            assert action.verb is ActionKind.COLLECT or one.due_at <= now
         if under_way:
             left.remove(under_way.pop(chance.randrange(len(under_way))).assignment)
         elif step.next_at:
@@ -75,25 +75,28 @@ def test_all_that_is_due_is_done_once_and_within_the_limits(situation, chance):
 def test_starts_that_hang_delay_no_stop_and_no_end(situation):
     assignments, ended = situation
     hanging = [assigned(f"pull{number}", DesiredAction.START, deployment_id="big") for number in range(9)]
-    busy = NodeState(limits=LIMITS, ended=ended, under_way=[Action(Verb.START, one) for one in hanging])
+    busy = NodeState(
+        limits=LIMITS, ended=ended, under_way=[NodeAction(ActionKind.START, one) for one in hanging]
+    )
     steps = (
         reconcile_node([*hanging, *assignments], busy, NOW),
         reconcile_node(assignments, replace(busy, under_way=()), NOW),
     )
     beside, alone = (
-        [action for action in step.begin if LANES[action.verb] is not Verb.START] for step in steps
+        [action for action in step.begin if LANES[action.verb] is not ActionKind.START] for step in steps
     )
     assert beside == alone
 
 
 def test_copies_that_drain_delay_no_stop_and_no_end():
     draining = [
-        Action(Verb.DRAIN, assigned(f"old{number}", DesiredAction.DRAIN, running=True)) for number in range(2)
+        NodeAction(ActionKind.DRAIN, assigned(f"old{number}", DesiredAction.DRAIN, running=True))
+        for number in range(2)
     ]
     crashed, stopped = assigned("a", DesiredAction.RUN), assigned("b", DesiredAction.STOP, holder=("bob",))
     node = NodeState(limits=LIMITS, ended={crashed.execution_id}, under_way=draining)
     step = reconcile_node([crashed, stopped], node, NOW)
-    assert step.begin == [Action(Verb.COLLECT, crashed), Action(Verb.STOP, stopped)]
+    assert step.begin == [NodeAction(ActionKind.COLLECT, crashed), NodeAction(ActionKind.STOP, stopped)]
 
 
 def test_one_person_leaves_room_for_the_next():
@@ -105,7 +108,9 @@ def test_one_person_leaves_room_for_the_next():
 
 
 def test_a_start_is_cancelled_when_the_site_wants_a_stop_or_has_forgotten_it():
-    stopped, forgotten, wanted = (Action(Verb.START, assigned(key, DesiredAction.START)) for key in "abc")
+    stopped, forgotten, wanted = (
+        NodeAction(ActionKind.START, assigned(key, DesiredAction.START)) for key in "abc"
+    )
     node = NodeState(limits=LIMITS, under_way=[stopped, forgotten, wanted])
     step = reconcile_node([assigned("a", DesiredAction.STOP), wanted.assignment], node, NOW)
     assert (step.begin, step.cancel) == ([], [stopped, forgotten])
@@ -117,12 +122,12 @@ def test_a_restart_waits_for_the_end_of_what_it_depends_on():
         assigned("base", DesiredAction.RUN, due_at=None),
     )
     step = reconcile_node([app, base], NodeState(limits=LIMITS, ended={base.execution_id}), NOW)
-    assert step.begin == [Action(Verb.COLLECT, base)]
+    assert step.begin == [NodeAction(ActionKind.COLLECT, base)]
     assert not reconcile_node([app, base], NodeState(limits=LIMITS, under_way=step.begin), NOW).begin
 
 
 def test_the_pause_of_a_start_does_not_hold_for_its_stop():
-    node = NodeState(limits=LIMITS, paused={(Verb.START, "a"): NOW + SECOND})
+    node = NodeState(limits=LIMITS, paused={(ActionKind.START, "a"): NOW + SECOND})
     waits = reconcile_node([assigned("a", DesiredAction.START)], node, NOW)
     assert (waits.begin, waits.next_at) == ([], NOW + SECOND)
     assert reconcile_node([assigned("a", DesiredAction.STOP)], node, NOW).begin

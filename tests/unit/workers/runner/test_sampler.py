@@ -14,8 +14,8 @@ from node.machine.services.ledger import ledger
 from node.models import Node
 from tests.unit.deployments import world
 from tests.unit.workers.probes.test_gpu_use import HELD, Working
-from workers.executors.base import Cause, ExecutorError, Stats
-from workers.probes.gpu_use import look
+from workers.executors.base import Cause, ExecutionStats, ExecutorError
+from workers.probes.gpu_use import take_gpu_snapshot
 from workers.runner import samples
 
 pytestmark = pytest.mark.django_db
@@ -28,9 +28,9 @@ class Counting:
     def __init__(self) -> None:
         self.turn = 0
 
-    def stats(self, execution_ids: Iterable[str]) -> dict[str, Stats]:
+    def read_stats(self, execution_ids: Iterable[str]) -> dict[str, ExecutionStats]:
         self.turn += 1
-        told = Stats(
+        told = ExecutionStats(
             read_ns=self.turn * 10 * SECOND_NS,
             cpu_ns=self.turn * 10 * SECOND_NS // 4,
             rx_bytes=5 * self.turn,
@@ -44,7 +44,7 @@ class Counting:
 class Hanging:
     """An engine that does not answer."""
 
-    def stats(self, execution_ids: Iterable[str]) -> dict[str, Stats]:
+    def read_stats(self, execution_ids: Iterable[str]) -> dict[str, ExecutionStats]:
         raise ExecutorError(Cause.ENGINE_UNREACHABLE, "it hangs", transient=True)
 
 
@@ -64,7 +64,11 @@ def test_percents_come_from_two_readings_and_the_first_sample_stays() -> None:
     node = world.make_node()
     allocation = running(node)
     measuring = samples.Sampler(node, {"process": Counting()})  # type: ignore[dict-item]
-    assert [measuring.turn(), measuring.turn(), measuring.turn()] == [1, 1, 1]
+    assert [
+        measuring.sample_allocations(),
+        measuring.sample_allocations(),
+        measuring.sample_allocations(),
+    ] == [1, 1, 1]
     first, second, third = AllocationSample.objects.order_by("pk")
     assert {row.allocation_id for row in (first, second, third)} == {allocation.pk}
     assert (first.cpu_percent, second.cpu_percent, third.cpu_percent) == (None, 25.0, 25.0)
@@ -76,7 +80,7 @@ def test_an_executor_that_hangs_costs_the_others_nothing() -> None:
     running(node, "docker")
     mine = running(node)
     measuring = samples.Sampler(node, {"docker": Hanging(), "process": Counting()})  # type: ignore[dict-item]
-    assert measuring.turn() == 1
+    assert measuring.sample_allocations() == 1
     assert AllocationSample.objects.get().allocation_id == mine.pk
 
 
@@ -84,10 +88,10 @@ def test_what_has_ended_is_not_measured_and_forgotten() -> None:
     node = world.make_node()
     allocation = running(node)
     measuring = samples.Sampler(node, {"process": Counting()})  # type: ignore[dict-item]
-    measuring.turn()
+    measuring.sample_allocations()
     world.ended(allocation, "completed")
-    assert measuring.turn() == 0
-    assert measuring._before == {}
+    assert measuring.sample_allocations() == 0
+    assert measuring._previous_readings == {}
 
 
 def test_the_gpus_that_it_holds(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -95,8 +99,8 @@ def test_the_gpus_that_it_holds(monkeypatch: pytest.MonkeyPatch) -> None:
     node = world.make_node()
     allocation = running(node)
     Allocation.objects.update(granted=allocation.granted | {"gpus": [HELD.document()]})
-    monkeypatch.setattr(samples, "look", lambda: look(Working()))
-    samples.Sampler(node, {"process": Counting()}).turn()  # type: ignore[dict-item]
+    monkeypatch.setattr(samples, "take_gpu_snapshot", lambda: take_gpu_snapshot(Working()))
+    samples.Sampler(node, {"process": Counting()}).sample_allocations()  # type: ignore[dict-item]
     (gpu,) = AllocationSample.objects.get().gpus
     assert (gpu["busy_percent"], gpu["vram_used_bytes"], gpu["vram_granted_bytes"]) == (
         37.0,
@@ -112,8 +116,8 @@ class Hungry(Counting):
         super().__init__()
         self.cache, self.killed = cache, list[str]()
 
-    def stats(self, execution_ids: Iterable[str]) -> dict[str, Stats]:
-        told = super().stats(execution_ids)
+    def read_stats(self, execution_ids: Iterable[str]) -> dict[str, ExecutionStats]:
+        told = super().read_stats(execution_ids)
         return {
             key: replace(one, ram_used_bytes=9 * world.GIB, ram_cache_bytes=self.cache)
             for key, one in told.items()
@@ -129,13 +133,13 @@ def test_who_uses_more_than_the_node_offers_ends_but_not_for_what_the_kernel_tak
     node = world.make_node()
     running(node)
     hungry = Hungry(0)
-    samples.Sampler(node, {"process": hungry}).turn()  # type: ignore[dict-item]
+    samples.Sampler(node, {"process": hungry}).sample_allocations()  # type: ignore[dict-item]
     assert len(hungry.killed) == 1
     assert ledger(node).over_ram_bytes == 9 * world.GIB - 256 * 2**20
     assert "the 8 GiB of memory" in hungry.killed[0] and "256 MiB: 9 GiB" in hungry.killed[0]
     # Nobody is over: the offer does not matter, and is not read.
     monkeypatch.delattr(samples, "find_onboarded_resources")
     cached = Hungry(9 * world.GIB)
-    samples.Sampler(node, {"process": cached}).turn()  # type: ignore[dict-item]
+    samples.Sampler(node, {"process": cached}).sample_allocations()  # type: ignore[dict-item]
     assert cached.killed == []
     assert ledger(node).over_ram_bytes == 0

@@ -12,15 +12,15 @@ import pytest
 from celery import Celery
 
 from node.workers.locks import hold_file_lock_if_free, hold_file_lock_when_free, is_file_locked
-from workers.runtime.alone import alone, leftovers_remove
+from workers.runtime.task_locks import remove_stale_task_locks, run_exclusively
 
 HOLD = """
-from workers.runtime.alone import alone
+from workers.runtime.task_locks import run_exclusively
 def work():
     print("inside", flush=True)
     input()
 work.__module__ = "shared"
-alone(work)()
+run_exclusively(work)()
 """
 
 
@@ -35,11 +35,11 @@ def test_another_process_keeps_a_task_from_running_until_it_is_killed() -> None:
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as other:
         try:
             assert other.stdout.readline() == "inside\n"
-            alone(work)()
+            run_exclusively(work)()
             assert runs == []
         finally:
             other.kill()
-    alone(work)()
+    run_exclusively(work)()
     assert runs == [1]
 
 
@@ -49,7 +49,7 @@ def test_only_a_wake_up_that_is_turned_away_repeats_the_run(from_beat: bool, exp
     runs = []
     begun, free = threading.Event(), threading.Event()
 
-    @alone
+    @run_exclusively
     def work() -> None:
         runs.append(1)
         begun.set()
@@ -68,7 +68,7 @@ def test_only_a_wake_up_that_is_turned_away_repeats_the_run(from_beat: bool, exp
 
 
 def test_a_run_that_fails_blocks_no_other() -> None:
-    @alone
+    @run_exclusively
     def work() -> None:
         raise LookupError
 
@@ -84,7 +84,7 @@ def test_the_files_that_a_killed_worker_has_left_go_after_a_day(settings) -> Non
             (folder / name).touch()
         for name in ("runs", "killed", "killed.wanted"):
             os.utime(folder / name, (0, 0))
-        leftovers_remove()
+        remove_stale_task_locks()
         left = {path.name for path in folder.iterdir()}
     assert left & {"runs", "killed", "killed.wanted", "new.wanted"} == {"runs", "new.wanted"}
 

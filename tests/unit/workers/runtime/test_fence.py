@@ -16,7 +16,7 @@ from deployments.models import Allocation
 from node.models import Node
 from node.workers.selectors import NODE_LOST_TIMEOUT
 from tests.unit.deployments import world
-from workers.executors.base import Cause, Execution, ExecutorError, State
+from workers.executors.base import Cause, Execution, ExecutionState, ExecutorError
 from workers.runner import reconciliation
 from workers.runtime import fencing, heartbeat, lifecycle
 from workers.runtime.fencing import Fence
@@ -35,11 +35,11 @@ class Engine:
         self.removed: list[str] = []
         self.away = False
 
-    def executions(self, node_did: str) -> list[Execution]:
+    def list_executions(self, node_did: str) -> list[Execution]:
         if self.away:
             raise ExecutorError(Cause.ENGINE_UNREACHABLE, "away", transient=True)
         return [
-            Execution(key, name, "d", State.EXITED if key in self.killed else State.RUNNING)
+            Execution(key, name, "d", ExecutionState.EXITED if key in self.killed else ExecutionState.RUNNING)
             for key, name in self.running.items()
         ]
 
@@ -58,57 +58,57 @@ def made(folder: Path, *engines: Any) -> Fence:
 def test_what_would_be_placed_anew_ends_when_the_lease_is_over(tmp_path: Path) -> None:
     engine = Engine("moves", "stays")
     one = made(tmp_path, engine)
-    assert one.turn(1e9) == []
-    one.heard("did", 100.0, {"stays"})
-    assert one.turn(100.0 + LEASE_S) == []
-    assert one.turn(101.0 + LEASE_S) == ["moves-1"]
+    assert one.kill_expired(1e9) == []
+    one.record_heartbeat("did", 100.0, {"stays"})
+    assert one.kill_expired(100.0 + LEASE_S) == []
+    assert one.kill_expired(101.0 + LEASE_S) == ["moves-1"]
     assert engine.killed == {"moves-1": Cause.CUT_OFF}
-    assert one.turn(102.0 + LEASE_S) == []
+    assert one.kill_expired(102.0 + LEASE_S) == []
 
 
 def test_what_was_started_since_ends_too_and_a_start_on_its_way(tmp_path: Path) -> None:
     """Nobody can ask any more whether it stays: the site starts it again when it is heard of."""
     engine = Engine("stays")
     one = made(tmp_path, engine)
-    one.heard("did", 100.0, {"stays"})
+    one.record_heartbeat("did", 100.0, {"stays"})
     engine.running["new-1"] = "new"
-    assert one.turn(101.0 + LEASE_S) == ["new-1"]
+    assert one.kill_expired(101.0 + LEASE_S) == ["new-1"]
     engine.running["late-1"] = "late"
-    assert one.turn(102.0 + LEASE_S) == ["late-1"]
-    one.heard("did", 103.0 + LEASE_S, {"stays"})
+    assert one.kill_expired(102.0 + LEASE_S) == ["late-1"]
+    one.record_heartbeat("did", 103.0 + LEASE_S, {"stays"})
     engine.running["later-1"] = "later"
-    assert one.turn(104.0 + LEASE_S) == []
+    assert one.kill_expired(104.0 + LEASE_S) == []
 
 
 def test_an_engine_that_is_away_keeps_no_other_from_it(tmp_path: Path) -> None:
     away, there = Engine("one"), Engine("two")
     away.away = True
     one = made(tmp_path, away, there)
-    one.heard("did", 100.0, ())
-    assert one.turn(101.0 + LEASE_S) == ["two-1"]
+    one.record_heartbeat("did", 100.0, ())
+    assert one.kill_expired(101.0 + LEASE_S) == ["two-1"]
 
 
 def test_the_lease_outlives_the_worker_but_not_its_leave(tmp_path: Path) -> None:
     engine = Engine("moves", "stays")
-    made(tmp_path, engine).heard("did", 100.0, {"stays"})
+    made(tmp_path, engine).record_heartbeat("did", 100.0, {"stays"})
     next_life = made(tmp_path, engine)
-    next_life.remember()
-    assert next_life.turn(101.0 + LEASE_S) == ["moves-1"]
-    next_life.forget()
+    next_life.restore_lease()
+    assert next_life.kill_expired(101.0 + LEASE_S) == ["moves-1"]
+    next_life.clear_lease()
     later = made(tmp_path, Engine("moves"))
-    later.remember()
-    assert later.turn(1e9) == []
+    later.restore_lease()
+    assert later.kill_expired(1e9) == []
 
 
 def test_the_lease_of_another_start_of_the_machine_counts_for_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made(tmp_path, Engine()).heard("did", 100.0, ())
+    made(tmp_path, Engine()).record_heartbeat("did", 100.0, ())
     monkeypatch.setattr(fencing, "BOOT", tmp_path / "another")
     (tmp_path / "another").write_text("another start")
     one = made(tmp_path, Engine("moves"))
-    one.remember()
-    assert one.turn(1e9) == []
+    one.restore_lease()
+    assert one.kill_expired(1e9) == []
 
 
 @pytest.fixture
@@ -120,7 +120,7 @@ def further(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> tuple[Node, Engi
     monkeypatch.delenv("DMS_RELEASE", raising=False)
     engine = Engine()
     monkeypatch.setattr(fencing, "FENCE", made(tmp_path, engine))
-    monkeypatch.setattr(reconciliation, "executors", lambda did: {"engine": engine})
+    monkeypatch.setattr(reconciliation, "get_executors", lambda did: {"engine": engine})
     return node, engine
 
 
@@ -137,13 +137,13 @@ def test_what_nobody_wants_any_more_is_removed_before_the_machine_says_that_it_i
 
     monkeypatch.setattr(heartbeat, "handle_node_heartbeat", beat)
     engine.running["stale-1"] = "stale"
-    assert heartbeat.beat_once(node, starting=True)
+    assert heartbeat.send_heartbeat(node, starting=True)
     assert when == [["stale-1"]]
     engine.running["known-2"] = "known"
-    assert heartbeat.beat_once(node)
+    assert heartbeat.send_heartbeat(node)
     assert engine.removed == ["stale-1"]
     Node.objects.filter(pk=node.pk).update(lost_at=timezone.now())
-    assert heartbeat.beat_once(node)
+    assert heartbeat.send_heartbeat(node)
     assert when[-1] == ["stale-1", "known-2"]
 
 
@@ -152,7 +152,7 @@ def test_it_removes_once_more_what_was_taken_from_it_while_it_came_back(
     further: tuple[Node, Engine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, engine = further
-    assert heartbeat.beat_once(node, starting=True)
+    assert heartbeat.send_heartbeat(node, starting=True)
     Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() - NODE_LOST_TIMEOUT * 2)
     assert record_lost_nodes(timezone.now())
     real = handle_node_heartbeat
@@ -162,7 +162,7 @@ def test_it_removes_once_more_what_was_taken_from_it_while_it_came_back(
         return real(*args, **more)
 
     monkeypatch.setattr(heartbeat, "handle_node_heartbeat", beat)
-    assert heartbeat.beat_once(node)
+    assert heartbeat.send_heartbeat(node)
     assert engine.removed == ["taken-1"]
 
 
@@ -171,7 +171,7 @@ def test_a_worker_started_while_its_site_is_away_waits_for_it_and_keeps_to_the_l
     further: tuple[Node, Engine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, engine = further
-    fencing.FENCE.heard(node.identity.did, fencing.read_boot_clock_s() - LEASE_S - 1, ())
+    fencing.FENCE.record_heartbeat(node.identity.did, fencing.read_boot_clock_s() - LEASE_S - 1, ())
     engine.running["moves-1"] = "moves"
     tries = iter([OperationalError("no route"), OperationalError("no route"), None])
 
@@ -181,10 +181,10 @@ def test_a_worker_started_while_its_site_is_away_waits_for_it_and_keeps_to_the_l
         return node
 
     monkeypatch.setattr(lifecycle, "FENCE", fencing.FENCE)
-    monkeypatch.setattr(lifecycle, "_node_of_key", local_node)
+    monkeypatch.setattr(lifecycle, "_load_node_by_key", local_node)
     monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)
     monkeypatch.setattr(lifecycle, "STOPPING", threading.Event())
-    assert lifecycle.own_node() == node
+    assert lifecycle.load_own_node() == node
     assert engine.killed == {"moves-1": Cause.CUT_OFF}
     assert not Allocation.objects.exists()
 
@@ -201,20 +201,20 @@ def test_a_machine_of_another_release_has_said_goodbye_by_the_time_that_it_says_
             said.append(Node.objects.filter(pk=node.pk, left_at=None).exists())
             return 0
 
-    monkeypatch.setattr(heartbeat, "other_release", lambda _: "the site runs another release")
+    monkeypatch.setattr(heartbeat, "describe_release_mismatch", lambda _: "the site runs another release")
     monkeypatch.setattr(heartbeat, "Path", Noted)
     monkeypatch.setenv(heartbeat.REFUSED_VARIABLE, str(tmp_path / "refused"))
     Node.objects.filter(pk=node.pk).update(left_at=None)
-    assert not heartbeat.beat_once(node)
+    assert not heartbeat.send_heartbeat(node)
     assert said == [False]
 
 
 def test_the_job_of_another_site_ends_at_its_own_deadline_also_after_a_restart(tmp_path: Path) -> None:
     engine = Engine("guest", "own")
     before = made(tmp_path, engine)
-    before.limit("did", {"guest": 105.0})
-    before.heard("did", 100.0, {"guest"})
+    before.set_deadlines("did", {"guest": 105.0})
+    before.record_heartbeat("did", 100.0, {"guest"})
     fence = made(tmp_path, engine)
-    fence.remember()
-    assert fence.turn(105.0) == []
-    assert fence.turn(106.0) == ["guest-1"]
+    fence.restore_lease()
+    assert fence.kill_expired(105.0) == []
+    assert fence.kill_expired(106.0) == ["guest-1"]

@@ -19,7 +19,7 @@ from tests.unit.node.doorway import House
 from tests.unit.node.other_site import Other
 from tests.unit.workers.tasks.test_jobs_told import ID, here, orchestrator  # noqa: F401 - fixtures
 from workers.runtime import leases
-from workers.runtime.leases import Leases
+from workers.runtime.leases import JobLeaseKeeper
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 LEASE_S = NUMBERS.job_lease_s
@@ -33,13 +33,13 @@ def killed(orchestrator: Other, monkeypatch: pytest.MonkeyPatch) -> list[str]:  
     Allocation.objects.update(status=Allocation.Status.RUNNING, execution_id="one-1")
     found: list[str] = []
     engine = SimpleNamespace(kill=lambda execution_id, *_: found.append(execution_id))
-    monkeypatch.setattr(leases, "executors", lambda _: {"process": engine, "docker": engine})
+    monkeypatch.setattr(leases, "get_executors", lambda _: {"process": engine, "docker": engine})
     return found
 
 
 @pytest.fixture
-def keeper(here: House) -> Leases:  # noqa: F811
-    return Leases(here.node, InlineRunner(here.node.pk))
+def keeper(here: House) -> JobLeaseKeeper:  # noqa: F811
+    return JobLeaseKeeper(here.node, InlineRunner(here.node.pk))
 
 
 def silent_for(seconds: float, *, due: bool = True) -> None:
@@ -55,60 +55,60 @@ def renewed() -> bool:
 @pytest.mark.parametrize("lease_s", [LEASE_S, 0.0, 3_600.0])
 @pytest.mark.parametrize(("silent_s", "late"), [(NUMBERS.job_report_s, False), (LEASE_S / 2, True)])
 def test_a_report_is_sent_only_when_the_task_is_late(
-    keeper: Leases, lease_s: float, silent_s: float, late: bool
+    keeper: JobLeaseKeeper, lease_s: float, silent_s: float, late: bool
 ) -> None:
     Job.objects.update(lease_s=lease_s)
     silent_for(silent_s)
-    keeper.turn()
+    keeper.enforce_leases()
     assert renewed() is late
 
 
-def test_a_job_is_killed_when_its_time_to_stop_is_over(keeper: Leases, killed: list[str]) -> None:
+def test_a_job_is_killed_when_its_time_to_stop_is_over(keeper: JobLeaseKeeper, killed: list[str]) -> None:
     silent_for(LEASE_S + STOP_S + 1, due=False)
     for _ in range(2):
-        keeper.turn()
+        keeper.enforce_leases()
     assert killed == ["one-1"]
     assert (Job.objects.get().lapsed, Deployment.objects.get().status) == (True, "Failed")
 
 
 def test_a_late_answer_does_not_save_a_job_whose_lease_was_over(
-    keeper: Leases, killed: list[str], monkeypatch: pytest.MonkeyPatch
+    keeper: JobLeaseKeeper, killed: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     silent_for(LEASE_S + 0.1, due=False)
     deployment_advance(ID)
-    keeper.turn()
+    keeper.enforce_leases()
     assert killed == []
     silent_for(0, due=False)
     later = timezone.now() + timedelta(seconds=STOP_S)
     monkeypatch.setattr(leases, "timezone", SimpleNamespace(now=lambda: later))
-    keeper.turn()
+    keeper.enforce_leases()
     assert killed == ["one-1"]
 
 
 def test_a_worker_node_kills_only_what_the_host_node_has_ended(
-    keeper: Leases, killed: list[str], monkeypatch: pytest.MonkeyPatch
+    keeper: JobLeaseKeeper, killed: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its clock may be ahead, and it lacks the key for reports."""
     monkeypatch.setenv(HOST_VARIABLE, "did:key:zhost")
     silent_for(LEASE_S + STOP_S + 1)
-    keeper.turn()
+    keeper.enforce_leases()
     assert (killed, renewed(), Job.objects.get().lapsed) == ([], False, False)
     deployment_advance(ID)
-    keeper.turn()
+    keeper.enforce_leases()
     assert killed == ["one-1"]
 
 
 def test_the_next_round_of_a_job_does_not_inherit_the_end_of_the_last(
-    keeper: Leases, killed: list[str], monkeypatch: pytest.MonkeyPatch
+    keeper: JobLeaseKeeper, killed: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     silent_for(LEASE_S + 0.1, due=False)
     deployment_advance(ID)
-    keeper.turn()
+    keeper.enforce_leases()
     Deployment.objects.update(desired="run", failure="")
     Allocation.objects.update(desired="run")
     Job.objects.update(epoch=2, lapsed=False)
     silent_for(0, due=False)
     later = timezone.now() + timedelta(seconds=STOP_S)
     monkeypatch.setattr(leases, "timezone", SimpleNamespace(now=lambda: later))
-    keeper.turn()
+    keeper.enforce_leases()
     assert killed == []

@@ -16,7 +16,7 @@ from node import wake
 from node.logger.rules.context import bind_log_ids, get_request_id
 from tests.support.services import wait_for
 from workers.runtime import pool, tracing
-from workers.runtime.pool import SPARE_THREADS, Call, Lane, Pool, send_once
+from workers.runtime.pool import SPARE_THREADS, Lane, LanePool, TaskCall, send_once
 
 __all__ = ["tracing"]  # its signals carry the id of a request into a task
 SLOW, URGENT, OTHER = Lane("slow", 4), Lane("urgent", 4, urgent=True), Lane("other", 64)
@@ -39,7 +39,7 @@ def worker(monkeypatch: pytest.MonkeyPatch, transactional_db: None) -> Iterator[
     """`hang` waits until it is freed; the first letter of its argument is the holder. `short` ends at once."""
     app = Celery("t", broker="memory://", set_as_current=False, fixups=[])
     monkeypatch.setattr(wake, "current_app", app)
-    monkeypatch.setattr(pool, "POOL", Pool(16))
+    monkeypatch.setattr(pool, "POOL", LanePool(16))
     made = Worker()
 
     @SLOW(lambda name: (name[0],))
@@ -89,7 +89,7 @@ def test_calls_during_the_same_call_become_one_more_run_with_the_id_of_its_reque
             wake.enqueue_now("hang", "a", queue=QUEUE)
     wait_for(lambda: len(worker.turned_away) == 5, what="the repetitions")
     worker.free.set()
-    wait_for(lambda: len(worker.ended) == 2 and not pool.POOL.has("hang", "a"), what="the second run")
+    wait_for(lambda: len(worker.ended) == 2 and not pool.POOL.has_call("hang", "a"), what="the second run")
     assert worker.begun == [("a", "r1"), ("a", "r2")]
 
 
@@ -104,8 +104,8 @@ def test_a_sweep_sends_nothing_for_what_the_worker_has(worker: Worker) -> None:
 
 
 def test_what_waits_is_sent_again_although_another_worker_got_the_calls_before_it(worker: Worker) -> None:
-    calls = [Call("hang", (f"a{number}",), QUEUE, SLOW, ("a",)) for number in range(8)]
-    running = [one for one in calls if pool.POOL.enter(one)]
+    calls = [TaskCall("hang", (f"a{number}",), QUEUE, SLOW, ("a",)) for number in range(8)]
+    running = [one for one in calls if pool.POOL.try_enter(one)]
     elsewhere = [sent for one in running for sent in pool.POOL.leave(one)]
     left = [one.args[0] for one in calls if one not in running + elsewhere]
     assert left
@@ -114,26 +114,26 @@ def test_what_waits_is_sent_again_although_another_worker_got_the_calls_before_i
     wait_for(lambda: sorted(worker.ended) == [*left, "sweep"], what="the calls that waited", timeout_s=10)
 
 
-def call(kind: Lane, name: object, holder: str = "") -> Call:
-    return Call(kind.name, (name,), QUEUE, kind, (holder,) if holder else ())
+def call(kind: Lane, name: object, holder: str = "") -> TaskCall:
+    return TaskCall(kind.name, (name,), QUEUE, kind, (holder,) if holder else ())
 
 
 @pytest.mark.parametrize("size", [2, 3, 4, 8, 16, 160])
 def test_a_stop_finds_a_thread_whatever_else_hangs(size: int) -> None:
-    threads = Pool(size)
+    threads = LanePool(size)
     kinds = [Lane(f"kind {number}", 64) for number in range(12)]
-    running = sum(threads.enter(call(kind, number)) for kind in kinds for number in range(200))
+    running = sum(threads.try_enter(call(kind, number)) for kind in kinds for number in range(200))
     assert 1 <= running <= max(1, size - SPARE_THREADS)
-    assert threads.enter(call(URGENT, "stop"))
+    assert threads.try_enter(call(URGENT, "stop"))
 
 
 @pytest.mark.parametrize("size", [4, 5, 8, 160])
 def test_a_second_holder_finds_a_thread_in_a_small_pool_too(size: int) -> None:
-    threads = Pool(size)
+    threads = LanePool(size)
     for number in range(200):
-        threads.enter(call(OTHER, number, "a"))
-    assert threads.enter(call(OTHER, "second", "b"))
-    assert threads.enter(call(URGENT, "stop", "a"))
+        threads.try_enter(call(OTHER, number, "a"))
+    assert threads.try_enter(call(OTHER, "second", "b"))
+    assert threads.try_enter(call(URGENT, "stop", "a"))
 
 
 CALLS = st.builds(
@@ -143,14 +143,14 @@ CALLS = st.builds(
 
 @given(st.integers(1, 20), st.lists(CALLS, max_size=60, unique_by=lambda one: one.key), st.randoms())
 def test_every_call_runs_once_and_none_exceeds_the_pool_or_its_part(size, calls, chance) -> None:
-    threads, broker, running, done = Pool(size), list(calls), [], []
+    threads, broker, running, done = LanePool(size), list(calls), [], []
     while broker or running:
         if broker and (not running or chance.random() < 0.6):
-            if threads.enter(one := broker.pop(0)):
+            if threads.try_enter(one := broker.pop(0)):
                 running.append(one)
         else:
             done.append(running.pop(chance.randrange(len(running))))
             broker += threads.leave(done[-1])
         assert len(running) <= size
-        assert all(threads.used(kind) <= kind.limit for kind in (SLOW, URGENT, OTHER))
+        assert all(threads.count_running(kind) <= kind.limit for kind in (SLOW, URGENT, OTHER))
     assert sorted(one.key for one in done) == sorted(one.key for one in calls)

@@ -19,5 +19,7 @@ def test_a_worker_whose_take_over_fails_stops(monkeypatch: pytest.MonkeyPatch, t
         lifecycle, "release_abandoned_part_claims", MagicMock(side_effect=OSError("no space left on device"))
     )
     worker = MagicMock()
-    bootsteps.NodeWorker(worker)._follow(worker, SimpleNamespace(pk=1, name="attic"), tmp_path / "node.lock")
+    bootsteps.NodeWorker(worker)._take_over_when_free(
+        worker, SimpleNamespace(pk=1, name="attic"), tmp_path / "node.lock"
+    )
     assert signals == [signal.SIGTERM]

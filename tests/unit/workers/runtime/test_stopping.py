@@ -32,10 +32,15 @@ from node.workers.stopping import STOPPING, Interrupted, raise_if_stopping, sign
 from tests.unit.deployments import world
 from tests.unit.node.machines import StillProbe
 from workers.probes import benchmark as probes
-from workers.storage.files.downloads import downloaded
-from workers.storage.files.store import Store
+from workers.storage.files.downloads import ensure_downloaded
+from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE
-from workers.storage.volume.folders import filling, mounts, set_aside, used_bytes
+from workers.storage.volume.folders import (
+    lock_new_volumes,
+    measure_folder_bytes,
+    prepare_volume_mounts,
+    set_volume_folder_aside,
+)
 from workers.tasks import sites
 
 WAIT_S = 30
@@ -130,20 +135,22 @@ def test_a_bidding_round_stays_open_and_blames_no_site() -> None:
 @pytest.mark.parametrize("length", [b"Content-Length: 8\r\n", b""])
 def test_half_a_download_stays_a_part(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, length: bytes) -> None:
     monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
-    store, checksum = Store(tmp_path), f"sha256:{hashlib.sha256(b'all of it').hexdigest()}"
+    store, checksum = BundleStore(tmp_path), f"sha256:{hashlib.sha256(b'all of it').hexdigest()}"
     begun = threading.Event()
     with (
         silent_server(b"HTTP/1.1 200 OK\r\n" + length + b"\r\nall ", lambda: begun.wait(WAIT_S)) as address,
         pytest.raises(Interrupted),
     ):
-        downloaded(store, address, checksum, demand=lambda size: begun.set())
-    assert sorted(path.suffix for path in store.web.iterdir()) == [".part"]
+        ensure_downloaded(store, address, checksum, validate_size=lambda size: begun.set())
+    assert sorted(path.suffix for path in store.downloads_folder.iterdir()) == [".part"]
 
 
 @pytest.mark.django_db
 def test_a_benchmark_is_wanted_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
-    monkeypatch.setattr(StillProbe, "benchmark", lambda _, budget_s: probes.measure(tmp_path, budget_s, 1))
+    monkeypatch.setattr(
+        StillProbe, "benchmark", lambda _, budget_s: probes.benchmark_machine(tmp_path, budget_s, 1)
+    )
     node = world.make_node()
     row = benchmark.request_benchmark(node)
     signal_worker_stop()
@@ -168,31 +175,31 @@ def test_a_benchmark_that_was_given_up_stores_no_figures(monkeypatch: pytest.Mon
 def test_a_walk_of_a_volume_leaves(tmp_path: Path) -> None:
     signal_worker_stop()
     with pytest.raises(Interrupted):
-        used_bytes(tmp_path)
+        measure_folder_bytes(tmp_path)
 
 
 def test_a_volume_with_half_of_its_first_files_is_still_new(tmp_path: Path) -> None:
     def mount() -> Any:
-        return mounts(
+        return prepare_volume_mounts(
             [{"src": "data", "mount_destination": "/data"}], home=tmp_path, owner_did="a", allowances=()
         )[0]
 
     def interrupted() -> None:
-        with filling([mount()]):
+        with lock_new_volumes([mount()]):
             (mount().source / "half").touch()
             raise Interrupted
 
     with pytest.raises(Interrupted):
         interrupted()
     assert mount().new
-    with filling([mount()]):
+    with lock_new_volumes([mount()]):
         (mount().source / "rest").touch()
     assert not mount().new
     folder = mount().source
-    set_aside(tmp_path, folder.parent.name, "data", "old")
+    set_volume_folder_aside(tmp_path, folder.parent.name, "data", "old")
     with pytest.raises(Interrupted):
         interrupted()
-    set_aside(tmp_path, folder.parent.name, "data", "older")
+    set_volume_folder_aside(tmp_path, folder.parent.name, "data", "older")
     assert sorted(path.name for path in folder.parent.iterdir()) == ["old", "older"]
 
 

@@ -17,13 +17,17 @@ import pytest
 
 from deployments.access.worker_interfaces import ExecCommand
 from deployments.rules.browsing import decode_text_preview, detect_image_type, parse_table_preview
-from workers.storage.browse.here import KEPT, Files, program_text, request
-from workers.storage.browse.packer import packed
-from workers.storage.browse.program import look
+from workers.storage.browse.local_process import (
+    RESULTS_PROGRAM,
+    FileProcess,
+    build_program_argument,
+    build_program_source,
+)
+from workers.storage.browse.packer import pack_tree_path
+from workers.storage.browse.program import inspect_tree_path
 from workers.storage.browse.space import Space
-from workers.storage.browse.tree import Fault, Tree
-from workers.storage.browse.unpacker import Rules
-from workers.storage.browse.unpacker import unpacked as unpacked_by
+from workers.storage.browse.tree import FileOperationError, Tree
+from workers.storage.browse.unpacker import UnpackOptions, unpack_into_tree
 
 pytestmark = pytest.mark.slow
 
@@ -33,7 +37,7 @@ def tree(root: Path) -> Tree:
 
 
 def unpacked(root: Tree, path: str, archive: io.BytesIO, **rules: Any) -> dict[str, int]:
-    return unpacked_by(root, path, archive, Rules(**rules), pytest.fail)
+    return unpack_into_tree(root, path, archive, UnpackOptions(**rules), pytest.fail)
 
 
 def facts(root: Path) -> dict[str, Any]:
@@ -70,7 +74,7 @@ def folder(tmp_path: Path) -> Path:
 
 def test_a_copy_is_exact_and_other_programs_can_read_it(folder: Path, tmp_path: Path) -> None:
     left_out: list[str] = []
-    told, chunks = packed(tree(tmp_path), "/there", left_out.append)
+    told, chunks = pack_tree_path(tree(tmp_path), "/there", left_out.append)
     archive = b"".join(chunks)
     assert (told["type"], told["name"], left_out) == ("folder", "there", [])
     (tmp_path / "ours").mkdir()
@@ -87,7 +91,7 @@ def test_a_copy_is_exact_and_other_programs_can_read_it(folder: Path, tmp_path: 
     unpacked(tree(tmp_path), "/other", io.BytesIO(made))
     assert facts(tmp_path / "other") == facts(folder)
     # `/.` is only what is in the folder.
-    _, chunks = packed(tree(tmp_path), "/there/.", left_out.append)
+    _, chunks = pack_tree_path(tree(tmp_path), "/there/.", left_out.append)
     unpacked(tree(tmp_path), "/new", io.BytesIO(b"".join(chunks)))
     assert facts(tmp_path / "new") == facts(folder)
 
@@ -99,11 +103,11 @@ def test_links_lead_nowhere_else(folder: Path, tmp_path: Path) -> None:
     (folder / "absolute").symlink_to("/run.sh")
     (folder / "loop").symlink_to("loop")
     root = tree(folder)
-    assert look(root, "/absolute", 0, 0)["size"] == 10
-    assert look(root, "/top/../top/deep/../run.sh", 0, 0)["type"] == "file"
+    assert inspect_tree_path(root, "/absolute", 0, 0)["size"] == 10
+    assert inspect_tree_path(root, "/top/../top/deep/../run.sh", 0, 0)["type"] == "file"
     for path in ("/up", "/../outside", "/top/../../outside", "/loop", "/run.sh/x", "/nothing/at/all"):
-        with pytest.raises(Fault, match="does not exist|too many links"):
-            look(root, path, 0, 0)
+        with pytest.raises(FileOperationError, match="does not exist|too many links"):
+            inspect_tree_path(root, path, 0, 0)
 
 
 def archive_of(*entries: tuple[str, str, str]) -> io.BytesIO:
@@ -137,7 +141,7 @@ def archive_of(*entries: tuple[str, str, str]) -> io.BytesIO:
 def test_an_archive_cannot_leave_its_folder(tmp_path: Path, entries: list[tuple[str, str, str]]) -> None:
     (tmp_path / "outside").write_text("as it was")
     (tmp_path / "in").mkdir()
-    with pytest.raises(Fault):
+    with pytest.raises(FileOperationError):
         unpacked(tree(tmp_path), "/in", archive_of(*entries))
     assert sorted(path.name for path in tmp_path.iterdir()) == ["in", "outside"]
     assert [path.name for path in (tmp_path / "in").iterdir() if not path.is_symlink()] == []
@@ -151,12 +155,12 @@ def test_a_file_is_replaced_as_a_whole_and_a_broken_archive_is_told(tmp_path: Pa
     damaged = whole[:1_024] + b"x" * 512 + whole[1_536:]
     # The second file is incomplete, missing, or hidden behind a damaged header.
     for broken in (whole[:3_000], whole[:1_024], damaged):
-        with pytest.raises(Fault, match="broken"):
+        with pytest.raises(FileOperationError, match="broken"):
             unpacked(tree(tmp_path), "/", io.BytesIO(broken))
         assert (tmp_path / "kept").read_text() == "before"
     assert ((tmp_path / "link").read_text(), (tmp_path / "elsewhere").read_text()) == ("after", "untouched")
     assert sorted(path.name for path in tmp_path.iterdir()) == ["elsewhere", "kept", "link"]
-    with pytest.raises(Fault, match="kept does not fit: there is room for 5,004 bytes"):
+    with pytest.raises(FileOperationError, match="kept does not fit: there is room for 5,004 bytes"):
         unpacked(tree(tmp_path), "/", io.BytesIO(whole), space=Space(5_004, "there is room for 5,004 bytes"))
     told = unpacked(tree(tmp_path), "/", io.BytesIO(whole))
     assert told == {"files": 2, "bytes": 5_005}
@@ -166,25 +170,25 @@ def test_a_file_is_replaced_as_a_whole_and_a_broken_archive_is_told(tmp_path: Pa
 def test_a_file_that_shrinks_while_it_is_copied_replaces_nothing(tmp_path: Path) -> None:
     (tmp_path / "source").write_bytes(os.urandom(2_000_000))
     (tmp_path / "target").write_text("the only copy")
-    _, chunks = packed(tree(tmp_path), "/source", pytest.fail)
+    _, chunks = pack_tree_path(tree(tmp_path), "/source", pytest.fail)
     sent = [next(chunks), next(chunks)]
     os.truncate(tmp_path / "source", 0)
-    with pytest.raises(Fault, match="became shorter"):
+    with pytest.raises(FileOperationError, match="became shorter"):
         sent.extend(chunks)
-    with pytest.raises(Fault, match="broken"):
+    with pytest.raises(FileOperationError, match="broken"):
         unpacked(tree(tmp_path), "/target", io.BytesIO(b"".join(sent)))
     assert (tmp_path / "target").read_text() == "the only copy"
 
 
 def test_the_text_of_the_program_runs_without_its_files(folder: Path) -> None:
-    argument = request(ExecCommand(files="look", argv=("/run.sh", "0", "0")), root=str(folder))
-    line = [sys.executable, "-I", "-S", "-c", program_text(), argument]
+    argument = build_program_argument(ExecCommand(files="look", argv=("/run.sh", "0", "0")), root=str(folder))
+    line = [sys.executable, "-I", "-S", "-c", build_program_source(), argument]
     assert json.loads(subprocess.run(line, capture_output=True, check=True, cwd="/").stdout)["size"] == 10
 
 
 def ask(root: Path, act: str, *words: str, data: bytes = b"") -> tuple[bytes, bytes, int]:
     """Run the program as the site does."""
-    files = Files(request(ExecCommand(files=act, argv=words), root=str(root)))
+    files = FileProcess(build_program_argument(ExecCommand(files=act, argv=words), root=str(root)))
     out = {"stdout": b"", "stderr": b""}
     feeding = threading.Thread(target=lambda: (files.write(data), files.close_input()))
     feeding.start()
@@ -214,12 +218,14 @@ def test_the_program_answers_with_facts_and_then_content(folder: Path) -> None:
 
 
 def test_results_in_an_archive_are_read_like_files(folder: Path, tmp_path: Path) -> None:
-    _, chunks = packed(tree(tmp_path), "/there", [].append)
+    _, chunks = pack_tree_path(tree(tmp_path), "/there", [].append)
     (tmp_path / "results.tar").write_bytes(b"".join(chunks))
 
     def kept(act: str, *words: str) -> tuple[dict[str, Any], bytes]:
         command = ExecCommand(files=act, argv=words)
-        files = Files(request(command, archive=str(tmp_path / "results.tar")), KEPT)
+        files = FileProcess(
+            build_program_argument(command, archive=str(tmp_path / "results.tar")), RESULTS_PROGRAM
+        )
         out = b"".join(chunk for _, chunk in iter(files.read, None))
         files.close()
         line, _, rest = out.partition(b"\n")
@@ -227,7 +233,7 @@ def test_results_in_an_archive_are_read_like_files(folder: Path, tmp_path: Path)
 
     assert [one["name"] for one in kept("look", "/", "0", "5")[0]["entries"]] == ["there"]
     seen = kept("look", "/there", "0", "50")[0]
-    there = look(tree(folder), "/", 0, 50)
+    there = inspect_tree_path(tree(folder), "/", 0, 50)
     assert seen["total"] == there["total"] == 9
     for one, same in zip(seen["entries"], there["entries"], strict=True):
         assert one == same | ({} if one["type"] == "file" else {"size": 0})
@@ -246,10 +252,13 @@ def test_results_in_an_archive_are_read_like_files(folder: Path, tmp_path: Path)
 
 
 def test_a_copy_of_results_that_lack_files_fails(folder: Path, tmp_path: Path) -> None:
-    (tmp_path / "results.tar").write_bytes(b"".join(packed(tree(tmp_path), "/there", pytest.fail)[1]))
+    (tmp_path / "results.tar").write_bytes(b"".join(pack_tree_path(tree(tmp_path), "/there", pytest.fail)[1]))
     for path, code in (("/there", 1), ("/there/run.sh", 0)):
         command = ExecCommand(files="pack", argv=(path,))
-        files = Files(request(command, archive=str(tmp_path / "results.tar"), missing=["1 is missing"]), KEPT)
+        files = FileProcess(
+            build_program_argument(command, archive=str(tmp_path / "results.tar"), missing=["1 is missing"]),
+            RESULTS_PROGRAM,
+        )
         said = b"".join(chunk for name, chunk in iter(files.read, None) if name == "stderr")
         assert (files.wait(), said) == (code, b"1 is missing\n" * code)
         files.close()
@@ -258,7 +267,9 @@ def test_a_copy_of_results_that_lack_files_fails(folder: Path, tmp_path: Path) -
 def test_work_that_nobody_wants_ends(tmp_path: Path) -> None:
     with (tmp_path / "large").open("wb") as file:
         file.truncate(1 << 40)
-    files = Files(request(ExecCommand(files="read", argv=("/large", "0", "0")), root=str(tmp_path)))
+    files = FileProcess(
+        build_program_argument(ExecCommand(files="read", argv=("/large", "0", "0")), root=str(tmp_path))
+    )
     assert files.read() is not None
     waiting = threading.Thread(target=lambda: [None for _ in iter(files.read, None)])
     waiting.start()
@@ -281,8 +292,8 @@ def test_what_a_page_shows_of_a_file() -> None:
 def test_what_has_taken_the_place_of_a_file_is_not_opened(tmp_path: Path) -> None:
     (tmp_path / "note").write_text("text")
     with Tree(os.open(tmp_path, os.O_RDONLY)) as tree:
-        place = tree.existing("note")
+        place = tree.require_entry("note")
         (tmp_path / "note").unlink()
         os.mkfifo(tmp_path / "note")
-        with pytest.raises(Fault, match="is being changed"):
+        with pytest.raises(FileOperationError, match="is being changed"):
             place.open()

@@ -7,9 +7,9 @@ import os
 import pytest
 
 from tests.support.require import require
-from workers.storage.backup.volumes.restoring import HOLES_FROM_BYTES, _holes_dig
-from workers.storage.browse.program import delete
-from workers.storage.browse.tree import FOLDER, Fault, Tree, bottom_up
+from workers.storage.backup.volumes.restore import HOLES_FROM_BYTES, _punch_holes
+from workers.storage.browse.program import delete_tree_path
+from workers.storage.browse.tree import FOLDER, FileOperationError, Tree, walk_bottom_up
 from workers.storage.files.removal import remove_folder
 
 pytestmark = pytest.mark.slow
@@ -32,7 +32,7 @@ def test_they_are_deleted_without_what_their_links_lead_to(tmp_path, deepest):
     (tmp_path / "kept" / "inside").mkdir(parents=True)
     os.symlink(tmp_path / "kept", "link", dir_fd=deepest)
     with Tree(os.open(tmp_path, FOLDER)) as tree:
-        delete(tree, "deep")
+        delete_tree_path(tree, "deep")
     assert sorted(path.name for path in tmp_path.rglob("*")) == ["inside", "kept"]
 
 
@@ -46,7 +46,7 @@ def test_a_restored_file_in_them_gets_its_holes_back_where_fallocate_exists(
     with monkeypatch.context() as patch:
         if not has_fallocate:
             patch.setenv("PATH", str(tmp_path))
-        _holes_dig(tmp_path / "deep")
+        _punch_holes(tmp_path / "deep")
     after = os.lstat("zeros", dir_fd=deepest)
     assert (after.st_size, after.st_mtime_ns) == (before.st_size, before.st_mtime_ns)
     assert (after.st_blocks < before.st_blocks) == has_fallocate
@@ -59,7 +59,7 @@ def test_a_user_without_root_deletes_an_empty_folder_that_nobody_may_enter(tmp_p
     with Tree(os.open(tmp_path, FOLDER)) as tree:
         os.seteuid(65534)
         try:
-            delete(tree, "closed")
+            delete_tree_path(tree, "closed")
         finally:
             os.seteuid(0)
     assert not list(tmp_path.iterdir())
@@ -69,8 +69,8 @@ def test_a_folder_that_is_moved_meanwhile_does_not_lead_outside(tmp_path):
     (inner := tmp_path / "top" / "inner").mkdir(parents=True)
     (inner / "file").touch()
     with Tree(os.open(tmp_path, FOLDER)) as tree:
-        entries = bottom_up(tree.existing("top"))
+        entries = walk_bottom_up(tree.require_entry("top"))
         assert next(entries).name == "file"
         inner.rename(tmp_path / "inner")
-        with pytest.raises(Fault, match="inner is being moved"):
+        with pytest.raises(FileOperationError, match="inner is being moved"):
             next(entries)

@@ -12,7 +12,7 @@ from deployments.models import Allocation, DeploymentEvent
 from node.volume.services import record_volume_mount, start_volume_charge
 from tests.unit.deployments import world
 from workers.executors.base import Cause
-from workers.executors.docker.usage import fullest_folder
+from workers.executors.docker.usage import find_fullest_folder
 from workers.runner import disks
 
 GIB = 1 << 30
@@ -25,10 +25,10 @@ class Engine:
         self.own = own
         self.killed = ""
 
-    def disk_used_bytes(self, execution_id: str) -> int:
+    def measure_disk_usage(self, execution_id: str) -> int:
         return self.own
 
-    def fullest_folder(self, execution_id: str) -> str:
+    def find_fullest_folder(self, execution_id: str) -> str:
         return "/var/log"
 
     def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
@@ -53,11 +53,11 @@ def row(db: None, monkeypatch: pytest.MonkeyPatch) -> Allocation:
 
 def looked(row: Allocation, monkeypatch: pytest.MonkeyPatch, own: float, in_volumes: float = 0.0) -> Engine:
     engine = Engine(int(own * GIB))
-    monkeypatch.setattr(disks, "executor_of", lambda allocation: engine)
+    monkeypatch.setattr(disks, "get_allocation_executor", lambda allocation: engine)
     for volume in row.node.volumes.all():
         volume.charges = {row.pk: int(in_volumes * GIB)}
         volume.save()
-    disks.enforce_disk(row, int(in_volumes * GIB))
+    disks.enforce_disk_limit(row, int(in_volumes * GIB))
     return engine
 
 
@@ -90,17 +90,17 @@ def test_the_fullest_folder_is_found_and_links_lead_nowhere(tmp_path: Path) -> N
         (folder / "file").write_bytes(b"x" * size)
     (layer / "link").symlink_to(outside)
     document = {"GraphDriver": {"Data": {"UpperDir": str(layer)}}}
-    assert fullest_folder(document) == "/var/log"
-    assert fullest_folder({}) == ""
+    assert find_fullest_folder(document) == "/var/log"
+    assert find_fullest_folder({}) == ""
 
 
 def test_the_one_furthest_over_ends_when_the_offer_is_full(
     row: Allocation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine = Engine(0)
-    monkeypatch.setattr(disks, "executor_of", lambda allocation: engine)
+    monkeypatch.setattr(disks, "get_allocation_executor", lambda allocation: engine)
     offered = row.node.onboarding.disk_bytes
-    disks.relieve_disk(row.node, {row: offered})
+    disks.evict_for_disk_pressure(row.node, {row: offered})
     assert engine.killed == ""
-    disks.relieve_disk(row.node, {row: offered + 1})
+    disks.evict_for_disk_pressure(row.node, {row: offered + 1})
     assert "furthest over its 1 GiB" in engine.killed

@@ -12,8 +12,8 @@ import pytest
 
 from capabilities.rules.hosts import is_public
 from capabilities.rules.refusal import Refusal
-from workers.storage.files.downloads import downloaded
-from workers.storage.files.store import Store
+from workers.storage.files.downloads import ensure_downloaded
+from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE
 
 pytestmark = pytest.mark.slow
@@ -73,27 +73,29 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
 
 def test_an_interrupted_download_continues_and_serves_everybody(tmp_path: Path, server: Server) -> None:
     server.cut = 1_500_000
-    place = downloaded(Store(tmp_path), server.url.replace("disk", "moved"), CHECKSUM)
+    place = ensure_downloaded(BundleStore(tmp_path), server.url.replace("disk", "moved"), CHECKSUM)
     assert place.read_bytes() == CONTENT
     assert server.ranges == ["", "bytes=1500000-"]
-    assert downloaded(Store(tmp_path), server.url, CHECKSUM) == place
+    assert ensure_downloaded(BundleStore(tmp_path), server.url, CHECKSUM) == place
     assert len(server.ranges) == 2
 
-    Store(tmp_path).clean({CHECKSUM}, -1)
+    BundleStore(tmp_path).clean({CHECKSUM}, -1)
     assert place.exists()
-    Store(tmp_path).clean((), -1)
+    BundleStore(tmp_path).clean((), -1)
     assert not place.exists()
 
 
 def test_another_file_than_expected_is_not_kept(tmp_path: Path, server: Server) -> None:
     with pytest.raises(Refusal, match=CHECKSUM) as refused:
-        downloaded(Store(tmp_path), server.url, f"sha256:{'ab' * 32}")
+        ensure_downloaded(BundleStore(tmp_path), server.url, f"sha256:{'ab' * 32}")
     assert refused.value.code == "wrong_checksum"
     with pytest.raises(Refusal, match="no room for 2048000"):
-        downloaded(Store(tmp_path), server.url, CHECKSUM, too_large=lambda size: f"no room for {size}")
+        ensure_downloaded(
+            BundleStore(tmp_path), server.url, CHECKSUM, too_large=lambda size: f"no room for {size}"
+        )
     with pytest.raises(Refusal, match="it was stopped"):
         server.cut = 10
-        downloaded(Store(tmp_path), server.url, CHECKSUM, stopped=lambda: True)
+        ensure_downloaded(BundleStore(tmp_path), server.url, CHECKSUM, stopped=lambda: True)
 
 
 def test_private_addresses_are_refused_unless_the_owner_allows_them(
@@ -101,7 +103,7 @@ def test_private_addresses_are_refused_unless_the_owner_allows_them(
 ) -> None:
     monkeypatch.delenv(ALLOWED_VARIABLE)
     with pytest.raises(Refusal, match="127.0.0.1, which is not public") as refused:
-        downloaded(Store(tmp_path), server.url, CHECKSUM)
+        ensure_downloaded(BundleStore(tmp_path), server.url, CHECKSUM)
     assert f"{ALLOWED_VARIABLE}=127.0.0.1" in refused.value.hint
     assert server.ranges == []
 

@@ -13,8 +13,8 @@ import pytest
 from tests.support.download_server import DownloadServer, hash_content
 from tests.support.hub import COMMITS, MODELS, TOKEN, hub
 from tests.support.require import require
-from workers.storage.fetch.download import Failed
-from workers.storage.fetch.program import from_hub, from_s3, from_web
+from workers.storage.fetch.download import DownloadError
+from workers.storage.fetch.program import download_from_hub, download_from_s3, download_from_web
 
 pytestmark = pytest.mark.slow
 
@@ -58,9 +58,9 @@ def server():
 @pytest.fixture(params=["web", "s3", "hub"])
 def fill(request, server, tmp_path):
     return {
-        "web": partial(from_web, f"{server.url}/lab/data", tmp_path, ""),
-        "s3": partial(from_s3, "s3://lab", tmp_path, "", server.url, include=()),
-        "hub": partial(from_hub, "hf://lab/model", tmp_path, "", server.url, include=()),
+        "web": partial(download_from_web, f"{server.url}/lab/data", tmp_path, ""),
+        "s3": partial(download_from_s3, "s3://lab", tmp_path, "", server.url, include=()),
+        "hub": partial(download_from_hub, "hf://lab/model", tmp_path, "", server.url, include=()),
     }[request.param]
 
 
@@ -70,7 +70,7 @@ def read_files(folder):
 
 def stop_halfway(server, fill):
     server.budget = len(DATA) // 2
-    with pytest.raises(Failed):
+    with pytest.raises(DownloadError):
         fill()
     server.budget, server.sent_bytes = None, 0
 
@@ -81,7 +81,7 @@ def test_hub_download_adds_only_the_files_of_the_revision(tmp_path, before):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(data)
     with hub("127.0.0.1") as server:
-        from_hub("hf://lab/tiny@v1", tmp_path, TOKEN, server.url, [])
+        download_from_hub("hf://lab/tiny@v1", tmp_path, TOKEN, server.url, [])
     assert read_files(tmp_path) == before | MODELS[COMMITS["v1"]]
     assert (tmp_path / ".cache").exists() == bool(before)
 
@@ -104,7 +104,7 @@ def test_edited_file_is_replaced_only_with_overwrite(fill, tmp_path, edited):
     fill()
     (tmp_path / "data").write_bytes(edited)
     os.utime(tmp_path / "data", (1, 1))  # the clock of the file system may not have ticked
-    with pytest.raises(Failed, match=r"already has 'data'.*--overwrite"):
+    with pytest.raises(DownloadError, match=r"already has 'data'.*--overwrite"):
         fill()
     assert read_files(tmp_path) == {"data": edited}
     fill(overwrite=True)
@@ -123,27 +123,27 @@ def test_equal_file_is_accepted_and_its_next_version_is_announced(server, fill, 
 
 def test_other_source_with_equal_name_size_and_time_is_refused(server, tmp_path):
     server.files = {"train/labels": b"1", "test/labels": b"2"}
-    from_s3("s3://lab/train", tmp_path, "", server.url, ())
-    with pytest.raises(Failed, match="already has 'labels'"):
-        from_s3("s3://lab/test", tmp_path, "", server.url, ())
+    download_from_s3("s3://lab/train", tmp_path, "", server.url, ())
+    with pytest.raises(DownloadError, match="already has 'labels'"):
+        download_from_s3("s3://lab/test", tmp_path, "", server.url, ())
     assert read_files(tmp_path) == {"labels": b"1"}
 
 
 def test_include_without_a_match_fails_and_names_the_files(fill):
-    with pytest.raises(Failed, match=r"matches no file.*'data'"):
+    with pytest.raises(DownloadError, match=r"matches no file.*'data'"):
         fill(include=["DATA*"])
 
 
 def test_wrong_hash_leaves_nothing(server, tmp_path):
-    with pytest.raises(Failed, match=f"has the SHA-256 {hash_content(DATA)}"):
-        from_web(f"{server.url}/lab/data#sha256=00", tmp_path, "")
+    with pytest.raises(DownloadError, match=f"has the SHA-256 {hash_content(DATA)}"):
+        download_from_web(f"{server.url}/lab/data#sha256=00", tmp_path, "")
     assert read_files(tmp_path) == {}
 
 
 def test_huge_hub_file_comes_in_ranges_and_only_once(server, tmp_path, monkeypatch):
     monkeypatch.setattr("workers.storage.fetch.web.RANGE_MAX_BYTES", len(DATA) // 8)
     for _ in range(2):
-        from_hub("hf://lab/model", tmp_path, "", server.url, ())
+        download_from_hub("hf://lab/model", tmp_path, "", server.url, ())
     assert (read_files(tmp_path), server.sent_bytes) == ({"data": DATA}, len(DATA) + 8)
 
 
@@ -151,7 +151,7 @@ def test_new_files_and_folders_belong_to_the_owner_of_the_volume(server, tmp_pat
     require("root")
     os.chown(tmp_path, 1000, 100)
     server.files = {"deep/empty": b"", f"deep/{'n' * 255}": b"long name"}
-    from_s3("s3://lab", tmp_path / "raw", "", server.url, ())
+    download_from_s3("s3://lab", tmp_path / "raw", "", server.url, ())
     assert read_files(tmp_path / "raw") == server.files
     assert {(path.stat().st_uid, path.stat().st_gid) for path in tmp_path.rglob("*")} == {(1000, 100)}
 
@@ -159,7 +159,7 @@ def test_new_files_and_folders_belong_to_the_owner_of_the_volume(server, tmp_pat
 @pytest.mark.parametrize(("prefix", "listable"), [("scans", ""), ("scans", "scans/"), ("scans/a", "nothing")])
 def test_narrow_key_reads_a_bucket_of_another_region(server, tmp_path, prefix, listable):
     server.files, server.region, server.listable_prefix = {"scans/a": b"1"}, "eu-north-1", listable
-    from_s3(f"s3://lab/{prefix}", tmp_path, "id:key", server.url, ())
+    download_from_s3(f"s3://lab/{prefix}", tmp_path, "id:key", server.url, ())
     assert read_files(tmp_path) == {"a": b"1"}
 
 
@@ -167,5 +167,5 @@ def test_narrow_key_reads_a_bucket_of_another_region(server, tmp_path, prefix, l
 def test_s3_uses_the_proxy_of_the_environment(server, tmp_path, monkeypatch, no_proxy, logins):
     monkeypatch.setenv("HTTP_PROXY", server.url.replace("//", "//me:p%40ss@"))
     monkeypatch.setenv("NO_PROXY", no_proxy)
-    from_s3("s3://lab", tmp_path, "", server.url, ())
+    download_from_s3("s3://lab", tmp_path, "", server.url, ())
     assert (read_files(tmp_path), set(server.proxy_logins)) == (server.files, logins)

@@ -20,10 +20,10 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.bundle import iter_chunk_sizes
 from dmsweb.cli.files.scan import scan
 from node.volume.person_keys import build_keeper_id
-from workers.executors.order import Inside
-from workers.storage.files.fetching import obtain
-from workers.storage.files.store import Absent, Store
-from workers.storage.files.trees import archive, tree_of
+from workers.executors.order import ContainerView
+from workers.storage.files.inputs import fetch_bundle_and_run
+from workers.storage.files.store import BundleStore, MissingChunkError
+from workers.storage.files.trees import ensure_bundle_tree, stream_bundle_archive
 
 LARGE = bytes(range(256)) * 4_000
 
@@ -43,16 +43,16 @@ def folder(tmp_path: Path) -> Path:
     return top
 
 
-def filled(store: Store, path: Path) -> str:
+def filled(store: BundleStore, path: Path) -> str:
     """Upload a folder as the command line does, without a site."""
     return scan(path, lambda digest, data: store.add(data), dated=True).digest
 
 
 def test_a_folder_comes_out_as_it_went_in(tmp_path: Path, folder: Path) -> None:
-    store = Store(tmp_path / "store")
+    store = BundleStore(tmp_path / "store")
     digest = filled(store, folder)
     assert store.commit_bundle(digest).entries == 9
-    tree = tree_of(store, digest)
+    tree = ensure_bundle_tree(store, digest)
     assert (tree / "sub" / "large").read_bytes() == LARGE == (tree / "link").read_bytes()
     assert {path.name for path in tree.iterdir()} == {path.name for path in folder.iterdir()}
     assert (tree / "sub" / "small").read_text() + (tree / "sub" / "tiny").read_text() == "smalltiny"
@@ -60,10 +60,12 @@ def test_a_folder_comes_out_as_it_went_in(tmp_path: Path, folder: Path) -> None:
     # Whoever a container runs as can read them.
     assert stat.S_IMODE((tree / "run\nme ë").stat().st_mode) == 0o755
     assert stat.S_IMODE((tree / "sub").stat().st_mode) == 0o755
-    assert tree_of(store, digest) == tree
+    assert ensure_bundle_tree(store, digest) == tree
 
     with tarfile.open(
-        fileobj=io.BytesIO(b"".join(archive(store, digest, "/etc/app/", Inside((7, 8), {}.get))))
+        fileobj=io.BytesIO(
+            b"".join(stream_bundle_archive(store, digest, "/etc/app/", ContainerView((7, 8), {}.get)))
+        )
     ) as tar:
         found = {info.name: info for info in tar}
         assert tar.extractfile("etc/app/sub/large").read() == LARGE  # type: ignore[union-attr]
@@ -72,18 +74,20 @@ def test_a_folder_comes_out_as_it_went_in(tmp_path: Path, folder: Path) -> None:
     assert (private.mode, private.uid, private.gid) == (0o750, 7, 8)
     assert (public.uid, public.gid) == (0, 0)
     # The folder in which a command works is its own.
-    own = b"".join(archive(store, digest, "/work", Inside((7, 8), {}.get), own=True))
+    own = b"".join(stream_bundle_archive(store, digest, "/work", ContainerView((7, 8), {}.get), own=True))
     with tarfile.open(fileobj=io.BytesIO(own)) as tar:
         assert {(info.uid, info.gid) for info in tar} == {(7, 8)}
 
 
 def test_a_single_file_is_mounted_as_a_file(tmp_path: Path, folder: Path) -> None:
-    store = Store(tmp_path / "store")
+    store = BundleStore(tmp_path / "store")
     digest = filled(store, folder / "sub" / "large")
     store.commit_bundle(digest)
-    assert tree_of(store, digest).read_bytes() == LARGE
+    assert ensure_bundle_tree(store, digest).read_bytes() == LARGE
     with tarfile.open(
-        fileobj=io.BytesIO(b"".join(archive(store, digest, "/model.bin", Inside((0, 0), {}.get))))
+        fileobj=io.BytesIO(
+            b"".join(stream_bundle_archive(store, digest, "/model.bin", ContainerView((0, 0), {}.get)))
+        )
     ) as tar:
         assert tar.getnames() == ["model.bin"]
 
@@ -93,7 +97,7 @@ class Played:
 
     name = "the other node"
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: BundleStore) -> None:
         self._store = store
         self.asked: list[str] = []
 
@@ -105,25 +109,25 @@ class Played:
 
 
 def test_a_damaged_part_is_found_and_fetched_again(tmp_path: Path, folder: Path) -> None:
-    there, here = Store(tmp_path / "there"), Store(tmp_path / "here")
+    there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
     digest = filled(there, folder)
     source = Played(there)
-    obtain(here, digest, source, lambda: here.verify(digest))
+    fetch_bundle_and_run(here, digest, source, lambda: here.verify(digest))
     assert len(source.asked) == len(set(source.asked)) == len(list((tmp_path / "here").glob("parts/*/*")))
 
     damaged = max((tmp_path / "here").glob("parts/*/*"), key=lambda path: path.stat().st_size)
     damaged.write_bytes(damaged.read_bytes()[:-1] + b"!")
     source.asked.clear()
-    obtain(here, digest, source, lambda: here.verify(digest))
+    fetch_bundle_and_run(here, digest, source, lambda: here.verify(digest))
     assert source.asked == [damaged.name]
 
     damaged.write_bytes(b"")
-    with pytest.raises(Absent, match="missing or damaged"):
-        obtain(here, digest, None, lambda: here.verify(digest))
+    with pytest.raises(MissingChunkError, match="missing or damaged"):
+        fetch_bundle_and_run(here, digest, None, lambda: here.verify(digest))
 
 
 def test_starts_that_begin_together_fetch_a_bundle_once(tmp_path: Path, folder: Path) -> None:
-    there, here = Store(tmp_path / "there"), Store(tmp_path / "here")
+    there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
     digest, waits = filled(there, folder), threading.Event()
 
     class Slow(Played):
@@ -138,69 +142,74 @@ def test_starts_that_begin_together_fetch_a_bundle_once(tmp_path: Path, folder: 
     source = Slow(there)
     with ThreadPoolExecutor() as pool:
         list(
-            pool.map(lambda _: obtain(here, digest, source, partial(here.verify, digest), say=say), range(2))
+            pool.map(
+                lambda _: fetch_bundle_and_run(
+                    here, digest, source, partial(here.verify, digest), report=say
+                ),
+                range(2),
+            )
         )
     assert len(source.asked) == len(set(source.asked)) > 0
 
 
 def test_a_chunk_that_another_version_takes_during_a_fetch_comes_again(tmp_path: Path, folder: Path) -> None:
-    there, here = Store(tmp_path / "there"), Store(tmp_path / "here")
+    there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
     digest, rounds = filled(there, folder), []
 
     class Taking(Played):
         def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
             yield from super().fetch(digest, groups)
             if len(rounds) == 1:
-                here._chunk(shared).unlink()
+                here._get_chunk_path(shared).unlink()
 
     shared = here.add(there.read(next(iter_chunk_sizes(there.read_entries(digest)))[0]))
-    obtain(here, digest, Taking(there), partial(here.verify, digest), say=rounds.append)
+    fetch_bundle_and_run(here, digest, Taking(there), partial(here.verify, digest), report=rounds.append)
     assert len(rounds) == 2
 
 
 def test_a_node_keeps_only_the_tree_of_what_it_fetched(tmp_path: Path, folder: Path) -> None:
-    store = Store(tmp_path / "store")
+    store = BundleStore(tmp_path / "store")
     whole, part = filled(store, folder), filled(store, folder / "sub")
     for digest in (whole, part):
         store.commit_bundle(digest)
-    tree_of(store, whole)
+    ensure_bundle_tree(store, whole)
     store.drop_chunks(whole)
     store.verify(part)
-    with pytest.raises(Absent):
+    with pytest.raises(MissingChunkError):
         store.verify(whole)
-    assert tree_of(store, whole).is_dir() and store.has_bundle(whole)
+    assert ensure_bundle_tree(store, whole).is_dir() and store.has_bundle(whole)
 
 
 def test_files_keep_their_times_in_a_tree_and_in_an_archive(tmp_path: Path, folder: Path) -> None:
     for number, path in enumerate([folder, *folder.rglob("*")]):
         os.utime(path, ns=(0, 10**18 + number * 700_000_001), follow_symlinks=False)
-    store = Store(tmp_path / "store")
+    store = BundleStore(tmp_path / "store")
     digest = filled(store, folder)
     store.commit_bundle(digest)
-    data = b"".join(archive(store, digest, "/copy", Inside((0, 0), lambda path: None)))
+    data = b"".join(stream_bundle_archive(store, digest, "/copy", ContainerView((0, 0), lambda path: None)))
     subprocess.run(["tar", "x", "-C", tmp_path], input=data, check=True)
 
     def times(top: Path) -> dict[Path, int]:
         return {path.relative_to(top): path.lstat().st_mtime_ns for path in [top, *top.rglob("*")]}
 
-    assert times(tree_of(store, digest)) == times(folder) == times(tmp_path / "copy")
+    assert times(ensure_bundle_tree(store, digest)) == times(folder) == times(tmp_path / "copy")
 
 
 def test_a_changed_time_fetches_no_content_that_a_tree_has(tmp_path: Path, folder: Path) -> None:
-    there, here = Store(tmp_path / "there"), Store(tmp_path / "here")
+    there, here = BundleStore(tmp_path / "there"), BundleStore(tmp_path / "here")
     source = Played(there)
     for time in (1, 2):
         os.utime(folder / "sub" / "large", (time, time))
         digest = filled(there, folder)
         source.asked.clear()
-        tree = obtain(here, digest, source, partial(tree_of, here, digest))
+        tree = fetch_bundle_and_run(here, digest, source, partial(ensure_bundle_tree, here, digest))
         here.drop_chunks(digest)
-    assert source.asked == [digest, *there.bundle(digest).list]
+    assert source.asked == [digest, *there.read_bundle(digest).list]
     assert ((tree / "sub" / "large").read_bytes(), (tree / "sub" / "large").stat().st_mtime) == (LARGE, 2)
 
 
 def test_what_nobody_uses_goes_after_a_while(tmp_path: Path, folder: Path) -> None:
-    store = Store(tmp_path / "store")
+    store = BundleStore(tmp_path / "store")
     used, unused = filled(store, folder / "sub"), filled(store, folder)
     store.commit_bundle(used)
     store.commit_bundle(unused)
@@ -217,7 +226,7 @@ def test_what_nobody_uses_goes_after_a_while(tmp_path: Path, folder: Path) -> No
 
 def test_an_owner_has_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", 10)
-    store = Store(tmp_path / "store")
+    store = BundleStore(tmp_path / "store")
     store.add(b"123456")
     store.add(b"123456")
     with pytest.raises(Refusal, match="more than 10"):
@@ -228,7 +237,7 @@ def test_parts_that_come_together_count_once_and_as_a_whole(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", 10)
-    store = Store(tmp_path / "store")
+    store = BundleStore(tmp_path / "store")
     parts = [b"1234", b"567", b"1234"]
     assert [store.read(digest) for digest in store.add_all(parts)] == parts
     with pytest.raises(Refusal, match="have 7 bytes"):
@@ -240,9 +249,9 @@ def test_the_people_of_a_site_have_a_store_each_and_one_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", 10)
-    alice, bob = (Store.of(tmp_path, build_keeper_id("did:key:site", key * 16)) for key in "ab")
+    alice, bob = (BundleStore.for_owner(tmp_path, build_keeper_id("did:key:site", key * 16)) for key in "ab")
     part = alice.add(b"123456")
     assert bob.list_missing_chunks([part]) == [part]
     with pytest.raises(Refusal, match="have 6 bytes"):
         bob.add(b"abcdef")
-    assert Store.of(tmp_path, "did:key:another").add(b"abcdef")
+    assert BundleStore.for_owner(tmp_path, "did:key:another").add(b"abcdef")

@@ -12,8 +12,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.spec.formats.repository import Repository, is_repository_address
 from tests.support.git_server import git, serving
-from workers.storage.files.git import fetched
-from workers.storage.files.store import Store
+from workers.storage.files.git import fetch_git_commit
+from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE
 
 pytestmark = pytest.mark.slow
@@ -54,13 +54,13 @@ def allowed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
 
 
-def names(store: Store, digest: str) -> dict[str, int]:
+def names(store: BundleStore, digest: str) -> dict[str, int]:
     return {entry.path.decode(): entry.mode for entry in store.read_entries(digest)}
 
 
 def test_a_commit_becomes_a_bundle(address: str, tmp_path: Path) -> None:
-    store = Store(tmp_path)
-    found = fetched(store, Repository.parse(address))
+    store = BundleStore(tmp_path)
+    found = fetch_git_commit(store, Repository.parse(address))
     digest = found.bundle.digest
     assert store.has_bundle(digest)
     assert names(store, digest) == {
@@ -78,30 +78,30 @@ def test_a_commit_becomes_a_bundle(address: str, tmp_path: Path) -> None:
         "module is a repository of its own",
         "the link 'outside' leads out of the folder, to '/etc/passwd'",
     )
-    assert fetched(store, Repository.parse(address)).bundle.digest == digest
-    pinned = fetched(store, Repository.parse(f"{address}#{found.commit}")).bundle
+    assert fetch_git_commit(store, Repository.parse(address)).bundle.digest == digest
+    pinned = fetch_git_commit(store, Repository.parse(f"{address}#{found.commit}")).bundle
     assert (pinned.list, pinned.origin) == (found.bundle.list, Repository(address, found.commit))
 
 
 def test_a_tag_and_a_folder_are_named_behind_the_address(address: str, tmp_path: Path) -> None:
-    store = Store(tmp_path)
-    assert set(names(store, fetched(store, Repository.parse(f"{address}#v1")).bundle.digest)) == {
+    store = BundleStore(tmp_path)
+    assert set(names(store, fetch_git_commit(store, Repository.parse(f"{address}#v1")).bundle.digest)) == {
         ".",
         "old.txt",
     }
-    found = fetched(store, Repository.parse(f"{address}#main:src/"))
+    found = fetch_git_commit(store, Repository.parse(f"{address}#main:src/"))
     assert set(names(store, found.bundle.digest)) == {".", ".dockerignore", "rules", "run.sh", "ä b.txt"}
 
 
 def test_a_repository_for_a_build_lacks_what_it_ignores(address: str, tmp_path: Path) -> None:
-    store = Store(tmp_path)
-    found = fetched(store, replace(Repository.parse(f"{address}#main:src"), dockerfile="Dockerfile"))
+    store = BundleStore(tmp_path)
+    found = fetch_git_commit(store, replace(Repository.parse(f"{address}#main:src"), dockerfile="Dockerfile"))
     assert set(names(store, found.bundle.digest)) == {".", ".dockerignore", "rules", "run.sh"}
 
 
 def test_a_repository_for_a_build_keeps_a_link_that_leads_out(address: str, tmp_path: Path) -> None:
-    store = Store(tmp_path)
-    found = fetched(store, replace(Repository.parse(address), dockerfile="Dockerfile"))
+    store = BundleStore(tmp_path)
+    found = fetch_git_commit(store, replace(Repository.parse(address), dockerfile="Dockerfile"))
     assert next(store.read_entries(found.bundle.digest)).links == ((b"outside", b"/etc/passwd"),)
     assert found.left_out == ("module is a repository of its own",)
 
@@ -116,7 +116,7 @@ def test_a_repository_for_a_build_keeps_a_link_that_leads_out(address: str, tmp_
 )
 def test_what_is_not_there_is_named(address: str, tmp_path: Path, more: str, why: str) -> None:
     with pytest.raises(Refusal, match=why):
-        fetched(Store(tmp_path), Repository.parse(address + more))
+        fetch_git_commit(BundleStore(tmp_path), Repository.parse(address + more))
 
 
 def test_a_private_address_needs_the_owners_word(
@@ -124,7 +124,7 @@ def test_a_private_address_needs_the_owners_word(
 ) -> None:
     monkeypatch.delenv(ALLOWED_VARIABLE)
     with pytest.raises(Refusal, match="which is not public"):
-        fetched(Store(tmp_path), Repository.parse(address))
+        fetch_git_commit(BundleStore(tmp_path), Repository.parse(address))
 
 
 @pytest.mark.parametrize(

@@ -18,8 +18,8 @@ import pytest
 from deployments.spec.formats.archives import END, InvalidArchiveError, sanitize_archive
 from dmsweb.cli.files.results import FROM_WORKLOAD
 from tests.support.archives import archive_of
-from workers.storage.browse.tree import FOLDER, Fault, Tree
-from workers.storage.browse.unpacker import unpacked
+from workers.storage.browse.tree import FOLDER, FileOperationError, Tree
+from workers.storage.browse.unpacker import unpack_into_tree
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +28,7 @@ def unpack(folder: Path, archive: io.BytesIO, only: str = "", **rules: Any) -> l
     """Unpack as `cp` does, and return what was left out."""
     left_out: list[str] = []
     with Tree(os.open(folder, FOLDER)) as tree:
-        unpacked(tree, "/", archive, replace(FROM_WORKLOAD, **rules), left_out.append, only=only)
+        unpack_into_tree(tree, "/", archive, replace(FROM_WORKLOAD, **rules), left_out.append, only=only)
     return left_out
 
 
@@ -53,7 +53,7 @@ def test_no_series_of_archives_leaves_the_folder(tmp_path: Path) -> None:
     for number in range(150):
         (folder := tmp_path / str(number)).mkdir()
         for _ in range(3):
-            with suppress(Fault):
+            with suppress(FileOperationError):
                 unpack(folder, io.BytesIO(hostile(chance)))
         for path in folder.rglob("*"):
             mode = path.lstat().st_mode
@@ -97,14 +97,14 @@ def test_a_copy_adds_only_the_name_that_was_asked_for(tmp_path: Path) -> None:
 
 
 def test_the_size_and_the_number_of_files_are_bounded(tmp_path: Path) -> None:
-    with pytest.raises(Fault, match="may have 3 files and folders"):
+    with pytest.raises(FileOperationError, match="may have 3 files and folders"):
         unpack(tmp_path, archive_of("a/b/c/d/e/f"), entries_max=3)
     huge = tarfile.TarInfo("huge")
     huge.size = 1 << 60
-    with pytest.raises(Fault, match="huge does not fit"):
+    with pytest.raises(FileOperationError, match="huge does not fit"):
         unpack(tmp_path, io.BytesIO(huge.tobuf(tarfile.GNU_FORMAT)))
     huge.type = tarfile.GNUTYPE_LONGNAME
-    with pytest.raises(Fault, match="a header has the size"):
+    with pytest.raises(FileOperationError, match="a header has the size"):
         unpack(tmp_path, io.BytesIO(huge.tobuf(tarfile.GNU_FORMAT)))
     with pytest.raises(InvalidArchiveError, match="too large"):
         list(sanitize_archive([huge.tobuf(tarfile.GNU_FORMAT), END]))

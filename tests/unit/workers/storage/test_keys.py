@@ -7,8 +7,8 @@ import tarfile
 from collections.abc import Iterator
 
 from deployments.spec.ensemble.model import KeySpec
-from workers.executors.order import Inside
-from workers.storage.secret.keys import copies_of, home_of
+from workers.executors.order import ContainerView
+from workers.storage.secret.keys import build_key_copies, resolve_user_home
 
 PASSWD = "root:x:0:0::/root:/bin/sh\nana:x:7:8::/home/ana:/bin/sh\n"
 
@@ -25,8 +25,8 @@ def test_keys_lie_where_their_programs_look_and_only_their_user_reads_them() -> 
         KeySpec("ssh", secret="KEY", dest="/home/ana/.ssh/id"),
         KeySpec("gpg", secret="KEY", dest="/opt/key"),
     ]
-    ((_, archive),) = copies_of(keys, {"KEY": b"private"})
-    with tarfile.open(fileobj=io.BytesIO(b"".join(archive(Inside((7, 8), read))))) as found:
+    ((_, archive),) = build_key_copies(keys, {"KEY": b"private"})
+    with tarfile.open(fileobj=io.BytesIO(b"".join(archive(ContainerView((7, 8), read))))) as found:
         entries = {entry.name: (oct(entry.mode), entry.uid, entry.gid) for entry in found}
         logins = found.extractfile("home/ana/.ssh/authorized_keys")
         assert logins is not None
@@ -37,6 +37,6 @@ def test_keys_lie_where_their_programs_look_and_only_their_user_reads_them() -> 
         "home/ana/.ssh/authorized_keys": ("0o600", 7, 8),
         "opt/key": ("0o600", 7, 8),
     }
-    assert copies_of([], {}) == copies_of(keys[1:2], {}) == ()
-    assert [home_of(uid, PASSWD) for uid in (0, 7, 9)] == ["/root", "/home/ana", "/"]
-    assert home_of(0, "") == "/root"
+    assert build_key_copies([], {}) == build_key_copies(keys[1:2], {}) == ()
+    assert [resolve_user_home(uid, PASSWD) for uid in (0, 7, 9)] == ["/root", "/home/ana", "/"]
+    assert resolve_user_home(0, "") == "/root"

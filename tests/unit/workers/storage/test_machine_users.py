@@ -14,7 +14,7 @@ from deployments.spec.ensemble.workload.model import Workload
 from dmsweb.accounts.services import user_machine_set
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.order import Mount
-from workers.storage.volume.people import as_person
+from workers.storage.volume.machine_user import apply_machine_user
 
 SOMEBODY = next(one for one in pwd.getpwall() if one.pw_uid)
 
@@ -31,7 +31,9 @@ def run_as(tmp_path: Path, name: str, params: dict[str, Any] | None = None, **ch
         deployment=SimpleNamespace(site=changes.pop("site", "")),
     )
     given = {"image": "x"} | (params or {})
-    return as_person(Workload.from_params(given), allocation, [Mount(source, "/d")], home).user or None  # type: ignore[arg-type]
+    return (
+        apply_machine_user(Workload.from_params(given), allocation, [Mount(source, "/d")], home).user or None
+    )  # type: ignore[arg-type]
 
 
 def test_the_person_writes_to_a_folder_of_the_machine(tmp_path: Path) -> None:

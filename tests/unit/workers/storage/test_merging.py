@@ -16,11 +16,11 @@ from node.workers.stopping import Interrupted
 from tests.support.require import require
 from workers.executors.base import ExecutorError
 from workers.executors.docker import browse, folders
-from workers.storage.files import editing
-from workers.storage.files.merging import folder_made, merge
-from workers.storage.files.seeds import seed_note, seeds_of
-from workers.storage.files.store import Store
-from workers.storage.volume.folders import seed_of
+from workers.storage.files import volume_editor
+from workers.storage.files.seeds import read_volume_seeds, record_volume_seed
+from workers.storage.files.store import BundleStore
+from workers.storage.files.volume_merge import ensure_volume_folder, merge_bundle_into_volume
+from workers.storage.volume.folders import get_seed_path
 
 pytestmark = pytest.mark.slow
 
@@ -58,11 +58,11 @@ class Volume:
     """A volume that began with some files, and holds others by now."""
 
     def __init__(self, folder: Path, began: Files, holds: Files | None = None) -> None:
-        self.store, self.path = Store(folder / "owner" / ".files"), folder / "owner" / "app_config"
+        self.store, self.path = BundleStore(folder / "owner" / ".files"), folder / "owner" / "app_config"
         self.source, self.told = folder / "source", list[str]()
         self.first = self.bundle(began)
         write(self.path, began if holds is None else holds)
-        seed_note(self.path, self.store, self.first, USER)
+        record_volume_seed(self.path, self.store, self.first, USER)
 
     def bundle(self, files: Files, **modes: int) -> str:
         shutil.rmtree(self.source, ignore_errors=True)
@@ -79,7 +79,7 @@ class Volume:
             if next(counted) == steps:
                 raise Interrupted
 
-        merge(self.path, self.store, digest, USER, tell=self.told.append, alive=alive)
+        merge_bundle_into_volume(self.path, self.store, digest, USER, report=self.told.append, alive=alive)
         return read(self.path)
 
 
@@ -105,7 +105,9 @@ def test_the_version_wins_and_what_the_service_wrote_stays(
     if not as_root:
         require("docker")
         monkeypatch.setattr(
-            editing, "in_folder", lambda folder, command: browse.below(folders.ENGINE, folder, command)
+            volume_editor,
+            "open_folder_files",
+            lambda folder, command: browse.browse_host_folder(folders.ENGINE, folder, command),
         )
     volume = Volume(tmp_path, BEGAN, HOLDS)
     assert volume.merge(volume.bundle(NEXT)) == MERGED
@@ -139,7 +141,7 @@ def test_an_interrupted_merge_goes_on_or_back_from_any_step(tmp_path: Path, back
         wanted = began if back else after
         own = {name: text for name, text in found.items() if name not in wanted}
         assert found == wanted | own and list(own.values()) == ["own", "own"], steps
-        assert len(seeds_of(volume.path)) == 1
+        assert len(read_volume_seeds(volume.path)) == 1
     assert steps > 10
 
 
@@ -190,15 +192,15 @@ def test_new_owners_and_modes_arrive_unless_the_service_has_set_its_own(tmp_path
 def test_a_missing_folder_is_made_and_no_link_on_its_way_is_followed(tmp_path: Path) -> None:
     write(outside := tmp_path / "outside", {})
     volume = Volume(tmp_path, {}, {"out": f"->{outside}"})
-    folder_made(volume.path, "a/b", lambda: None, USER)
+    ensure_volume_folder(volume.path, "a/b", lambda: None, USER)
     with pytest.raises(ExecutorError, match="lies in no folder"):
-        folder_made(volume.path, "out/b", lambda: None, USER)
+        ensure_volume_folder(volume.path, "out/b", lambda: None, USER)
     assert read(volume.path)["a/b"] == "/" and not read(outside)
 
 
 def test_the_record_of_release_0_2_serves_and_a_damaged_one_loses_nothing(tmp_path: Path) -> None:
     volume = Volume(tmp_path, {"a": "1", "gone": "1"})
-    record = seed_of(volume.path)
+    record = get_seed_path(volume.path)
     record.write_bytes(record.read_bytes().replace(b" 7 8\n", b"\n"))
     assert volume.merge(volume.bundle({"a": "2"})) == {"a": "2"}
     record.write_bytes(record.read_bytes().replace(b'"a"', b'"../a"'))

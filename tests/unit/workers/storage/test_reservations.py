@@ -25,14 +25,14 @@ from tests.unit.deployments import world
 from workers.executors.docker import browse
 from workers.executors.docker.folders import ENGINE
 from workers.executors.order import Mount
-from workers.storage.browse.source import in_folder
+from workers.storage.browse.source import open_folder_files
 from workers.storage.browse.space import SpaceRequest
 from workers.storage.files.removal import remove_folder
 from workers.storage.reservation import grants, server
-from workers.storage.reservation.grants import Grants
+from workers.storage.reservation.grants import UploadGrants
 from workers.storage.reservation.targets import UploadTarget
-from workers.storage.volume.folders import folder_of, made
-from workers.storage.volume.services import SIZES
+from workers.storage.volume.folders import create_volume_folder, get_volume_folder
+from workers.storage.volume.services import VOLUME_METER
 
 pytestmark = pytest.mark.slow
 MIB = 1 << 20
@@ -43,14 +43,14 @@ class Machine:
 
     def __init__(self) -> None:
         self.node, self.owner = world.make_node(), world.make_owner()
-        self.folder = folder_of(settings.DMS_HOME.root, uuid.uuid4().hex, "")
+        self.folder = get_volume_folder(settings.DMS_HOME.root, uuid.uuid4().hex, "")
 
     def add_volume(self, name: str = "data") -> UploadTarget:
-        made(self.folder / name)
+        create_volume_folder(self.folder / name)
         row = record_volume_mount(
             self.node, owner=self.owner, folder=self.folder.name, name=name, now=timezone.now()
         )
-        SIZES.measure(row)
+        VOLUME_METER.measure(row)
         return UploadTarget(self.node, volume_id=row.pk)
 
     def add_service(self, volume: UploadTarget | None, **disk: str) -> Allocation:
@@ -77,21 +77,21 @@ def machine(db, monkeypatch):
     monkeypatch.setattr(
         grants, "NUMBERS", replace(NUMBERS, upload_wait_s=0, upload_grant_s=600, disk_check_s=600)
     )
-    executor = SimpleNamespace(disk_used_bytes=lambda execution_id: 0)
-    monkeypatch.setattr("workers.runner.disks.executor_of", lambda allocation: executor)
+    executor = SimpleNamespace(measure_disk_usage=lambda execution_id: 0)
+    monkeypatch.setattr("workers.runner.disks.get_allocation_executor", lambda allocation: executor)
     machine = Machine()
     yield machine
     remove_folder(machine.folder)
 
 
-def reserve(upload: Grants, mib: int, *, used_mib: int = 0, mount: str = "") -> bool:
+def reserve(upload: UploadGrants, mib: int, *, used_mib: int = 0, mount: str = "") -> bool:
     return upload.renew(SpaceRequest(used_mib * MIB, mib * MIB, mount=mount)).size >= mib * MIB
 
 
 def test_uploads_to_a_service_and_to_its_volume_share_its_limit(machine):
     volume = machine.add_volume()
     service = machine.add_service(volume, size="16MiB")
-    first, second = Grants(volume), Grants(UploadTarget(machine.node, service.pk))
+    first, second = UploadGrants(volume), UploadGrants(UploadTarget(machine.node, service.pk))
     assert reserve(first, 10)
     assert not reserve(second, 10)
     first.settle(0)
@@ -102,7 +102,7 @@ def test_uploads_to_a_service_and_to_its_volume_share_its_limit(machine):
 def test_one_of_three_uploads_gets_space_for_its_whole_file(machine):
     volume = machine.add_volume()
     machine.add_service(volume, size="64MiB")
-    uploads = [Grants(volume) for _ in range(3)]
+    uploads = [UploadGrants(volume) for _ in range(3)]
     for upload in uploads:
         upload.renew(SpaceRequest(used=0, needed=4_096))
     request = SpaceRequest(used=4_096, needed=MIB, expected=50 * MIB)
@@ -111,7 +111,7 @@ def test_one_of_three_uploads_gets_space_for_its_whole_file(machine):
 
 def test_volumes_share_the_quota_and_written_bytes_count_once(machine):
     set_quota(machine.owner, {"disk_bytes": 16 * MIB})
-    first, second = Grants(machine.add_volume("a")), Grants(machine.add_volume("b"))
+    first, second = UploadGrants(machine.add_volume("a")), UploadGrants(machine.add_volume("b"))
     assert reserve(first, 10)
     machine.write("a/file", 10)
     assert not reserve(second, 10)
@@ -123,7 +123,7 @@ def test_volumes_share_the_quota_and_written_bytes_count_once(machine):
 def test_shared_volume_counts_unmeasured_uploads_against_the_smaller_limit(machine):
     volume = machine.add_volume()
     machine.add_service(volume, size="16MiB")
-    upload = Grants(UploadTarget(machine.node, machine.add_service(volume, size="1GiB").pk))
+    upload = UploadGrants(UploadTarget(machine.node, machine.add_service(volume, size="1GiB").pk))
     assert reserve(upload, 10, mount="/d")
     assert not reserve(upload, 10, used_mib=10, mount="/d")
     assert reserve(upload, 100)
@@ -133,13 +133,13 @@ def test_reservation_of_a_dead_process_expires(machine, monkeypatch):
     volume = machine.add_volume()
     machine.add_service(volume, size="16MiB")
     monkeypatch.setattr(grants, "GRACE_S", -601)
-    assert reserve(Grants(volume), 10)
-    assert reserve(Grants(volume), 10)
+    assert reserve(UploadGrants(volume), 10)
+    assert reserve(UploadGrants(volume), 10)
 
 
 def test_services_that_may_use_the_whole_offer_share_it(machine):
     services = [machine.add_service(None, size="16MiB", limit="offer") for _ in range(2)]
-    first, second = (Grants(UploadTarget(machine.node, service.pk)) for service in services)
+    first, second = (UploadGrants(UploadTarget(machine.node, service.pk)) for service in services)
     two_thirds = machine.node.onboarding.disk_bytes * 2 // 3 // MIB
     assert reserve(first, two_thirds)
     assert not reserve(second, two_thirds)
@@ -147,10 +147,10 @@ def test_services_that_may_use_the_whole_offer_share_it(machine):
 
 def test_service_is_not_charged_for_what_an_upload_wrote_before_its_start(machine):
     volume = machine.add_volume()
-    assert reserve(Grants(volume), 20)
+    assert reserve(UploadGrants(volume), 20)
     machine.write("data/file", 20)
     service = machine.add_service(None, size="16MiB")
-    SIZES.begin(service, [Mount(machine.folder / "data", "/d")])
+    VOLUME_METER.start_charging(service, [Mount(machine.folder / "data", "/d")])
     volume.measure_volumes()
     assert sum_charges_by_allocation(machine.node) == {service.pk: 0}
 
@@ -159,10 +159,10 @@ def test_service_is_not_charged_for_what_an_upload_wrote_before_its_start(machin
 def test_program_sees_what_was_written_after_its_start(machine, monkeypatch, helper):
     volume, folder = machine.add_volume(), machine.folder / "data"
     machine.add_service(volume, size="16MiB")
-    start = partial(in_folder, folder)
+    start = partial(open_folder_files, folder)
     if helper == "container":  # as on a site without root
         require("docker")
-        start = partial(browse.below, ENGINE, folder)
+        start = partial(browse.browse_host_folder, ENGINE, folder)
     archive = io.BytesIO()
     with tarfile.open(fileobj=archive, mode="w") as tar:
         entry = tarfile.TarInfo("late")
@@ -170,7 +170,7 @@ def test_program_sees_what_was_written_after_its_start(machine, monkeypatch, hel
         tar.addfile(entry, io.BytesIO(bytes(entry.size)))
     # Only this thread sees the test's transaction, so it answers the program itself.
     servers = []
-    monkeypatch.setattr(server, "in_thread", lambda name, serve: servers.append(serve))
+    monkeypatch.setattr(server, "run_in_thread", lambda name, serve: servers.append(serve))
     with closing(server.start_upload(volume, ExecCommand(files="unpack", argv=("/",)), start)) as terminal:
         machine.write("data/own", 10)
         terminal.write(archive.getvalue()[: tarfile.RECORDSIZE])

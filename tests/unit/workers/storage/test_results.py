@@ -22,8 +22,8 @@ from deployments.spec.formats.results import AttemptResults
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process import archive as sandbox
 from workers.remote import results as remote
-from workers.remote.results import Found
-from workers.storage.files.results import Archive, part_of
+from workers.remote.results import ArchiveInfo
+from workers.storage.files.results import ResultsWriter, stream_result_path
 
 NAMES = st.text(st.characters(exclude_characters="/\0", exclude_categories=("Cs",)), min_size=1, max_size=60)
 PATHS = st.lists(NAMES.filter(lambda name: name not in (".", "..")), min_size=1, max_size=6).map("/".join)
@@ -77,11 +77,11 @@ class Played:
         self.folder = folder
         self.asked = 0
 
-    def packed(self, execution_id: str, path: str) -> tuple[str, Iterator[bytes]]:
+    def open_archive(self, execution_id: str, path: str) -> tuple[str, Iterator[bytes]]:
         self.asked += 1
         if self.asked == 1:
             raise ExecutorError(Cause.ENGINE_UNREACHABLE, "the engine is away", transient=True)
-        return sandbox.packed(cast(Any, SimpleNamespace(path=self.folder)), path)
+        return sandbox.open_sandbox_archive(cast(Any, SimpleNamespace(path=self.folder)), path)
 
 
 def test_what_does_not_fit_is_left_out_and_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -94,7 +94,7 @@ def test_what_does_not_fit_is_left_out_and_said(tmp_path: Path, monkeypatch: pyt
     (inside / "out" / "small").write_bytes(b"small")
     (inside / "model").write_bytes(b"model")
     executor: Any = Played(tmp_path)
-    with Archive(tmp_path / "results.tar", lambda text: None) as archive:
+    with ResultsWriter(tmp_path / "results.tar", lambda text: None) as archive:
         for path in ("out", "none", "model"):
             archive.add(executor, "execution", path)
     assert archive.places == ["/work/out", "", "/work/model"]
@@ -104,12 +104,12 @@ def test_what_does_not_fit_is_left_out_and_said(tmp_path: Path, monkeypatch: pyt
     ]
     with tarfile.open(tmp_path / "results.tar") as tar:
         assert tar.getnames() == ["work/out", "work/out/empty", "work/out/small", "work/model"]
-    part = b"".join(part_of(tmp_path / "results.tar", "/work/out"))
+    part = b"".join(stream_result_path(tmp_path / "results.tar", "/work/out"))
     with tarfile.open(fileobj=io.BytesIO(part)) as tar:
         assert tar.getnames() == ["out", "out/empty", "out/small"]
         assert tar.extractfile("out/small").read() == b"small"  # type: ignore[union-attr]
     with pytest.raises(KeyError):
-        next(part_of(tmp_path / "results.tar", "/work/ou"))
+        next(stream_result_path(tmp_path / "results.tar", "/work/ou"))
 
 
 @pytest.fixture
@@ -122,7 +122,7 @@ def work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 def stored(work: Path, *paths: str) -> tuple[list[str], list[str]]:
     """Return the names in the archive of these results, and what is missing."""
-    with Archive(work.parent / "results.tar", lambda text: None) as archive:
+    with ResultsWriter(work.parent / "results.tar", lambda text: None) as archive:
         for path in paths:
             archive.add(cast(Any, Played(work.parent)), "execution", path)
     with tarfile.open(work.parent / "results.tar") as tar:
@@ -162,28 +162,28 @@ class There:
     def __init__(self, data: bytes) -> None:
         self.data = data
         self.asked: list[int] = []
-        self.noted: list[Found] = []
+        self.noted: list[ArchiveInfo] = []
 
-    def find(self) -> Found:
-        return Found("17", len(self.data), ("/work/out",))
+    def fetch_info(self) -> ArchiveInfo:
+        return ArchiveInfo("17", len(self.data), ("/work/out",))
 
-    def read(self, found: Found, offset: int) -> Iterator[bytes]:
+    def read(self, info: ArchiveInfo, offset: int) -> Iterator[bytes]:
         self.asked.append(offset)
         yield self.data[offset : offset + 512]
         if len(self.asked) < 3:
             raise Refusal("unreachable", "the connection broke", status=503)
 
-    def note(self, found: Found) -> None:
-        self.noted.append(found)
+    def record_on_timeline(self, info: ArchiveInfo) -> None:
+        self.noted.append(info)
 
 
 def test_an_interrupted_copy_continues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remote, "attempt_folder", lambda allocation, attempt: tmp_path)
+    monkeypatch.setattr(remote, "get_attempt_folder", lambda allocation, attempt: tmp_path)
     there, row = There(tarfile.TarInfo("out").tobuf() + END), cast(Allocation, SimpleNamespace(attempt=1))
     for _ in range(2):
         with pytest.raises(Refusal, match="broke"):
             remote._fetch(row, there)
         assert not (tmp_path / "results.tar").exists()
     remote._fetch(row, there)
-    assert there.noted == [there.find()]
+    assert there.noted == [there.fetch_info()]
     assert there.asked == [0, 512, 1024] and (tmp_path / "results.tar").read_bytes() == there.data

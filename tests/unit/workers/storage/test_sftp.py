@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.support.examples import examples
-from workers.storage.browse.sftp import Server
+from workers.storage.browse.sftp import SftpServer
 from workers.storage.browse.space import Space
 from workers.storage.browse.tree import FOLDER, Tree
 
@@ -55,7 +55,7 @@ def test_each_request_gets_one_answer_and_stays_in_the_root(requests):
             struct.pack(">IBI", len(body) + 5, kind, n) + body for n, (kind, body) in enumerate(requests)
         )
         with Tree(os.open(root, FOLDER)) as tree:
-            Server(tree, "/", Space(1 << 20, "full")).serve(io.BytesIO(b"".join(packets)), answers)
+            SftpServer(tree, "/", Space(1 << 20, "full")).serve(io.BytesIO(b"".join(packets)), answers)
         assert (outside.stat(), set(root.parent.iterdir())) == (before, {root, outside})
     numbers, rest = [], answers.getvalue()
     while rest:

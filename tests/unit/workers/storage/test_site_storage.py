@@ -34,16 +34,16 @@ from tests.support.backups import S3_KEYS, s3_bucket
 from tests.support.rows import deployment_row, instance_row
 from workers.remote.results import AllocationResults
 from workers.storage.dataset.store import DatasetStore
-from workers.storage.files.results import results_of
-from workers.storage.files.store import Absent, Store
-from workers.storage.files.trees import tree_of
+from workers.storage.files.results import find_results_archive
+from workers.storage.files.store import BundleStore, MissingChunkError
+from workers.storage.files.trees import ensure_bundle_tree
 from workers.storage.site import objects
 from workers.storage.site.folder import FolderStorage
-from workers.storage.site.moving import tend
-from workers.storage.volume.folders import set_aside
-from workers.streams.log.retention import folder_remove, sweep
+from workers.storage.site.maintenance import maintain_site_storage
+from workers.storage.volume.folders import set_volume_folder_aside
+from workers.streams.log.retention import enforce_log_retention, remove_deployment_folder
 from workers.streams.log.source import AllocationLogs
-from workers.streams.log.storage import RESULTS, attempt_folder, keep_pieces
+from workers.streams.log.storage import RESULTS, get_attempt_folder, store_log_pieces
 from workers.tasks.storage import fetch_results
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -81,16 +81,16 @@ def address(request: pytest.FixtureRequest, share: Path) -> str:
 
 def move(address: object, *, abandon: bool = False) -> None:
     configure_site_storage(str(address), **KEYS, abandon=abandon)
-    tend()
+    maintain_site_storage()
     assert list(SiteStorage.objects.exclude(fault="").values_list("fault")) == []
     assert not load_storage_location().moving
 
 
-def uploads() -> Store:
-    return Store.of(settings.DMS_HOME.root, OWNER)
+def uploads() -> BundleStore:
+    return BundleStore.for_owner(settings.DMS_HOME.root, OWNER)
 
 
-def upload(store: Store, content: bytes = LARGE) -> str:
+def upload(store: BundleStore, content: bytes = LARGE) -> str:
     folder = settings.DMS_HOME.root.with_name("source")
     folder.mkdir(exist_ok=True)
     (folder / "file").write_bytes(content)
@@ -99,7 +99,7 @@ def upload(store: Store, content: bytes = LARGE) -> str:
 
 def mounted(digest: str) -> bytes:
     assert uploads().has_bundle(digest)
-    return (tree_of(uploads(), digest) / "file").read_bytes()
+    return (ensure_bundle_tree(uploads(), digest) / "file").read_bytes()
 
 
 def empty(home: Path) -> None:
@@ -118,8 +118,8 @@ def ended_task(results: bytes = b"results") -> Allocation:
         "d" * 64, owner=owner, orchestrator=node, status="Completed", deadline_at=timezone.now()
     )
     row = instance_row(deployment, node, status=Allocation.Status.COMPLETED, attempt=1)
-    keep_pieces(row, 1, [[(time.time_ns(), 1, b"hello\n")]])
-    (attempt_folder(row, 1) / RESULTS).write_bytes(results)
+    store_log_pieces(row, 1, [[(time.time_ns(), 1, b"hello\n")]])
+    (get_attempt_folder(row, 1) / RESULTS).write_bytes(results)
     return row
 
 
@@ -145,14 +145,14 @@ def test_an_empty_home_has_everything_after_a_move(home: Path, address: str) -> 
     assert load_storage_location().moving
     during = upload(uploads(), b"during")
     move(address)
-    dataset = upload(DatasetStore.originals(OWNER))
-    written_ns = (attempt_folder(task, 1) / RESULTS).stat().st_mtime_ns
-    assert objects.compare(SiteStorage.objects.get()) == 0
+    dataset = upload(DatasetStore.for_originals(OWNER))
+    written_ns = (get_attempt_folder(task, 1) / RESULTS).stat().st_mtime_ns
+    assert objects.reconcile_stored_objects(SiteStorage.objects.get()) == 0
     empty(home)
     assert (mounted(before), mounted(during), log_of(task)) == (LARGE, b"during", b"hello\n")
-    assert DatasetStore.originals(OWNER).has_bundle(dataset)
-    assert (DatasetStore.originals(OWNER).tree(dataset) / "file").read_bytes() == LARGE
-    path = results_of(task)
+    assert DatasetStore.for_originals(OWNER).has_bundle(dataset)
+    assert (DatasetStore.for_originals(OWNER).ensure_tree(dataset) / "file").read_bytes() == LARGE
+    path = find_results_archive(task)
     assert path and (path.read_bytes(), path.stat().st_mtime_ns) == (LARGE * 7, written_ns)
     assert (fetch_template_folder() / "apps" / "ä b.yaml").read_text() == "services: {}"
 
@@ -169,7 +169,7 @@ def test_an_empty_home_moves_on_to_another_storage_and_back(home: Path, share: P
     move("home")
     assert not is_storage_in_use() and not StoredFile.objects.exists()
     assert (mounted(digest), log_of(task)) == (LARGE, b"hello\n")
-    assert (attempt_folder(task, 1) / RESULTS).read_bytes() == LARGE
+    assert (get_attempt_folder(task, 1) / RESULTS).read_bytes() == LARGE
     assert (home / "templates" / "own.yaml").read_text() == "mine"
 
 
@@ -177,7 +177,7 @@ def test_an_empty_home_moves_on_to_another_storage_and_back(home: Path, share: P
 def test_a_move_goes_on_after_a_kill(home: Path, share: Path, monkeypatch, writes: int) -> None:
     digest, task = upload(uploads()), ended_task()
     configure_site_storage(str(share))
-    real, left = objects.call, iter(range(writes + 1))
+    real, left = objects.run_storage_operations, iter(range(writes + 1))
 
     def killed(*args, **options) -> None:
         real(*args, **options)
@@ -185,11 +185,11 @@ def test_a_move_goes_on_after_a_kill(home: Path, share: Path, monkeypatch, write
             raise Interrupted
 
     with monkeypatch.context() as patch, pytest.raises(Interrupted):
-        patch.setattr(objects, "call", killed)
-        tend()
+        patch.setattr(objects, "run_storage_operations", killed)
+        maintain_site_storage()
     assert load_storage_location().moving
     monkeypatch.setitem(NUMBERS.__dict__, "storage_write_max_s", 0)
-    tend()
+    maintain_site_storage()
     empty(home)
     assert not load_storage_location().moving and (mounted(digest), log_of(task)) == (LARGE, b"hello\n")
     assert len(objects_in(share)) == list_stored_files().count()
@@ -250,12 +250,12 @@ def test_what_is_deleted_leaves_the_storage(home: Path, share: Path) -> None:
     uploads().clean({used}, 3600)
     assert uploads().has_bundle(unused)
     uploads().clean({used}, 0)
-    tend()
+    maintain_site_storage()
     empty(home)
     assert mounted(used) == LARGE and not uploads().has_bundle(unused)
-    assert len(objects_in(share)) == len(uploads().files_of(used))
-    set_aside(home, uploads().root.parent.name, FILES_VOLUME, ".deleted-1")
-    tend()
+    assert len(objects_in(share)) == len(uploads().list_bundle_files(used))
+    set_volume_folder_aside(home, uploads().root.parent.name, FILES_VOLUME, ".deleted-1")
+    maintain_site_storage()
     assert objects_in(share) == [] and not uploads().has_bundle(used)
 
 
@@ -264,14 +264,14 @@ def test_logs_and_results_leave_the_storage(home: Path, share: Path, why: str) -
     task = ended_task()
     move(share)
     empty(home)
-    sweep(timezone.now())
+    enforce_log_retention(timezone.now())
     assert list_stored_files().count() == 2
     if why == "old":
-        sweep(timezone.now() + timedelta(seconds=NUMBERS.log_kept_s + 60))
+        enforce_log_retention(timezone.now() + timedelta(seconds=NUMBERS.log_kept_s + 60))
     else:
-        folder_remove(task.deployment_id)
-    tend()
-    assert objects_in(share) == [] and results_of(task) is None
+        remove_deployment_folder(task.deployment_id)
+    maintain_site_storage()
+    assert objects_in(share) == [] and find_results_archive(task) is None
 
 
 def test_a_home_that_was_away_does_not_bring_back_removed_templates(home: Path, share: Path) -> None:
@@ -301,14 +301,14 @@ def test_the_limit_of_an_owner_counts_in_an_empty_home(home: Path, share: Path, 
 
 def test_an_image_is_named_for_the_whole_site_from_an_empty_home(home: Path, share: Path) -> None:
     move(share)
-    digest, of_site = upload(uploads()), Store.of(home, "did:key:site")
+    digest, of_site = upload(uploads()), BundleStore.for_owner(home, "did:key:site")
     empty(home)
     uploads().commit_bundle(digest)
     of_site.import_bundle(uploads().root, digest)
-    set_aside(home, uploads().root.parent.name, FILES_VOLUME, ".deleted-1")
-    tend()
+    set_volume_folder_aside(home, uploads().root.parent.name, FILES_VOLUME, ".deleted-1")
+    maintain_site_storage()
     empty(home)
-    assert of_site.has_bundle(digest) and (tree_of(of_site, digest) / "file").read_bytes() == LARGE
+    assert of_site.has_bundle(digest) and (ensure_bundle_tree(of_site, digest) / "file").read_bytes() == LARGE
 
 
 def test_large_results_are_awaited_while_a_worker_fetches_them(home: Path, share: Path, monkeypatch) -> None:
@@ -319,7 +319,7 @@ def test_large_results_are_awaited_while_a_worker_fetches_them(home: Path, share
     assert AllocationResults().awaited(task)
     fetch_results(task.pk)
     assert not AllocationResults().awaited(task)
-    assert (attempt_folder(task, 1) / RESULTS).read_bytes() == b"results"
+    assert (get_attempt_folder(task, 1) / RESULTS).read_bytes() == b"results"
 
 
 def test_a_damaged_chunk_is_asked_for_again(home: Path, share: Path) -> None:
@@ -328,7 +328,7 @@ def test_a_damaged_chunk_is_asked_for_again(home: Path, share: Path) -> None:
     empty(home)
     assert uploads().list_missing_chunks([chunk]) == []
     next(share.rglob(f"{chunk}.*")).write_bytes(b"wrong")
-    with pytest.raises(Absent):
+    with pytest.raises(MissingChunkError):
         uploads().read(chunk)
     assert uploads().list_missing_chunks([chunk]) == [chunk]
 
@@ -341,7 +341,7 @@ def test_a_storage_that_is_gone_holds_a_move_until_it_is_abandoned(home: Path, s
     shutil.rmtree(share)
     (other := share.with_name("other")).mkdir()
     configure_site_storage(str(other))
-    tend()
+    maintain_site_storage()
     assert load_storage_location().moving and str(share) in SiteStorage.objects.get(current=True).fault
     move(other, abandon=True)
     empty(home)
@@ -357,7 +357,7 @@ def test_backup_and_restore_say_what_the_storage_has(home: Path, share: Path) ->
     next(share.rglob(f"{RESULTS}.*")).unlink()
     (lacking,) = mark_missing([home], logs=False)
     assert lacking["what"] == f"1 file that the storage {share} no longer has"
-    assert log_of(task) == b"hello\n" and results_of(task) is None
+    assert log_of(task) == b"hello\n" and find_results_archive(task) is None
 
 
 @pytest.mark.parametrize("text", ["", "share", "sftp://a@b/c", "s3:http://key:secret@b/c", "s3:b/c/../d"])

@@ -13,9 +13,9 @@ import pytest
 
 from dmsweb.cli.volume.selection import describe_broken_links, read_exclusions
 from tests.support.require import require
-from workers.storage.browse.tree import Fault
+from workers.storage.browse.tree import FileOperationError
 from workers.storage.transfer.dry_run import DryRun
-from workers.storage.transfer.sync import LocalEnd, Sync
+from workers.storage.transfer.sync import LocalEndpoint, SyncPass
 
 pytestmark = pytest.mark.slow
 
@@ -49,8 +49,8 @@ def sync(source, target, *patterns, uploads=True, no_ignore=False, checksum=Fals
         for folder in (source, target):
             stack.callback(os.close, handle := os.open(folder, os.O_RDONLY))
             pruning = {"exclusions": exclusions} if folder == local else {}
-            ends.append(LocalEnd(handle, sends=dry_run or folder == source, **pruning))
-        kind = DryRun if dry_run else Sync
+            ends.append(LocalEndpoint(handle, sends=dry_run or folder == source, **pruning))
+        kind = DryRun if dry_run else SyncPass
         run = kind(
             *ends, lambda sent: None, delete=True, owner=None, checksum=checksum, exclusions=exclusions
         )
@@ -112,7 +112,7 @@ def test_file_replaces_a_folder_only_if_nothing_in_it_is_excluded(folders):
     source, target = folders
     write_files(source, "a")
     write_files(target, "a/deep/private")
-    with pytest.raises(Fault, match="/a would replace the excluded /a/deep/private"):
+    with pytest.raises(FileOperationError, match="/a would replace the excluded /a/deep/private"):
         sync(source, target, "private")
     assert (target / "a/deep/private").exists()
     sync(source, target, "other")

@@ -18,15 +18,15 @@ from typing import Any
 import pytest
 
 from tests.support.trees import MIB, described, filled
-from workers.storage.browse.here import Files, program_text
-from workers.storage.browse.tree import Fault
-from workers.storage.transfer.end import End
-from workers.storage.transfer.frames import BYTES_MAX, LENGTHS, frame
-from workers.storage.transfer.here import MODULES
-from workers.storage.transfer.known import Known
-from workers.storage.transfer.listing import BLOCK_BYTES, Entry
-from workers.storage.transfer.passes import Pass, Tally, compared
-from workers.storage.transfer.sync import LocalEnd, Sync
+from workers.storage.browse.local_process import FileProcess, build_program_source
+from workers.storage.browse.tree import FileOperationError
+from workers.storage.transfer.endpoint import TransferEndpoint
+from workers.storage.transfer.equality import EqualFilesCache
+from workers.storage.transfer.frames import BYTES_MAX, LENGTHS, encode_transfer_frame
+from workers.storage.transfer.launcher import MODULES
+from workers.storage.transfer.listing import BLOCK_BYTES, VolumeEntry
+from workers.storage.transfer.passes import PassStats, TransferPass, verify_pass
+from workers.storage.transfer.sync import LocalEndpoint, SyncPass
 
 pytestmark = pytest.mark.slow
 
@@ -47,23 +47,25 @@ class Pair:
         self.target.mkdir()
 
     @contextmanager
-    def end(self, act: str) -> Iterator[End]:
-        text = program_text(MODULES)
+    def end(self, act: str) -> Iterator[TransferEndpoint]:
+        text = build_program_source(MODULES)
         assert WAIT in text
         text = text if self.patient else text.replace(WAIT, "TICK_NS = 20_000_000")
         root = self.source if act == "send" else self.target
-        files = Files(json.dumps({"act": act, "root": str(root), **self.told}), ("-c", text))
+        files = FileProcess(json.dumps({"act": act, "root": str(root), **self.told}), ("-c", text))
         try:
-            end = End(files, act, lambda: None)
-            end.greet()
+            end = TransferEndpoint(files, act, lambda: None)
+            end.read_greeting()
             yield end
         finally:
             files.close()
 
-    def run(self, advanced: Callable[[int], None] = lambda sent: None, *, last: bool = False) -> Tally:
+    def run(self, advanced: Callable[[int], None] = lambda sent: None, *, last: bool = False) -> PassStats:
         with self.end("send") as source, self.end("receive") as target:
-            tally = Pass(source, target, Known(self.folder / "known", "boots"), advanced).run(last=last)
-            self.compared = compared(source, target)
+            tally = TransferPass(
+                source, target, EqualFilesCache(self.folder / "known", "boots"), advanced
+            ).run(last=last)
+            self.compared = verify_pass(source, target)
             self.received = source.received + target.received
         return tally
 
@@ -154,9 +156,12 @@ def test_a_change_that_keeps_size_and_time_is_found_at_either_end(pair: Pair) ->
 def test_a_file_that_has_just_changed_is_read_again_because_its_clock_may_not_tick(tmp_path: Path) -> None:
     pair = Pair(tmp_path, patient=True)
     with pair.end("send") as source, pair.end("receive") as target:
-        known = Known(tmp_path / "known", "boots")
+        known = EqualFilesCache(tmp_path / "known", "boots")
         (pair.source / "a").write_bytes(b"new")
-        reads = [Pass(source, target, known, lambda sent: None).run(last=False).read_bytes for _ in range(2)]
+        reads = [
+            TransferPass(source, target, known, lambda sent: None).run(last=False).read_bytes
+            for _ in range(2)
+        ]
     assert reads == [3, 3]
 
 
@@ -209,13 +214,13 @@ def test_any_changes_at_both_ends_and_during_a_pass_end_equal(pair: Pair, seed: 
     randomly = random.Random(seed)
     with pair.end("send") as source, pair.end("receive") as target, pytest.MonkeyPatch.context() as patch:
         patch.setattr("workers.storage.transfer.passes.BATCH_STEPS", 3)
-        known = Known(pair.folder / "known", "boots")
+        known = EqualFilesCache(pair.folder / "known", "boots")
         for _ in range(12):
             for folder in (*[pair.source] * 12, *[pair.target] * 3):
                 shuffled(folder, randomly)
-            Pass(source, target, known, lambda sent: shuffled(pair.source, randomly)).run(last=True)
-            Pass(source, target, known, lambda sent: None).run(last=True)
-            pair.compared = compared(source, target)
+            TransferPass(source, target, known, lambda sent: shuffled(pair.source, randomly)).run(last=True)
+            TransferPass(source, target, known, lambda sent: None).run(last=True)
+            pair.compared = verify_pass(source, target)
             assert pair.equal()
 
 
@@ -227,7 +232,7 @@ def test_a_copy_begins_with_the_files_of_what_it_replaces_and_leaves_them_alone(
     (pair.source / "-rf").write_bytes(b"changed")
     pair.told["base"] = str(base)
     with pair.end("receive") as target:
-        target.ask(type(None), "clone")
+        target.call(type(None), "clone")
     assert pair.run().sent_bytes == 7
     assert pair.equal() and described(base) == before
 
@@ -235,22 +240,22 @@ def test_a_copy_begins_with_the_files_of_what_it_replaces_and_leaves_them_alone(
 def test_a_copy_stops_at_its_room_also_over_several_connections(pair: Pair) -> None:
     pair.told["room"] = [2 * MIB, "the quota"]
     (pair.source / "large").write_bytes(b"1" * 69 * MIB)
-    with pytest.raises(Fault, match="does not fit: the quota"):
+    with pytest.raises(FileOperationError, match="does not fit: the quota"):
         pair.run()
     assert sum(one.stat().st_blocks * 512 for one in pair.target.iterdir()) <= 2 * MIB
     # The node has not measured these yet, so the room that it tells is too large.
     (pair.target / "a").write_bytes(data := b"1" * 10 * MIB)
     (pair.source / "a").write_bytes(data)
     pair.told["room"][0] = 75 * MIB
-    with pytest.raises(Fault, match="does not fit"):
+    with pytest.raises(FileOperationError, match="does not fit"):
         pair.run()
 
 
-def synced(pair: Pair, advanced: Callable[[End], None] = lambda target: None) -> None:
+def synced(pair: Pair, advanced: Callable[[TransferEndpoint], None] = lambda target: None) -> None:
     with pair.end("receive") as target, ExitStack() as stack:
         stack.callback(os.close, folder := os.open(pair.source, os.O_RDONLY))
-        source = LocalEnd(folder, sends=True)
-        Sync(source, target, lambda sent: advanced(target), delete=True, owner=None).run(
+        source = LocalEndpoint(folder, sends=True)
+        SyncPass(source, target, lambda sent: advanced(target), delete=True, owner=None).run(
             last=True, flush=False
         )
 
@@ -258,7 +263,7 @@ def synced(pair: Pair, advanced: Callable[[End], None] = lambda target: None) ->
 def test_a_sync_goes_on_before_the_target_has_answered(pair: Pair) -> None:
     (pair.source / "large").write_bytes(data := b"1" * 20 * MIB)
     owed: list[int] = []
-    synced(pair, lambda target: owed.append(target._owed))
+    synced(pair, lambda target: owed.append(target._pending_count))
     assert (owed, (pair.target / "large").read_bytes() == data) == ([1, 1, 1], True)
 
 
@@ -266,7 +271,7 @@ def test_a_sync_goes_on_before_the_target_has_answered(pair: Pair) -> None:
 def test_a_sync_tells_the_fault_of_any_batch(pair: Pair, size: int) -> None:
     pair.told["room"] = [2 * MIB, "the quota"]
     (pair.source / "large").write_bytes(b"1" * size)
-    with pytest.raises(Fault, match="does not fit: the quota"):
+    with pytest.raises(FileOperationError, match="does not fit: the quota"):
         synced(pair)
 
 
@@ -289,7 +294,7 @@ def test_a_sync_brings_a_file_again_that_has_changed_and_kept_its_time(pair: Pai
     (large := pair.source / "large").write_bytes(b"1" * 10 * MIB)
     time_ns = large.stat().st_mtime_ns
 
-    def change(target: End) -> None:
+    def change(target: TransferEndpoint) -> None:
         overwrite(large, 0, b"2")
         os.utime(large, ns=(time_ns, time_ns))
 
@@ -303,7 +308,7 @@ def test_a_sync_without_room_removes_only_a_file_that_it_has_made(pair: Pair) ->
     (pair.target / "old").write_bytes(b"1" * 10)
     for name in ("new", "old"):
         (pair.source / name).write_bytes(b"1" * 5 * MIB)
-        with pytest.raises(Fault, match="does not fit: the quota"):
+        with pytest.raises(FileOperationError, match="does not fit: the quota"):
             synced(pair)
         assert [one.name for one in pair.target.iterdir()] == ["old"]
         (pair.source / name).unlink()
@@ -311,13 +316,13 @@ def test_a_sync_without_room_removes_only_a_file_that_it_has_made(pair: Pair) ->
 
 
 def test_only_one_program_writes_to_a_copy(pair: Pair) -> None:
-    with ExitStack() as stack, pytest.raises(Fault, match="another connection"):
+    with ExitStack() as stack, pytest.raises(FileOperationError, match="another connection"):
         for _ in range(2):
             stack.enter_context(pair.end("receive"))
 
 
-def entry(path: str, kind: str = "file", **more: Any) -> Entry:
-    return Entry(path, kind, 0o6777, os.getuid(), os.getgid(), 0, **more)
+def entry(path: str, kind: str = "file", **more: Any) -> VolumeEntry:
+    return VolumeEntry(path, kind, 0o6777, os.getuid(), os.getgid(), 0, **more)
 
 
 @pytest.mark.parametrize(
@@ -351,15 +356,15 @@ def test_a_receiver_refuses_what_leads_outside_or_cannot_be(pair: Pair, step: tu
     (pair.target / "window").symlink_to(outside / "secret")
     (pair.target / "own").touch()
     before = described(outside)
-    with pair.end("receive") as target, pytest.raises(Fault, match="on receive: "):
-        target.ask(list[str], "change", [step], True, body=b"x")
+    with pair.end("receive") as target, pytest.raises(FileOperationError, match="on receive: "):
+        target.call(list[str], "change", [step], True, body=b"x")
     assert described(outside) == before
     assert sorted(one.name for one in pair.target.iterdir()) == ["door", "own", "window"]
 
 
 def test_a_receiver_sets_no_setuid_bit_whatever_it_is_told(pair: Pair) -> None:
     with pair.end("receive") as target:
-        target.ask(list[str], "change", [("make", *entry("su")), ("finish", *entry("su"))], True)
+        target.call(list[str], "change", [("make", *entry("su")), ("finish", *entry("su"))], True)
     assert stat.S_IMODE((pair.target / "su").stat().st_mode) == 0o777
 
 
@@ -368,16 +373,20 @@ def test_a_sender_follows_no_link_and_changes_nothing(pair: Pair) -> None:
     (pair.source / "door").symlink_to(Path(__file__).parent)
     with pair.end("send") as source:
         pieces = [(path, 0, 100, False) for path in ("window", f"door/{Path(__file__).name}")]
-        assert source.ask(list[None], "read", pieces) == ([None, None], b"")
-        with pytest.raises(Fault, match="cannot be used"):
-            source.ask(list[str], "change", [("remove", "window")], True)
+        assert source.call(list[None], "read", pieces) == ([None, None], b"")
+        with pytest.raises(FileOperationError, match="cannot be used"):
+            source.call(list[str], "change", [("remove", "window")], True)
 
 
 class Played:
     """The terminal of a site that answers with these bytes, whatever it is asked."""
 
     def __init__(self, *answers: bytes) -> None:
-        self._answers = [frame({"is": [True, "", ""]}), frame({"is": None}), *answers]
+        self._answers = [
+            encode_transfer_frame({"is": [True, "", ""]}),
+            encode_transfer_frame({"is": None}),
+            *answers,
+        ]
 
     def read(self) -> tuple[str, bytes] | None:
         return ("stdout", self._answers.pop(0)) if self._answers else None
@@ -386,11 +395,11 @@ class Played:
         pass
 
 
-def listed(*entries: Entry) -> bytes:
-    return frame({"is": [entry("", "folder"), *entries]})
+def listed(*entries: VolumeEntry) -> bytes:
+    return encode_transfer_frame({"is": [entry("", "folder"), *entries]})
 
 
-END = frame({"is": []})
+END = encode_transfer_frame({"is": []})
 
 
 @pytest.mark.parametrize(
@@ -402,9 +411,9 @@ END = frame({"is": []})
         [listed(entry("a", "link", to="/etc"), entry("a/passwd")), END],
         [listed(entry("a", size=-1)), END],
         [listed(entry("a", "device")), END],
-        [listed(entry("a", size=1)), END, frame({"is": [[[[0, 9]], "", ""]]}, b"123456789")],
-        [frame({"is": "text"})],
-        [frame([])],
+        [listed(entry("a", size=1)), END, encode_transfer_frame({"is": [[[[0, 9]], "", ""]]}, b"123456789")],
+        [encode_transfer_frame({"is": "text"})],
+        [encode_transfer_frame([])],
         [LENGTHS.pack(BYTES_MAX + 1, 0)],
         [LENGTHS.pack(4, 0) + b"junk"],
     ],
@@ -413,9 +422,11 @@ END = frame({"is": []})
 def test_a_source_that_lies_ends_the_pass_before_anything_is_written(
     pair: Pair, answers: list[bytes]
 ) -> None:
-    source = End(Played(*answers), "there", lambda: None)  # type: ignore[arg-type]
-    source.greet()
-    with pair.end("receive") as target, pytest.raises(Fault) as raised:
-        Pass(source, target, Known(pair.folder / "known", ""), lambda sent: None).run(last=False)
+    source = TransferEndpoint(Played(*answers), "there", lambda: None)  # type: ignore[arg-type]
+    source.read_greeting()
+    with pair.end("receive") as target, pytest.raises(FileOperationError) as raised:
+        TransferPass(source, target, EqualFilesCache(pair.folder / "known", ""), lambda sent: None).run(
+            last=False
+        )
     assert raised.value.code == "malformed"
     assert not list(pair.target.iterdir())

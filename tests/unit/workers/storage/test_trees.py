@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from tests.support.packed import packed
-from workers.storage.files.store import Store
-from workers.storage.files.trees import tree_of
+from workers.storage.files.store import BundleStore
+from workers.storage.files.trees import ensure_bundle_tree
 
 
 def test_only_one_unpacks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    digest, read = packed(store := Store(tmp_path), "text"), []
+    digest, read = packed(store := BundleStore(tmp_path), "text"), []
 
     def slowly(entry: object) -> list[bytes]:
         read.append(entry)
@@ -23,5 +23,5 @@ def test_only_one_unpacks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
 
     monkeypatch.setattr(store, "content", slowly)
     with ThreadPoolExecutor() as pool:
-        found = list(pool.map(lambda _: (tree_of(store, digest) / "file").read_text(), range(3)))
+        found = list(pool.map(lambda _: (ensure_bundle_tree(store, digest) / "file").read_text(), range(3)))
     assert (found, len(read)) == (["text"] * 3, 1)

@@ -15,14 +15,19 @@ from hypothesis import strategies as st
 from tests.support.require import require
 from workers.executors.base import Cause, ExecutorError
 from workers.storage.files.removal import remove_folder
-from workers.storage.volume.folders import mounts, named_folder, owner_folder, used_bytes
+from workers.storage.volume.folders import (
+    get_owner_folder,
+    measure_folder_bytes,
+    prepare_named_volume,
+    prepare_volume_mounts,
+)
 
 OWNER = "did:key:owner"
 
 
 def made(home: Path, allowances: tuple[str, ...] = (), **volume: Any) -> Path:
     volume = {"type": "local", "mount_destination": "/data"} | volume
-    (mount,) = mounts([volume], home=home, owner_did=OWNER, allowances=allowances)
+    (mount,) = prepare_volume_mounts([volume], home=home, owner_did=OWNER, allowances=allowances)
     return mount.source
 
 
@@ -68,9 +73,9 @@ def test_a_site_without_root_deletes_folders_of_any_mode_and_follows_no_link() -
 
 def test_named_volumes_belong_to_their_owner(tmp_path: Path) -> None:
     mine = made(tmp_path, src="data")
-    assert mine == owner_folder(tmp_path, OWNER) / "data" and mine.is_dir()
+    assert mine == get_owner_folder(tmp_path, OWNER) / "data" and mine.is_dir()
     assert made(tmp_path, src="data") == mine == made(tmp_path, src=str(mine))
-    theirs = named_folder(tmp_path, "did:key:other", "data")
+    theirs = prepare_named_volume(tmp_path, "did:key:other", "data")
     assert theirs != mine
     assert mine.parent.stat().st_mode & 0o077 == 0  # nobody else on the machine gets in
     assert refused(tmp_path, src=str(theirs)) is Cause.CONFINEMENT
@@ -91,13 +96,13 @@ def test_no_name_leaves_the_folder(tmp_path_factory: pytest.TempPathFactory, nam
         folder = made(home, src=name)
     except ExecutorError:
         return
-    assert folder.resolve().parent == owner_folder(home, OWNER).resolve()
+    assert folder.resolve().parent == get_owner_folder(home, OWNER).resolve()
 
 
 def test_links_are_not_followed(tmp_path: Path) -> None:
     outside = tmp_path / "outside"
     outside.mkdir()
-    folder = owner_folder(tmp_path, OWNER)
+    folder = get_owner_folder(tmp_path, OWNER)
     folder.mkdir(parents=True)
     (folder / "data").symlink_to(outside)
     assert refused(tmp_path, src="data") is Cause.CONFINEMENT
@@ -145,7 +150,7 @@ def test_a_node_in_a_container_refuses_paths_of_its_own_image(
 
 def test_destinations_and_kinds(tmp_path: Path) -> None:
     volume = {"type": "local", "name": "data", "src": "data"}
-    (mount,) = mounts([volume], home=tmp_path, owner_did=OWNER, allowances=())
+    (mount,) = prepare_volume_mounts([volume], home=tmp_path, owner_did=OWNER, allowances=())
     assert (mount.destination, mount.read_only) == ("/data", False)
     for wrong in ("data", "/", "//", "/a/../..", "/proc/x", "/dev", "/sys"):
         refused(tmp_path, src="data", mount_destination=wrong)
@@ -157,8 +162,8 @@ def test_use_is_counted_once_and_not_through_links(tmp_path: Path) -> None:
     (tmp_path / "sub").mkdir()
     (tmp_path / "sub" / "same").hardlink_to(tmp_path / "a")
     (tmp_path / "out").symlink_to("/usr")
-    assert 100_000 <= used_bytes(tmp_path) < 150_000
-    assert used_bytes(tmp_path / "none") == 0
+    assert 100_000 <= measure_folder_bytes(tmp_path) < 150_000
+    assert measure_folder_bytes(tmp_path / "none") == 0
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.services import wait_for
 from workers.streams import channel
-from workers.streams.channel import AsyncChannel, Broken, Channel, Closed
+from workers.streams.channel import AsyncChannel, Channel, ChannelBrokenError, ChannelClosedError
 
 pytestmark = pytest.mark.slow
 
@@ -19,9 +19,9 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def redis(redis_url: str, settings) -> Iterator[None]:
     settings.REDIS_URL = redis_url
-    channel.client.cache_clear()
+    channel.get_channel_redis.cache_clear()
     yield
-    channel.client.cache_clear()
+    channel.get_channel_redis.cache_clear()
 
 
 def pair() -> tuple[Channel, Channel]:
@@ -35,7 +35,7 @@ def test_what_was_sent_before_the_close_arrives_in_its_order() -> None:
         serving.send(message)
     serving.close()
     assert [asking.recv(), asking.recv(), asking.recv()] == [b"\xff", "text", b""]
-    with pytest.raises(Closed, match="has closed it"):
+    with pytest.raises(ChannelClosedError, match="has closed it"):
         asking.recv()
 
 
@@ -43,18 +43,21 @@ def test_bytes_wait_for_a_slow_reader_and_give_up_when_it_leaves() -> None:
     asking, serving = pair()
     with ThreadPoolExecutor(1) as thread:
         flood = thread.submit(lambda: [serving.send(b"x") for _ in range(1_000)])
-        wait_for(lambda: channel.client().llen(asking.inbox) == channel.WAITING_MAX, what="a full channel")
+        wait_for(
+            lambda: channel.get_channel_redis().llen(asking.inbox) == channel.WAITING_MAX,
+            what="a full channel",
+        )
         assert not flood.done()
         asking.close()
-        assert isinstance(flood.exception(10), Broken)
+        assert isinstance(flood.exception(10), ChannelBrokenError)
 
 
 def test_a_side_whose_process_has_died_is_noticed_after_its_last_message() -> None:
     asking, serving = pair()
     serving.send("last")
-    channel.client().delete(serving.presence)
+    channel.get_channel_redis().delete(serving.presence)
     assert asking.recv() == "last"
-    with pytest.raises(Broken, match="is gone"):
+    with pytest.raises(ChannelBrokenError, match="is gone"):
         asking.recv()
 
 
@@ -63,7 +66,7 @@ def test_a_node_that_has_not_begun_yet_is_awaited_until_it_is_due() -> None:
     with pytest.raises(TimeoutError):
         asking.recv(0.1)
     asking.due_at = 1.0
-    with pytest.raises(Broken, match="has not answered"):
+    with pytest.raises(ChannelBrokenError, match="has not answered"):
         asking.recv()
 
 
@@ -73,9 +76,9 @@ def test_only_a_channel_that_somebody_holds_is_renewed() -> None:
     del dropped
     gc.collect()
     for key in keys:
-        channel.client().expire(key, 100)
-    wait_for(lambda: channel.client().ttl(keys[0]) <= channel.LAPSE_S, what="a renewal")
-    assert channel.client().ttl(keys[1]) > channel.LAPSE_S
+        channel.get_channel_redis().expire(key, 100)
+    wait_for(lambda: channel.get_channel_redis().ttl(keys[0]) <= channel.EXPIRY_S, what="a renewal")
+    assert channel.get_channel_redis().ttl(keys[1]) > channel.EXPIRY_S
 
 
 async def test_an_event_loop_speaks_with_a_thread() -> None:

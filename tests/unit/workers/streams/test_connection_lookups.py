@@ -33,7 +33,7 @@ class Lookups:
 @pytest.fixture
 def lookups(monkeypatch: pytest.MonkeyPatch) -> Lookups:
     made = Lookups()
-    monkeypatch.setattr(source, "_way", made.way)
+    monkeypatch.setattr(source, "_resolve_connector", made.way)
     return made
 
 

@@ -8,7 +8,7 @@ import os
 
 import pytest
 
-from workers.streams.connection.streams import Streams, Unconnected, splice
+from workers.streams.connection.streams import StreamPair, StreamPairProtocol, splice
 from workers.streams.connection.transport import CarriedTransport
 
 pytestmark = pytest.mark.asyncio
@@ -44,17 +44,17 @@ class Wire:
         self.other.arriving.put_nowait(None)
 
 
-def pair() -> tuple[Wire, Streams, Streams]:
+def pair() -> tuple[Wire, StreamPair, StreamPair]:
     wires = Wire(), Wire()
     wires[0].other, wires[1].other = wires[1], wires[0]
     ends = []
     for wire in wires:
-        protocol = Unconnected()
-        ends.append(protocol.streams(CarriedTransport(wire, protocol, WINDOW)))
+        protocol = StreamPairProtocol()
+        ends.append(protocol.build_streams(CarriedTransport(wire, protocol, WINDOW)))
     return wires[0], ends[0], ends[1]
 
 
-async def sent(streams: Streams, data: bytes) -> None:
+async def sent(streams: StreamPair, data: bytes) -> None:
     streams.writer.write(data)
     await streams.writer.drain()
     streams.writer.write_eof()

@@ -9,7 +9,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from workers.executors.process.shim import Log
+from workers.executors.process.shim import RotatingLog
 from workers.streams.log import files
 
 MS = 1_000_000
@@ -17,7 +17,7 @@ LINES = st.lists(st.tuples(st.sampled_from([1, 2]), st.binary(max_size=12)), max
 
 
 def write(folder: Path, lines: list[tuple[int, bytes]], limit: int = 1 << 20) -> None:
-    logs = {number: Log(str(folder / f"{name}.log"), limit) for number, name in files.NAMES.items()}
+    logs = {number: RotatingLog(str(folder / f"{name}.log"), limit) for number, name in files.NAMES.items()}
     wrote = 0
     for index, (number, line) in enumerate(lines):
         logs[number].write(line, (index + 1) * MS, switched=number != wrote)
@@ -27,7 +27,9 @@ def write(folder: Path, lines: list[tuple[int, bytes]], limit: int = 1 << 20) ->
 
 
 def text(folder: Path, stream: str = "both", **how: Any) -> bytes:
-    return b"".join(payload for batch in files.read(folder, stream, **how) for _, _, payload in batch)
+    return b"".join(
+        payload for batch in files.read_log_files(folder, stream, **how) for _, _, payload in batch
+    )
 
 
 @settings(deadline=None)
@@ -46,7 +48,7 @@ def test_both_streams_are_one_text_in_the_order_of_writing(drawn: list[tuple[int
 
 
 def test_since_and_until_cut_by_time(tmp_path: Path) -> None:
-    log = Log(str(tmp_path / "stdout.log"), 1 << 20)
+    log = RotatingLog(str(tmp_path / "stdout.log"), 1 << 20)
     for second in range(10):
         log.write(b"line %d\n" % second, (second + 1) * 1000 * MS)
     log.close()
@@ -57,14 +59,14 @@ def test_since_and_until_cut_by_time(tmp_path: Path) -> None:
 
 
 def test_a_line_that_the_turn_of_files_cuts_is_one_line(tmp_path: Path) -> None:
-    log = Log(str(tmp_path / "stdout.log"), 0)  # the least: 65536 bytes a file
+    log = RotatingLog(str(tmp_path / "stdout.log"), 0)  # the least: 65536 bytes a file
     log.write(b"first\n" + b"x" * 60_000, 1000 * MS)
     log.write(b"y" * 10_000 + b"\nlast\n", 2000 * MS)
     log.close()
     assert (tmp_path / "stdout.log.1").exists()
     assert text(tmp_path, tail=1) == b"last\n"
     assert text(tmp_path, tail=2) == b"x" * 60_000 + b"y" * 10_000 + b"\nlast\n"
-    (part,) = files.parts_of(tmp_path / "stdout.log")[1:]
+    (part,) = files.open_log_parts(tmp_path / "stdout.log")[1:]
     assert part.before == 60_006
 
 

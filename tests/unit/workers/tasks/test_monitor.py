@@ -12,8 +12,8 @@ from node.machine.services.ledger import LedgerItem, commit
 from node.models import Node, Reservation, SeenNonce, UsageSample
 from node.outside import OUTSIDE
 from tests.unit.node.machines import GIB, StillProbe, make_node
-from workers.runtime.alone import alone
 from workers.runtime.schedule import BEAT_SCHEDULE
+from workers.runtime.task_locks import run_exclusively
 from workers.tasks import monitor
 
 
@@ -32,7 +32,7 @@ def test_every_entry_of_the_schedule_is_a_task_on_a_queue() -> None:
 
 def test_no_periodic_task_runs_twice_at_once() -> None:
     current_app.loader.import_default_modules()
-    guard = alone(print).__code__
+    guard = run_exclusively(print).__code__
     tasks = [current_app.tasks[entry["task"]] for entry in BEAT_SCHEDULE.values()]
     assert [task.name for task in tasks if task.run.__code__ is not guard] == []
 

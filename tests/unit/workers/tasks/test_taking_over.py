@@ -23,8 +23,8 @@ def test_nothing_that_fails_keeps_the_executions_from_being_compared(monkeypatch
     monkeypatch.setattr(execute, "local_node", lambda: node)
     for name in ("record_executors", "record_hardware_facts", "record_usage_sample"):
         monkeypatch.setattr(execute, name, fail)
-    monkeypatch.setattr(reconciliation, "take_up", fail)
-    monkeypatch.setattr(reconciliation, "compare", lambda node, runner: done.append(node))
+    monkeypatch.setattr(reconciliation, "resume_pending_work", fail)
+    monkeypatch.setattr(reconciliation, "reconcile_executions", lambda node, runner: done.append(node))
     execute.take_over()
     assert done == [node]
 
@@ -35,5 +35,5 @@ def test_claims_of_the_worker_before_are_forgotten(monkeypatch: pytest.MonkeyPat
     deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
     Part.objects.create(deployment=deployment, site="did:key:zOther", epoch=1, lease_until=timezone.now())
     monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)
-    lifecycle.forget_claims(node)
+    lifecycle.prepare_node_takeover(node)
     assert not Part.objects.exclude(lease_until=None).exists()

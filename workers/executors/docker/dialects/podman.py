@@ -29,24 +29,28 @@ class PodmanClient(APIClient):
     ) -> Any:
         """Create a container. As in Docker, a capability that is both dropped and added counts as added."""
         host = config.get("HostConfig") or {}
-        dropped = [one for one in host.get("CapDrop") or () if one not in (host.get("CapAdd") or ())]
+        dropped = [
+            capability
+            for capability in host.get("CapDrop") or ()
+            if capability not in (host.get("CapAdd") or ())
+        ]
         document = {**config, "HostConfig": {**host, "CapDrop": dropped}}
         try:
             return super().create_container_from_config(document, name, platform)  # type: ignore[no-untyped-call]
         except APIError as error:
-            for words, status in STATUSES.items():
-                if error.response is not None and words in str(error.explanation):
+            for phrase, status in STATUSES.items():
+                if error.response is not None and phrase in str(error.explanation):
                     error.response.status_code = status
             raise
 
     def inspect_image(self, image: str) -> Any:
         """Return the document of an image. Only Podman's own API tells its HEALTHCHECK."""
-        found = super().inspect_image(image)  # type: ignore[no-untyped-call]
-        key = found["Id"].removeprefix("sha256:")
-        own = self.get(f"{self.base_url}/v4.0.0/libpod/images/{key}/json", timeout=self.timeout)
-        if own.ok and (check := own.json().get("Healthcheck")):
-            found["Config"] = {**(found.get("Config") or {}), "Healthcheck": check}
-        return found
+        document = super().inspect_image(image)  # type: ignore[no-untyped-call]
+        key = document["Id"].removeprefix("sha256:")
+        libpod_response = self.get(f"{self.base_url}/v4.0.0/libpod/images/{key}/json", timeout=self.timeout)
+        if libpod_response.ok and (check := libpod_response.json().get("Healthcheck")):
+            document["Config"] = {**(document.get("Config") or {}), "Healthcheck": check}
+        return document
 
     def remove_network(self, net_id: Any) -> None:
         """Remove a network unless it is in use. Podman checks that only if it gets the network's name."""
@@ -55,7 +59,7 @@ class PodmanClient(APIClient):
     def get_archive(self, container: Any, path: str, *args: Any, **options: Any) -> Any:
         """Return the archive of a path and its facts."""
         content, facts = super().get_archive(container, path, *args, **options)
-        return content, facts_of(path, facts)
+        return content, normalize_path_stat(path, facts)
 
     def put_archive(self, container: Any, path: str, data: Any) -> bool:
         """Unpack an archive, also into the mounts below `path`.
@@ -64,43 +68,46 @@ class PodmanClient(APIClient):
         else into the container's own layer, where a mount hides it. So each mount gets its entries by itself.
         """
         mounts = [
-            PurePosixPath(one["Destination"]) for one in self.inspect_container(container)["Mounts"] or ()
+            PurePosixPath(mount_point["Destination"])
+            for mount_point in self.inspect_container(container)["Mounts"] or ()
         ]
-        below = [mount for mount in mounts if PurePosixPath(path) in mount.parents]
-        if not below:
+        nested_mounts = [mount for mount in mounts if PurePosixPath(path) in mount.parents]
+        if not nested_mounts:
             return super().put_archive(container, path, data)
-        for folder, chunks in parted([data] if isinstance(data, bytes) else data, PurePosixPath(path), below):
+        for folder, chunks in split_archive_by_mount(
+            [data] if isinstance(data, bytes) else data, PurePosixPath(path), nested_mounts
+        ):
             super().put_archive(container, str(folder), coalesce_chunks(chunks))
         return True
 
 
-def facts_of(path: str, facts: PathFacts) -> PathFacts:
+def normalize_path_stat(path: str, facts: PathFacts) -> PathFacts:
     """Return an engine's facts about a file as Docker tells them. Podman calls every file a link to itself."""
     target = str(facts.get("linkTarget") or "")
     return {**facts, "linkTarget": "" if posixpath.normpath(target) == posixpath.normpath(path) else target}
 
 
-def parted(
+def split_archive_by_mount(
     archive: Iterable[bytes], top: PurePosixPath, mounts: Sequence[PurePosixPath]
 ) -> Iterator[tuple[PurePosixPath, Iterator[bytes]]]:
     """Cut an archive that belongs at `top` into archives that belong at `top` or at one of the mounts, in its order."""
 
-    def place(name: str) -> PurePosixPath:
+    def resolve_path(name: str) -> PurePosixPath:
         return top / name.lstrip("/")
 
-    def folder_of(entry: tarfile.TarInfo) -> PurePosixPath:
-        path = place(entry.name)
+    def choose_folder(entry: tarfile.TarInfo) -> PurePosixPath:
+        path = resolve_path(entry.name)
         holding = [mount for mount in mounts if mount in path.parents or (mount == path and entry.isdir())]
         return max(holding, key=lambda mount: len(mount.parts), default=top)
 
-    def packed(
+    def repack(
         tar: tarfile.TarFile, folder: PurePosixPath, entries: Iterable[tarfile.TarInfo]
     ) -> Iterator[bytes]:
         for entry in entries:
             moved = copy.copy(entry)
-            moved.name = posixpath.relpath(place(entry.name), folder)
+            moved.name = posixpath.relpath(resolve_path(entry.name), folder)
             if entry.islnk():
-                moved.linkname = posixpath.relpath(place(entry.linkname), folder)
+                moved.linkname = posixpath.relpath(resolve_path(entry.linkname), folder)
             moved.pax_headers = {
                 key: value for key, value in entry.pax_headers.items() if key not in ("path", "linkpath")
             }
@@ -112,5 +119,5 @@ def parted(
         yield bytes(2 * tarfile.BLOCKSIZE)
 
     with tarfile.open(fileobj=open_chunk_stream(archive), mode="r|") as tar:
-        for folder, entries in groupby(tar, folder_of):
-            yield folder, packed(tar, folder, entries)
+        for folder, entries in groupby(tar, choose_folder):
+            yield folder, repack(tar, folder, entries)

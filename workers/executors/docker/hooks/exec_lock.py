@@ -20,7 +20,7 @@ from node.workers.locks import hold_file_lock
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 
-LOOK_S: Final = 0.02
+POLL_S: Final = 0.02
 START_MAX_S: Final = 10.0
 
 
@@ -37,7 +37,7 @@ class ExecLock:
         self._path = home / "run" / "execs" / hashlib.sha256(execution_id.encode()).hexdigest()[:32]
 
     @contextmanager
-    def starting(self) -> Iterator[None]:
+    def hold_for_exec(self) -> Iterator[None]:
         """Let no pause begin. The block creates a command, and asks the engine to start it."""
         with ExitStack() as stack:
             with suppress(OSError):  # commands still run on a full disk, where no pause can write its mark
@@ -45,7 +45,7 @@ class ExecLock:
             yield
 
     @contextmanager
-    def pausing(self, engine: Engine, container: str) -> Iterator[None]:
+    def hold_for_pause(self, engine: Engine, container: str) -> Iterator[None]:
         """Let no command start, and wait for those that are starting. The engine answers before it starts one.
 
         Raise ExecutorError if one takes too long: a failed backup is better than a frozen service.
@@ -54,7 +54,7 @@ class ExecLock:
             until = time.monotonic() + START_MAX_S
             for key in engine.client().inspect_container(container).get("ExecIDs") or ():
                 while (stage := _read_stage(engine, key)) is not _Stage.STARTED and time.monotonic() < until:
-                    time.sleep(LOOK_S)
+                    time.sleep(POLL_S)
                 if stage is _Stage.STARTING:
                     detail = f"it was not paused, because a command in it is still starting after {START_MAX_S:g} s"
                     raise ExecutorError(Cause.START_FAILED, detail)

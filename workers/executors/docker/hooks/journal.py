@@ -12,12 +12,12 @@ from typing import Final
 
 from deployments.access.logs.query import LogQuery
 from deployments.access.logs.text import STREAM_NUMBERS, LogPiece
-from workers.executors.docker.streams import HEADER_BYTES, frames
-from workers.streams.log.files import without_first
+from workers.executors.docker.streams import HEADER_BYTES, iter_frames
+from workers.streams.log.files import skip_first_lines
 
 OUTPUT: Final = "output"
 OUTPUT_MAX_BYTES: Final = 1 << 20
-CUT: Final = b"\ndms: further output of the hooks is not kept\n"
+TRUNCATION_NOTICE: Final = b"\ndms: further output of the hooks is not kept\n"
 # The head of one of the engine's frames, and the time with which the payload begins here.
 _HEAD: Final = struct.Struct(">BxxxIQ")
 _TIME_BYTES: Final = _HEAD.size - HEADER_BYTES
@@ -25,7 +25,7 @@ _TIME_BYTES: Final = _HEAD.size - HEADER_BYTES
 Reader = Callable[[LogQuery], Iterator[list[LogPiece]]]
 
 
-class Journal:
+class HookJournal:
     """A folder with a note for each hook that has begun, so that the next worker runs none of them twice."""
 
     def __init__(self, folder: Path) -> None:
@@ -35,21 +35,21 @@ class Journal:
         """Make the folder. From then on, readers of the log look for the output of hooks."""
         self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
 
-    def note(self, hook: str, text: str) -> None:
+    def record_progress(self, hook: str, text: str) -> None:
         """Store how far a hook has come."""
         self.open()
         fresh = self.folder / f".{hook}"
         fresh.write_text(text)
         fresh.replace(self.folder / hook)
 
-    def noted(self, hook: str) -> str:
+    def read_progress(self, hook: str) -> str:
         """Return the note about a hook; an empty text if it has not begun."""
         try:
             return (self.folder / hook).read_text()
         except FileNotFoundError:
             return ""
 
-    def begun(self, kind: str) -> list[str]:
+    def list_started_hooks(self, kind: str) -> list[str]:
         """Return the hooks of one kind that have a note."""
         return [path.name for path in self.folder.glob(f"{kind}*")]
 
@@ -63,8 +63,10 @@ class Journal:
         with (self.folder / OUTPUT).open("ab", buffering=0) as file:
 
             def append(at_ns: int, stream: int, text: bytes) -> None:
-                if (room := OUTPUT_MAX_BYTES - file.tell()) > 0:
-                    text = text if len(text) + _HEAD.size < room else text[:room] + CUT
+                if (free_bytes := OUTPUT_MAX_BYTES - file.tell()) > 0:
+                    text = (
+                        text if len(text) + _HEAD.size < free_bytes else text[:free_bytes] + TRUNCATION_NOTICE
+                    )
                     file.write(_HEAD.pack(stream, _TIME_BYTES + len(text), at_ns) + text)
 
             try:
@@ -76,7 +78,7 @@ class Journal:
                     if not text.endswith(b"\n"):
                         append(at_ns, stream, b"\n")
 
-    def pieces(self, start: int = 0) -> tuple[list[LogPiece], int]:
+    def read_output(self, start: int = 0) -> tuple[list[LogPiece], int]:
         """Return the output after `start` bytes of the file, and the position behind it."""
         try:
             with (self.folder / OUTPUT).open("rb") as file:
@@ -84,51 +86,55 @@ class Journal:
                 data = file.read()
         except FileNotFoundError:
             return [], start
-        found = [
+        pieces = [
             (int.from_bytes(body[:_TIME_BYTES], "big"), stream, body[_TIME_BYTES:])
-            for stream, body in frames([data])
+            for stream, body in iter_frames([data])
         ]
-        return found, start + len(data)
+        return pieces, start + len(data)
 
-    def merged(self, query: LogQuery, rest: Reader, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
-        """Yield the log that `rest` returns, with the output of the hooks at its times."""
+    def merge_into_log(
+        self, query: LogQuery, read_log: Reader, stopped: Callable[[], bool]
+    ) -> Iterator[list[LogPiece]]:
+        """Yield the log that `read_log` returns, with the output of the hooks at its times."""
         if query.follow:
             # The first part ends by itself, so the output of a hook does not wait for the container's next line.
             now = datetime.now(UTC)
-            yield from self.merged(
-                replace(query, follow=False, until=min(now, query.until or now)), rest, stopped
+            yield from self.merge_into_log(
+                replace(query, follow=False, until=min(now, query.until or now)), read_log, stopped
             )
             later = replace(query, tail=None, since=max(now, query.since or now))
-            yield from self._merged(later, rest, stopped)
+            yield from self._interleave(later, read_log, stopped)
         elif query.tail is None:
-            yield from self._merged(query, rest, stopped)
+            yield from self._interleave(query, read_log, stopped)
         else:
-            found = [piece for batch in self._merged(query, rest, stopped) for piece in batch]
-            lines = sum(text.count(b"\n") for _, _, text in found)
-            lines += bool(found) and not found[-1][2].endswith(b"\n")
-            if last := list(without_first(found, lines - query.tail)):
+            pieces = [piece for batch in self._interleave(query, read_log, stopped) for piece in batch]
+            lines = sum(text.count(b"\n") for _, _, text in pieces)
+            lines += bool(pieces) and not pieces[-1][2].endswith(b"\n")
+            if last := list(skip_first_lines(pieces, lines - query.tail)):
                 yield last
 
-    def _merged(self, query: LogQuery, rest: Reader, stopped: Callable[[], bool]) -> Iterator[list[LogPiece]]:
+    def _interleave(
+        self, query: LogQuery, read_log: Reader, stopped: Callable[[], bool]
+    ) -> Iterator[list[LogPiece]]:
         waiting: list[LogPiece] = []
         position = 0
 
-        def due(until_ns: float) -> list[LogPiece]:
+        def take_due(until_ns: float) -> list[LogPiece]:
             nonlocal waiting, position
-            new, position = self.pieces(position)
-            waiting += (piece for piece in new if _is_asked(piece, query))
-            found = [piece for piece in waiting if piece[0] <= until_ns]
+            new, position = self.read_output(position)
+            waiting += (piece for piece in new if _matches_query(piece, query))
+            pieces = [piece for piece in waiting if piece[0] <= until_ns]
             waiting = [piece for piece in waiting if piece[0] > until_ns]
-            return found
+            return pieces
 
-        for batch in rest(query):
-            own = due(max((at_ns for at_ns, _, _ in batch), default=0))
-            yield sorted([*own, *batch], key=lambda piece: piece[0]) if own else batch
-        if not stopped() and (own := due(float("inf"))):
-            yield own
+        for batch in read_log(query):
+            hook_pieces = take_due(max((at_ns for at_ns, _, _ in batch), default=0))
+            yield sorted([*hook_pieces, *batch], key=lambda piece: piece[0]) if hook_pieces else batch
+        if not stopped() and (hook_pieces := take_due(float("inf"))):
+            yield hook_pieces
 
 
-def _is_asked(piece: LogPiece, query: LogQuery) -> bool:
+def _matches_query(piece: LogPiece, query: LogQuery) -> bool:
     at_ns, stream, _ = piece
     in_time = (query.since_ns or 0) <= at_ns <= (query.until_ns or at_ns)
     return in_time and stream in STREAM_NUMBERS[query.stream]

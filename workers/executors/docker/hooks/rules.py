@@ -9,21 +9,23 @@ from docker.auth import resolve_repository_name
 from deployments.spec.ensemble.workload.hooks import PreStartHook
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.storage.image.rules import PinnedImage
-from workers.executors.docker.rules.container import PASSING
+from workers.executors.docker.rules.container import HELPER_EXECUTOR
 from workers.executors.order import ExecutionRequest
 
 
-def execution_of(execution_id: str, hook: str) -> str:
+def format_hook_execution_id(execution_id: str, hook: str) -> str:
     """Return the id from which the container of a hook has its name."""
     return f"{execution_id}-{hook}"
 
 
-def request_for(request: ExecutionRequest, hook: PreStartHook) -> ExecutionRequest:
+def build_hook_request(request: ExecutionRequest, hook: PreStartHook) -> ExecutionRequest:
     """Return the request with the allocation's limits, volumes, networks and variables, but none of its names."""
     service = request.workload
     variables = {entry.partition("=")[0]: entry for entry in (*service.environment, *hook.environment)}
     # The password must not go to another registry.
-    elsewhere = hook.image and (service.build or _registry(hook.image) != _registry(service.image))
+    elsewhere = hook.image and (
+        service.build or _parse_registry(hook.image) != _parse_registry(service.image)
+    )
     # As in Compose, a hook gets neither the user, the entrypoint and the directory of its service, nor its rights.
     workload = Workload(
         image=hook.image or service.image,
@@ -47,9 +49,9 @@ def request_for(request: ExecutionRequest, hook: PreStartHook) -> ExecutionReque
     mounted = {mount.destination for mount in request.mounts}
     return replace(
         request,
-        execution_id=execution_of(request.execution_id, hook.name),
-        allocation_id=execution_of(request.allocation_id, hook.name),
-        executor=PASSING,
+        execution_id=format_hook_execution_id(request.execution_id, hook.name),
+        allocation_id=format_hook_execution_id(request.allocation_id, hook.name),
+        executor=HELPER_EXECUTOR,
         workload=workload,
         gpus=(),
         ports=(),
@@ -63,5 +65,5 @@ def request_for(request: ExecutionRequest, hook: PreStartHook) -> ExecutionReque
     )
 
 
-def _registry(image: str) -> str:
+def _parse_registry(image: str) -> str:
     return str(resolve_repository_name(image)[0])

@@ -25,11 +25,22 @@ from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import NO_NETWORK
 from deployments.spec.formats.archives import open_chunk_stream, set_entry_mtime
 from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutorError
-from workers.executors.docker.rules.documents import Config, HostConfig, NewContainer, merged, omitting
-from workers.executors.docker.rules.endpoint import Endpoint, bindings, hostname, names_in
+from workers.executors.docker.rules.documents import (
+    Config,
+    HostConfig,
+    NewContainer,
+    merge_fields,
+    omit_fields,
+)
+from workers.executors.docker.rules.endpoint import (
+    Endpoint,
+    build_port_bindings,
+    choose_hostname,
+    list_dns_names,
+)
 from workers.executors.docker.rules.healthcheck import OFF
-from workers.executors.docker.rules.mounts import mount_document
-from workers.executors.docker.rules.rights import rights
+from workers.executors.docker.rules.mounts import build_mount_document
+from workers.executors.docker.rules.rights import build_privilege_options
 from workers.executors.order import ExecutionRequest
 
 COPIED_BYTES = 1 << 20
@@ -43,20 +54,20 @@ KEPT = f"{LABEL}.kept"
 # A digest of its proxies and relabelled binds. Earlier releases had neither, so it is no part of the fingerprint.
 KEPT_EXTRAS = f"{LABEL}.kept-extras"
 # The executor in the labels of a container that never starts, such as one through which files are copied.
-PASSING = "none"
+HELPER_EXECUTOR = "none"
 
 
-def beyond_shells(environment: Sequence[str]) -> list[str]:
+def list_non_shell_variables(environment: Sequence[str]) -> list[str]:
     """Return the variables that a shell does not pass on because of their names, such as `discovery.type=..`."""
     return [entry for entry in environment if not VARIABLE.fullmatch(entry.partition("=")[0])]
 
 
-def archive(scripts: Sequence[tuple[str, bytes]], environment: Sequence[str] = ()) -> bytes:
+def pack_provision_scripts(scripts: Sequence[tuple[str, bytes]], environment: Sequence[str] = ()) -> bytes:
     """Return a tar archive to unpack at `/`. It holds the wrapper, and the scripts named by their order and name.
 
     `environment` has the variables that the wrapper's shell would drop.
     """
-    kept = f"env {shlex.join(environment)} " if environment else ""
+    env_prefix = f"env {shlex.join(environment)} " if environment else ""
     files: list[tuple[str, bytes]] = []
     lines = ["#!/bin/sh"]
     for index, (name, body) in enumerate(scripts):
@@ -65,8 +76,8 @@ def archive(scripts: Sequence[tuple[str, bytes]], environment: Sequence[str] = (
         # The interpreter line of a script decides what runs it; without one, sh does.
         run = f"/{path}" if body.startswith(b"#!") else f"/bin/sh /{path}"
         message = shlex.quote(f"dms: provision script {name} ended with code")
-        lines.append(f'{kept}{run} || {{ code=$?; echo {message} "$code" >&2; exit "$code"; }}')
-    lines.append(f'exec {kept}"$@"')
+        lines.append(f'{env_prefix}{run} || {{ code=$?; echo {message} "$code" >&2; exit "$code"; }}')
+    lines.append(f'exec {env_prefix}"$@"')
     files.append((f"{FOLDER}/run", ("\n".join(lines) + "\n").encode()))
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
@@ -81,7 +92,7 @@ def archive(scripts: Sequence[tuple[str, bytes]], environment: Sequence[str] = (
     return buffer.getvalue()
 
 
-def files_archive(files: Iterable[FileSpec]) -> bytes:
+def pack_inline_files(files: Iterable[FileSpec]) -> bytes:
     """Return a tar archive to unpack at `/`, with the files that the ensemble puts into the container."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
@@ -95,7 +106,7 @@ def files_archive(files: Iterable[FileSpec]) -> bytes:
     return buffer.getvalue()
 
 
-def content_of(packed: Iterable[bytes]) -> Iterator[bytes]:
+def extract_single_file(packed: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the content of the single file in a tar archive, which comes in chunks."""
     with tarfile.open(fileobj=open_chunk_stream(packed), mode="r|") as tar:
         for entry in tar:
@@ -105,25 +116,25 @@ def content_of(packed: Iterable[bytes]) -> Iterator[bytes]:
             return
 
 
-def user_ids(said: str, passwd: str) -> tuple[int, int]:
+def resolve_user_ids(user_spec: str, passwd: str) -> tuple[int, int]:
     """Return the uid and gid of a container's user (`USER[:GROUP]`), with names as in its /etc/passwd; else root."""
-    user, _, group = said.partition(":")
+    user, _, group = user_spec.partition(":")
     rows = [row.split(":") for row in passwd.splitlines() if row.count(":") >= 3]
-    found = next((row for row in rows if user in (row[0], row[2])), None)
-    uid, gid = (found[2], found[3]) if found else (user, "0")
+    passwd_row = next((row for row in rows if user in (row[0], row[2])), None)
+    uid, gid = (passwd_row[2], passwd_row[3]) if passwd_row else (user, "0")
     numbers = [int(text) if text.isdecimal() else 0 for text in (uid, group if group.isdecimal() else gid)]
     return numbers[0], numbers[1]
 
 
-def wrapped(command: Sequence[str]) -> list[str]:
+def wrap_with_provisioning(command: Sequence[str]) -> list[str]:
     """Return the command line that runs the scripts first."""
     return ["/bin/sh", WRAPPER, *command]
 
 
 # Ends the name of a container in which the image of an allocation is built.
-BUILDS = "-build"
+BUILD_SUFFIX = "-build"
 # Before the id of the container whose network another one shares.
-OF_CONTAINER = "container:"
+CONTAINER_NETWORK_PREFIX = "container:"
 # Only a container with a network of its own can have these.
 OWN_NETWORK = frozenset(
     {
@@ -146,7 +157,7 @@ RAM_MIN_BYTES = 6 << 20  # the engine refuses less, and takes 0 for "no limit"
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class HostSettings:
     """The additions of this machine to a container: its network, its memory, and the limits from the settings."""
 
     network: str
@@ -159,21 +170,21 @@ class Surroundings:
     endpoint: Endpoint | None = None  # by default all its names, at any address
 
 
-def container_name(node_did: str, execution_id: str) -> str:
+def format_container_name(node_did: str, execution_id: str) -> str:
     """Return the name of a container. It is short, unique among nodes, and known without asking the engine."""
     digest = hashlib.sha256(f"{node_did}\0{execution_id}".encode()).hexdigest()
     return f"dms-{digest[:20]}"
 
 
-def labels(request: ExecutionRequest) -> dict[str, str]:
+def build_container_labels(request: ExecutionRequest) -> dict[str, str]:
     """Return the labels by which the node finds and adopts a container, and those of the workload.
 
     Programs that watch the engine, such as a reverse proxy, take orders from labels. Workloads of other sites must not
     give them any.
     """
-    theirs = {} if request.of_other_site else request.workload.labels
+    workload_labels = {} if request.of_other_site else request.workload.labels
     return (
-        {name: text for name, text in theirs.items() if not name.startswith(f"{LABEL}.")}
+        {name: text for name, text in workload_labels.items() if not name.startswith(f"{LABEL}.")}
         | {
             f"{LABEL}.node": request.node_did,
             f"{LABEL}.deployment": request.deployment_id,
@@ -186,7 +197,7 @@ def labels(request: ExecutionRequest) -> dict[str, str]:
     )
 
 
-def refuse_unconfined(request: ExecutionRequest) -> None:
+def require_confinement(request: ExecutionRequest) -> None:
     """Raise ExecutorError `confinement`, which names every requested option that the node's owner has not enabled."""
     reasons = list_execution_violations(
         request.workload.document(), (), request.allowances, path=request.allocation_id
@@ -196,14 +207,14 @@ def refuse_unconfined(request: ExecutionRequest) -> None:
         raise ExecutorError(Cause.CONFINEMENT, detail)
 
 
-def host_network(request: ExecutionRequest) -> bool:
+def uses_host_network(request: ExecutionRequest) -> bool:
     """Say whether the execution uses the host's network, which needs an allowance of the node's owner."""
     return request.workload.in_host_network and "host_namespaces" in request.allowances
 
 
-def container(
+def build_container_document(
     request: ExecutionRequest,
-    surroundings: Surroundings,
+    host_settings: HostSettings,
     *,
     entrypoint: Sequence[str] | None = None,
     check: Mapping[str, object] | None = None,
@@ -217,20 +228,22 @@ def container(
     image = request.image_id or workload.image
     if not image:
         raise ExecutorError(Cause.START_FAILED, "execution.image is missing; give an image like alpine:3")
-    endpoint = surroundings.endpoint or Endpoint(names_in(request))
+    endpoint = host_settings.endpoint or Endpoint(list_dns_names(request))
     exposed = [f"{port.private}/{port.protocol}" for port in request.ports] + [
         f"{port}/tcp" for port in workload.expose
     ]
     document: NewContainer = {
         "Image": image,
-        "Hostname": hostname(request, endpoint),
+        "Hostname": choose_hostname(request, endpoint),
         "Env": list(workload.environment),
-        "Labels": labels(request) | endpoint.labels | ({HEALTHCHECK: json.dumps(check)} if check else {}),
+        "Labels": build_container_labels(request)
+        | endpoint.labels
+        | ({HEALTHCHECK: json.dumps(check)} if check else {}),
         "Healthcheck": OFF,
         "ExposedPorts": {port: {} for port in exposed},
-        "HostConfig": _host_config(request, surroundings, publishes=endpoint.publishes),
+        "HostConfig": _build_host_config(request, host_settings, publishes=endpoint.publishes),
     }
-    document = merged(document, _as_they_are(workload, ""))
+    document = merge_fields(document, _collect_passthrough_options(workload, ""))
     if endpoint.servers:
         document["HostConfig"]["Dns"] = list(endpoint.servers)
     if entrypoint is not None:
@@ -244,34 +257,36 @@ def container(
     if workload.stdin_open or workload.stdin_once:
         document["OpenStdin"] = True
         document["StdinOnce"] = workload.stdin_once
-    if not host_network(request):
+    if not uses_host_network(request):
         settings = endpoint.document
         if links := workload.links:
             settings["Links"] = [link for text in links for link in (text, f"{text}.internal")]
         if workload.mac_address:
             # Engines before API 1.44 read it at the container, later ones at its network.
             settings["MacAddress"] = document["MacAddress"] = workload.mac_address
-        document["NetworkingConfig"] = {"EndpointsConfig": {surroundings.network: settings}}
-    if surroundings.network == NO_NETWORK or surroundings.network.startswith(OF_CONTAINER):
+        document["NetworkingConfig"] = {"EndpointsConfig": {host_settings.network: settings}}
+    if host_settings.network == NO_NETWORK or host_settings.network.startswith(CONTAINER_NETWORK_PREFIX):
         # The engine refuses these members: names, name servers and ports are those of the other container.
-        document = omitting(document, OWN_NETWORK) | {
-            "HostConfig": omitting(document["HostConfig"], OWN_NETWORK)
+        document = omit_fields(document, OWN_NETWORK) | {
+            "HostConfig": omit_fields(document["HostConfig"], OWN_NETWORK)
         }
     return document
 
 
-def notes(request: ExecutionRequest, surroundings: Surroundings) -> list[str]:
+def describe_adjusted_options(request: ExecutionRequest, host_settings: HostSettings) -> list[str]:
     """Return a sentence for each option that the container gets otherwise than it asked."""
-    found = list(surroundings.endpoint.notes if surroundings.endpoint else ())
+    sentences = list(host_settings.endpoint.notes if host_settings.endpoint else ())
     if request.of_other_site and request.workload.labels:
-        found.append("its labels are not set: programs on this machine take orders only from its own people")
-    asked = request.workload.pids_limit
-    if asked < 0 or asked > surroundings.pids_max:
-        found.append(f"it may have {surroundings.pids_max} processes, which is the node's limit")
-    return found
+        sentences.append(
+            "its labels are not set: programs on this machine take orders only from its own people"
+        )
+    requested_pids = request.workload.pids_limit
+    if requested_pids < 0 or requested_pids > host_settings.pids_max:
+        sentences.append(f"it may have {host_settings.pids_max} processes, which is the node's limit")
+    return sentences
 
 
-def command_line(workload: Workload, image: Config) -> list[str]:
+def resolve_command_line(workload: Workload, image: Config) -> list[str]:
     """Return the command line that the engine would run for the request and the image's `Config`.
 
     The request's words replace those of the image. As in the engine, an entrypoint in the request also discards the
@@ -286,32 +301,36 @@ def command_line(workload: Workload, image: Config) -> list[str]:
     return command if entrypoint == [""] else entrypoint + command
 
 
-def oom_score(reserved: int, most: int, total: int) -> int:
+def compute_oom_score(reserved: int, limit: int, total: int) -> int:
     """Return how early the kernel ends a container when the machine itself runs out of memory, up to 999.
 
     The kernel ends the process with the most memory, and adds this in thousandths of the machine's. So among the
     containers that may use more than they reserve, the one furthest over goes first, and before any that may not.
     Each goes before the site and the engine.
     """
-    least = NUMBERS.workload_oom_score
+    minimum = NUMBERS.workload_oom_score
     return (
-        least if most <= reserved or not total else min(999, max(least + 1, 1000 - 1000 * reserved // total))
+        minimum
+        if limit <= reserved or not total
+        else min(999, max(minimum + 1, 1000 - 1000 * reserved // total))
     )
 
 
-def _as_they_are(workload: Workload, inside: str) -> dict[str, object]:
-    """Return the options that the engine takes unchanged, in the part of its document that is called `inside`."""
+def _collect_passthrough_options(workload: Workload, section: str) -> dict[str, object]:
+    """Return the options that the engine takes unchanged, in the part of its document that is called `section`."""
     places = {
         name: declared.engine.rpartition(".") for name, declared in Workload.get_declared_fields().items()
     }
     return {
         option: to_json_value(value)
         for name, (part, _, option) in places.items()
-        if option and part == inside and (value := getattr(workload, name))
+        if option and part == section and (value := getattr(workload, name))
     }
 
 
-def _host_config(request: ExecutionRequest, surroundings: Surroundings, *, publishes: bool) -> HostConfig:
+def _build_host_config(
+    request: ExecutionRequest, host_settings: HostSettings, *, publishes: bool
+) -> HostConfig:
     workload = request.workload
     reserved = max(request.ram_bytes, RAM_MIN_BYTES)
     ram_bytes = max(request.ram_limit_bytes, reserved)
@@ -322,24 +341,24 @@ def _host_config(request: ExecutionRequest, surroundings: Surroundings, *, publi
         "Memory": ram_bytes,
         "MemorySwap": ram_bytes,  # the sum of memory and swap, so this permits no swap
         "MemoryReservation": reserved,
-        "OomScoreAdj": oom_score(reserved, ram_bytes, surroundings.ram_total_bytes),
-        "PidsLimit": surroundings.pids_max,
+        "OomScoreAdj": compute_oom_score(reserved, ram_bytes, host_settings.ram_total_bytes),
+        "PidsLimit": host_settings.pids_max,
         "LogConfig": {
-            "Type": surroundings.log_driver,
+            "Type": host_settings.log_driver,
             "Config": {
-                "max-size": str(max(surroundings.log_max_bytes, 1)),
+                "max-size": str(max(host_settings.log_max_bytes, 1)),
                 "max-file": str(LOG_FILES),
             }
-            | ({"compress": "false"} if surroundings.log_driver == "local" else {}),
+            | ({"compress": "false"} if host_settings.log_driver == "local" else {}),
         },
         "Init": workload.init is not False,
-        "NetworkMode": "host" if host_network(request) else surroundings.network,
-        "PortBindings": bindings(request.ports if publishes else (), surroundings.bind_address),
+        "NetworkMode": "host" if uses_host_network(request) else host_settings.network,
+        "PortBindings": build_port_bindings(request.ports if publishes else (), host_settings.bind_address),
         "ExtraHosts": [f"{name}:{address}" for name, address in request.hosts.items()]
         + list(workload.extra_hosts),
-        "Mounts": [mount_document(mount, request) for mount in request.mounts],
+        "Mounts": [build_mount_document(mount, request) for mount in request.mounts],
     }
-    if not host_network(request):
+    if not uses_host_network(request):
         config["DnsSearch"] = ["internal", *workload.dns_search]
     if workload.tmpfs:
         config["Tmpfs"] = dict(folder.partition(":")[::2] for folder in workload.tmpfs)
@@ -348,15 +367,15 @@ def _host_config(request: ExecutionRequest, surroundings: Surroundings, *, publi
             {"Name": name, "Soft": limit.soft, "Hard": limit.hard} for name, limit in workload.ulimits.items()
         ]
     if workload.pids_limit > 0:
-        config["PidsLimit"] = min(workload.pids_limit, surroundings.pids_max)
-    config = merged(config, _as_they_are(workload, "HostConfig"))
-    config |= rights(workload, request.allowances, default=request.default_rights)
+        config["PidsLimit"] = min(workload.pids_limit, host_settings.pids_max)
+    config = merge_fields(config, _collect_passthrough_options(workload, "HostConfig"))
+    config |= build_privilege_options(workload, request.allowances, default=request.default_rights)
     if request.gpus and workload.ipc in ("", "private", "shareable"):
         # PyTorch's loaders and NCCL crash with Docker's 64 MB. Only its content counts as memory.
         config.setdefault("ShmSize", max(ram_bytes // 2, DOCKER_SHM_BYTES))
     # A GPU brings devices and groups of its own.
-    for option, value in surroundings.host_config.items():
-        theirs = config.get(option)
-        both = [*value, *theirs] if isinstance(value, list) and isinstance(theirs, list) else value
-        config = merged(config, {option: both})
+    for option, value in host_settings.host_config.items():
+        existing = config.get(option)
+        combined = [*value, *existing] if isinstance(value, list) and isinstance(existing, list) else value
+        config = merge_fields(config, {option: combined})
     return config

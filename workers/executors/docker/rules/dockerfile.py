@@ -20,10 +20,15 @@ from typing import Final
 from deployments.spec.ensemble import limits
 from deployments.spec.ensemble.names import VARIABLE
 from deployments.spec.formats.paths import normalize_from_root
-from workers.executors.docker.rules.instructions.words import BadWord, Expansion, literal, words_of
+from workers.executors.docker.rules.instructions.words import (
+    Expansion,
+    ExpansionError,
+    quote_literal,
+    split_instruction_words,
+)
 
 SCRATCH: Final = "scratch"
-KNOWN: Final = frozenset(
+INSTRUCTIONS: Final = frozenset(
     re.findall(
         r"\w+",
         """ADD ARG CMD COPY ENTRYPOINT ENV EXPOSE FROM HEALTHCHECK LABEL MAINTAINER ONBUILD RUN SHELL STOPSIGNAL
@@ -35,21 +40,21 @@ SHOWN_MAX: Final = 200
 # The command finds here a script that begins with #!.
 SCRIPTS: Final = "/dev/pipes"
 PATH_MAX: Final = 4096
-_GOES_ON: Final = re.compile(r"(?:(?<=[^\\])|^)\\[ \t]*$")
+_LINE_CONTINUATION: Final = re.compile(r"(?:(?<=[^\\])|^)\\[ \t]*$")
 _WINDOWS: Final = re.compile(r"\s*#\s*escape\s*=\s*`", re.IGNORECASE)
 _FLAG: Final = re.compile(r"--((?:[^\s\"']|\"[^\"\s]*\"|'[^'\s]*')*)\s*")
 _FROM: Final = re.compile(r"(\S+)(?:\s+(?i:as)\s+(\S+))?\s*")
-_HERE: Final = re.compile(r"\d*<<(-?)\s*\\?([\"']?)([^\s\"'<>|;&()\\]+)\2")
-_OTHER: Final = re.compile(r"(?:^|[=,])(?i:from)=([^,]*)")
+_HEREDOC: Final = re.compile(r"\d*<<(-?)\s*\\?([\"']?)([^\s\"'<>|;&()\\]+)\2")
+_FROM_OPTION: Final = re.compile(r"(?:^|[=,])(?i:from)=([^,]*)")
 _SWITCHES: Final = dict.fromkeys(("", "1", "t", "true"), True) | dict.fromkeys(("0", "f", "false"), False)
 
 
-class Unbuildable(Exception):
+class DockerfileError(Exception):
     """The Dockerfile cannot be built here. The text has the line and the reason."""
 
 
 @dataclass(frozen=True, slots=True)
-class Document:
+class Heredoc:
     """A here-document: the lines below an instruction, up to the one with its `name`. `word` announces it (<<EOF)."""
 
     word: str
@@ -64,172 +69,190 @@ class Document:
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class Instruction:
     """One instruction."""
 
     line: int
     word: str
     rest: str
-    documents: tuple[Document, ...] = ()
+    documents: tuple[Heredoc, ...] = ()
 
     @property
-    def shown(self) -> str:
+    def summary(self) -> str:
         """The instruction on one line, for people."""
         return f"{self.word} {' '.join(self.rest.split())}"[:SHOWN_MAX]
 
-    def fault(self, said: str, hint: str = "") -> Unbuildable:
+    def build_error(self, message: str, hint: str = "") -> DockerfileError:
         """Return the error for this instruction."""
-        return Unbuildable(f"line {self.line}: {self.shown[:80]}: {said}" + (f"; {hint}" if hint else ""))
+        return DockerfileError(
+            f"line {self.line}: {self.summary[:80]}: {message}" + (f"; {hint}" if hint else "")
+        )
 
 
 @dataclass(slots=True)
-class Stage:
+class BuildStage:
     """The instructions from one FROM to the next. `base` is an image, or the number of an earlier stage."""
 
     number: int
     name: str
-    opening: Step
+    opening: Instruction
     base: str | int
     platform: str
-    steps: list[Step] = field(default_factory=list)
+    steps: list[Instruction] = field(default_factory=list)
 
 
-def steps_of(text: str) -> Iterator[Step]:
-    """Yield the instructions of a Dockerfile; raise Unbuildable for a word that is none."""
+def parse_instructions(text: str) -> Iterator[Instruction]:
+    """Yield the instructions of a Dockerfile; raise DockerfileError for a word that is none."""
     written = text.removeprefix("\ufeff").split("\n")
     rows = [row.removesuffix("\r") for row in written]
     if _WINDOWS.match(rows[0]):
-        raise Unbuildable("line 1: only images for Windows need another escape character")
+        raise DockerfileError("line 1: only images for Windows need another escape character")
     at = 0
     while at < len(rows):
         row, at = rows[at].strip(), at + 1
         line = at
         if not row or row.startswith("#"):
             continue
-        whole, more = _GOES_ON.subn("", row)
+        whole, more = _LINE_CONTINUATION.subn("", row)
         while more and at < len(rows):
             row, at = rows[at], at + 1
             if row.strip() and not row.lstrip().startswith("#"):
-                row, more = _GOES_ON.subn("", row)
+                row, more = _LINE_CONTINUATION.subn("", row)
                 whole += row
-        word, rest = _parted(whole)
-        step = Step(line, word.upper(), rest)
-        if step.word not in KNOWN:
-            near = get_close_matches(step.word, KNOWN, n=1)
-            raise step.fault("this is no instruction", f"did you mean {near[0]}?" if near else "")
-        if step.word in ("RUN", "COPY", "ADD", "ONBUILD") and "<<" in rest and listed(rest) is None:
-            documents, at = _documents(step, written, at)
+        word, rest = _split_first_word(whole)
+        step = Instruction(line, word.upper(), rest)
+        if step.word not in INSTRUCTIONS:
+            near = get_close_matches(step.word, INSTRUCTIONS, n=1)
+            raise step.build_error("this is no instruction", f"did you mean {near[0]}?" if near else "")
+        if step.word in ("RUN", "COPY", "ADD", "ONBUILD") and "<<" in rest and parse_json_words(rest) is None:
+            documents, at = _parse_heredocs(step, written, at)
             step = replace(step, documents=documents)
         yield step
 
 
-def _parted(whole: str) -> tuple[str, str]:
+def _split_first_word(whole: str) -> tuple[str, str]:
     """Return the first word and the rest."""
     word, rest = [*whole.split(None, 1), "", ""][:2]
     return word, rest.strip()
 
 
-def _documents(step: Step, rows: Sequence[str], at: int) -> tuple[tuple[Document, ...], int]:
+def _parse_heredocs(step: Instruction, rows: Sequence[str], at: int) -> tuple[tuple[Heredoc, ...], int]:
     """Return the here-documents of an instruction, and the number of the line after them."""
     documents = []
-    words = words_of(step.rest)
-    sums = "$((" in step.rest
+    words = split_instruction_words(step.rest)
+    has_arithmetic = "$((" in step.rest
     for word, following in zip(words, [*words[1:], ""], strict=True):
-        found = _HERE.match(word if sums or not word.endswith(("<<", "<<-")) else f"{word} {following}")
-        if found is None or (sums and not found[3][0].isalpha()):
+        match = _HEREDOC.match(
+            word if has_arithmetic or not word.endswith(("<<", "<<-")) else f"{word} {following}"
+        )
+        if match is None or (has_arithmetic and not match[3][0].isalpha()):
             continue
-        begun, tabs, name = at, "\t" if found[1] else "", found[3]
+        first_row, tabs, name = at, "\t" if match[1] else "", match[3]
         while at < len(rows) and rows[at].removesuffix("\r").lstrip(tabs) != name:
             at += 1
         if at == len(rows):
-            raise step.fault(f"no line {name[:60]} ends it")
-        text = "".join(f"{row}\n" for row in rows[begun:at])
-        documents.append(Document(found[0], name, text, expands=not found[2]))
+            raise step.build_error(f"no line {name[:60]} ends it")
+        text = "".join(f"{row}\n" for row in rows[first_row:at])
+        documents.append(Heredoc(match[0], name, text, expands=not match[2]))
         at += 1
     return tuple(documents), at
 
 
-def stages_of(text: str, known: dict[str, str]) -> list[Stage]:
-    """Return the stages. Add the arguments before the first one to those that are `known`, which FROM can use."""
-    stages: list[Stage] = []
+def parse_stages(text: str, build_args: dict[str, str]) -> list[BuildStage]:
+    """Return the stages. Add the arguments before the first one to those that are `build_args`, which FROM can use."""
+    stages: list[BuildStage] = []
     arguments = 0
-    for step in steps_of(text):
-        arguments += len(arguments_of(step)) if step.word == "ARG" else 0
+    for step in parse_instructions(text):
+        arguments += len(parse_arg_defaults(step)) if step.word == "ARG" else 0
         if arguments > limits.DOCKERFILE_ARGUMENTS.most:
-            raise step.fault(limits.DOCKERFILE_ARGUMENTS.exceeded_message)
+            raise step.build_error(limits.DOCKERFILE_ARGUMENTS.exceeded_message)
         if step.word == "FROM":
             if len(stages) == limits.DOCKERFILE_STAGES.most:
-                raise step.fault(limits.DOCKERFILE_STAGES.exceeded_message)
-            with expanding(step, known) as expansion:
-                stages.append(_opened(step, stages, expansion))
+                raise step.build_error(limits.DOCKERFILE_STAGES.exceeded_message)
+            with open_expansion(step, build_args) as expansion:
+                stages.append(_parse_from(step, stages, expansion))
         elif stages:
             stages[-1].steps.append(step)
         elif step.word == "ARG":
-            with expanding(step, known) as expansion:
-                for name, value in arguments_of(step):
-                    if value is not None and name not in known:
-                        known[name] = expansion.word(value)
+            with open_expansion(step, build_args) as expansion:
+                for name, value in parse_arg_defaults(step):
+                    if value is not None and name not in build_args:
+                        build_args[name] = expansion.expand_word(value)
         else:
-            raise step.fault("the first instruction is FROM")
+            raise step.build_error("the first instruction is FROM")
     if not stages:
-        raise Unbuildable("it has no instruction FROM")
+        raise DockerfileError("it has no instruction FROM")
     return stages
 
 
-def _opened(step: Step, stages: Sequence[Stage], expansion: Expansion) -> Stage:
-    flags, rest = flags_of(step)
+def _parse_from(step: Instruction, stages: Sequence[BuildStage], expansion: Expansion) -> BuildStage:
+    flags, rest = split_instruction_flags(step)
     platform = ""
     for flag in flags:
         name, _, value = flag.partition("=")
         if name != "platform":
-            raise step.fault(f"there is no option --{name[:40]}")
-        platform = expansion.word(value)
-    found = _FROM.fullmatch(rest)
-    if found is None:
-        raise step.fault("this is not `FROM image AS name`")
-    image = expansion.word(found[1])
+            raise step.build_error(f"there is no option --{name[:40]}")
+        platform = expansion.expand_word(value)
+    match = _FROM.fullmatch(rest)
+    if match is None:
+        raise step.build_error("this is not `FROM image AS name`")
+    image = expansion.expand_word(match[1])
     if not image or "$" in image:
-        raise step.fault(f"{found[1][:60]} is no name of an image", "set its arguments in `args`")
-    earlier = numbered(stages, image, names=True)
-    return Stage(len(stages), (found[2] or "").lower(), step, image if earlier is None else earlier, platform)
+        raise step.build_error(f"{match[1][:60]} is no name of an image", "set its arguments in `args`")
+    earlier = find_stage_number(stages, image, names_only=True)
+    return BuildStage(
+        len(stages), (match[2] or "").lower(), step, image if earlier is None else earlier, platform
+    )
 
 
-def numbered(stages: Sequence[Stage], said: str, *, names: bool = False) -> int | None:
-    """Return the number of the stage that somebody calls so, None if there is none. With `names`, a number is none."""
+def find_stage_number(
+    stages: Sequence[BuildStage], reference: str, *, names_only: bool = False
+) -> int | None:
+    """Return the number of the stage that somebody calls so, None if there is none. With `names_only`, a number is none."""
     for stage in reversed(stages):
-        if said.lower() == stage.name or (not names and said == str(stage.number)):
+        if reference.lower() == stage.name or (not names_only and reference == str(stage.number)):
             return stage.number
     return None
 
 
-def needed(stages: Sequence[Stage], target: str) -> list[Stage]:
+def list_required_stages(stages: Sequence[BuildStage], target: str) -> list[BuildStage]:
     """Return the stage that is asked for, which is the last of the result, and all stages that it needs."""
-    last = numbered(stages, target) if target else len(stages) - 1
+    last = find_stage_number(stages, target) if target else len(stages) - 1
     if last is None:
         names = ", ".join(stage.name for stage in stages if stage.name) or "none has a name"
-        raise Unbuildable(f"there is no stage {target[:60]!r}; stages: {names}")
-    waiting, found = [last], set[int]()
+        raise DockerfileError(f"there is no stage {target[:60]!r}; stages: {names}")
+    waiting, required = [last], set[int]()
     while waiting:
         stage = stages[waiting.pop()]
-        if stage.number in found:
+        if stage.number in required:
             continue
-        found.add(stage.number)
+        required.add(stage.number)
         if isinstance(stage.base, int):
             waiting.append(stage.base)
-        earlier = {name: one.number for one in stages[: stage.number] for name in (one.name, str(one.number))}
+        earlier = {
+            name: earlier_stage.number
+            for earlier_stage in stages[: stage.number]
+            for name in (earlier_stage.name, str(earlier_stage.number))
+        }
         for step in stage.steps:
             if step.word in ("COPY", "RUN"):
-                others = [other[1].lower() for flag in flags_of(step)[0] for other in _OTHER.finditer(flag)]
+                others = [
+                    other[1].lower()
+                    for flag in split_instruction_flags(step)[0]
+                    for other in _FROM_OPTION.finditer(flag)
+                ]
                 waiting += [earlier[other] for other in others if other in earlier]
-    return [stages[number] for number in sorted(found)]
+    return [stages[number] for number in sorted(required)]
 
 
-def line_of(step: Step) -> str:
+def format_engine_line(step: Instruction) -> str:
     """Return the line for the engine of an instruction that it reads itself, because it has no variables."""
     if step.word == "FROM":
-        raise step.fault("an image cannot ask for another one (ONBUILD)")
+        raise step.build_error("an image cannot ask for another one (ONBUILD)")
     if step.documents:
-        raise step.fault("the engine stores only one line for it", "put the lines into a file of the folder")
+        raise step.build_error(
+            "the engine stores only one line for it", "put the lines into a file of the folder"
+        )
     line = f"{step.word} {step.rest}".rstrip()
     end = len(line)
     # After one backslash, the engine would take the next line for the rest of this one.
@@ -240,80 +263,88 @@ def line_of(step: Step) -> str:
     return line[:end]
 
 
-def sources_of(lines: Sequence[str]) -> list[str]:
+def list_context_sources(lines: Sequence[str]) -> list[str]:
     """Return the files and folders that lines for the engine take from the folder; an empty text for all of it."""
-    found = []
+    paths = []
     for line in lines:
-        word, rest = _parted(line)
-        flags, rest = flags_of(Step(0, word, rest))
+        word, rest = _split_first_word(line)
+        flags, rest = split_instruction_flags(Instruction(0, word, rest))
         if word not in ("COPY", "ADD") or any(flag.startswith("from=") for flag in flags):
             continue
-        for source in (listed(rest) or rest.split())[:-1]:
+        for source in (parse_json_words(rest) or rest.split())[:-1]:
             # The files of a pattern or a variable lie in the folder before it.
             plain, special, _ = re.split(r"([*?\[$\"'\\]|$)", source, maxsplit=1)
             path = posixpath.normpath(f"/{plain if not special else posixpath.dirname(plain)}").strip("/")
-            found.append(path)
-    return found
+            paths.append(path)
+    return paths
 
 
-def script_of(step: Step) -> Document | None:
+def find_heredoc_script(step: Instruction) -> Heredoc | None:
     """Return the here-document of a RUN that is a program of its own, because it begins with #!."""
     first = next(iter(step.documents), None)
-    return first if first and first.word == flags_of(step)[1] and first.content.startswith("#!") else None
+    return (
+        first
+        if first and first.word == split_instruction_flags(step)[1] and first.content.startswith("#!")
+        else None
+    )
 
 
-def command_of(step: Step, shell: Sequence[str], arguments: Mapping[str, str]) -> list[str]:
+def build_run_command(step: Instruction, shell: Sequence[str], arguments: Mapping[str, str]) -> list[str]:
     """Return the command line of a RUN. The `arguments` are variables of this command alone."""
-    text, exports = flags_of(step)[1], exported(arguments)
-    if script := script_of(step):
+    text, exports = split_instruction_flags(step)[1], format_shell_exports(arguments)
+    if script := find_heredoc_script(step):
         text = shlex.quote(f"{SCRIPTS}/{posixpath.basename(script.name)}")
     elif step.documents and step.documents[0].word == text:
         text = step.documents[0].content.replace("\r\n", "\n")
     elif step.documents:  # the shell reads them in the same way
-        text += "".join(f"\n{one.written}{one.name}" for one in step.documents).replace("\r\n", "\n")
-    elif words := listed(text):  # a shell has a command [, too
+        text += "".join(f"\n{heredoc.written}{heredoc.name}" for heredoc in step.documents).replace(
+            "\r\n", "\n"
+        )
+    elif words := parse_json_words(text):  # a shell has a command [, too
         return [*SHELL, f'{exports}exec "$@"', "sh", *words] if exports else words
     return [*shell, exports + text]
 
 
-def exported(variables: Mapping[str, str]) -> str:
+def format_shell_exports(variables: Mapping[str, str]) -> str:
     """Return the commands with which a shell sets variables. It knows only those with ordinary names."""
-    known = sorted(name for name in variables if VARIABLE.fullmatch(name))
-    return "".join(f"export {name}={shlex.quote(variables[name])}; " for name in known)
+    names = sorted(name for name in variables if VARIABLE.fullmatch(name))
+    return "".join(f"export {name}={shlex.quote(variables[name])}; " for name in names)
 
 
-def listed(rest: str) -> list[str] | None:
+def parse_json_words(rest: str) -> list[str] | None:
     """Return the words of a JSON list; None for anything else."""
     try:
-        found = json.loads(rest)
+        parsed = json.loads(rest)
     except (ValueError, RecursionError):
         return None
-    return found if isinstance(found, list) and all(isinstance(one, str) for one in found) else None
+    return parsed if isinstance(parsed, list) and all(isinstance(word, str) for word in parsed) else None
 
 
-def arguments_of(step: Step) -> list[tuple[str, str | None]]:
+def parse_arg_defaults(step: Instruction) -> list[tuple[str, str | None]]:
     """Return the names behind ARG with their defaults, which are still to be expanded."""
-    parts = [word.partition("=") for word in words_of(step.rest)]
+    parts = [word.partition("=") for word in split_instruction_words(step.rest)]
     return [(name, value if equals else None) for name, equals, value in parts]
 
 
-def pairs_of(step: Step, expansion: Expansion) -> dict[str, str]:
+def parse_key_values(step: Instruction, expansion: Expansion) -> dict[str, str]:
     """Return the names and values behind ENV or LABEL."""
-    words = words_of(step.rest)
+    words = split_instruction_words(step.rest)
     if len(words) > 1 and "=" not in words[0]:  # the older form: a name, and all the rest
-        return {expansion.word(words[0]): expansion.word(step.rest[len(words[0]) :].strip())}
+        return {expansion.expand_word(words[0]): expansion.expand_word(step.rest[len(words[0]) :].strip())}
     parts = [word.partition("=") for word in words]
     if not parts or not all(name and equals for name, equals, _ in parts):
-        raise step.fault("this is not NAME=VALUE", "put a value with spaces in quotes")
-    return {expansion.word(name): expansion.word(value) for name, _, value in parts}
+        raise step.build_error("this is not NAME=VALUE", "put a value with spaces in quotes")
+    return {expansion.expand_word(name): expansion.expand_word(value) for name, _, value in parts}
 
 
-def line_with(word: str, pairs: Mapping[str, str]) -> str:
+def format_key_value_line(word: str, pairs: Mapping[str, str]) -> str:
     """Return the line ENV or LABEL for the engine."""
-    return " ".join([word, *(f"{literal(name)}={literal(value)}" for name, value in pairs.items())])
+    return " ".join(
+        [word, *(f"{quote_literal(name)}={quote_literal(value)}" for name, value in pairs.items())]
+    )
 
 
-def platform_arguments(prefix: str, platform: str) -> dict[str, str]:
+def build_platform_arguments(prefix: str, platform: str) -> dict[str, str]:
     """Return the variables that BuildKit sets for a platform such as linux/arm64."""
     system, _, rest = platform.partition("/")
     architecture, _, variant = rest.partition("/")
@@ -326,53 +357,53 @@ def platform_arguments(prefix: str, platform: str) -> dict[str, str]:
 
 
 @contextmanager
-def expanding(step: Step, variables: Mapping[str, str]) -> Iterator[Expansion]:
-    """Give the expansion for the words of an instruction. A word that cannot be read raises Unbuildable."""
+def open_expansion(step: Instruction, variables: Mapping[str, str]) -> Iterator[Expansion]:
+    """Give the expansion for the words of an instruction. A word that cannot be read raises DockerfileError."""
     try:
         yield Expansion(variables)
-    except BadWord as fault:
-        raise step.fault(str(fault)) from None
+    except ExpansionError as error:
+        raise step.build_error(str(error)) from None
 
 
 @contextmanager
-def blaming(step: Step) -> Iterator[None]:
+def attribute_errors_to(step: Instruction) -> Iterator[None]:
     """Add the line and the instruction to an Unbuildable that the block raises."""
     try:
         yield
-    except Unbuildable as fault:
-        raise step.fault(str(fault)) from None
+    except DockerfileError as error:
+        raise step.build_error(str(error)) from None
 
 
-def place_of(path: str, folder: str = "/") -> str:
+def resolve_build_path(path: str, folder: str = "/") -> str:
     """Return the absolute path of a `path` that may be relative to a folder."""
     if len(path) + len(folder) > PATH_MAX or "\0" in path:
-        raise BadWord(f"a path has at most {PATH_MAX} characters, and no null byte")
+        raise ExpansionError(f"a path has at most {PATH_MAX} characters, and no null byte")
     return normalize_from_root(posixpath.join(folder, path))
 
 
-def flags_of(step: Step) -> tuple[list[str], str]:
+def split_instruction_flags(step: Instruction) -> tuple[list[str], str]:
     """Return the options of an instruction without their hyphens, and what follows them."""
     flags, rest = [], step.rest
-    while found := _FLAG.match(rest):
-        flag = re.sub(r"[\"']", "", found[1])
+    while match := _FLAG.match(rest):
+        flag = re.sub(r"[\"']", "", match[1])
         if not flag or "\\" in flag:
-            raise step.fault("an option without a name, or with a backslash", "write --name=value")
+            raise step.build_error("an option without a name, or with a backslash", "write --name=value")
         flags.append(flag)
         if len(flags) > limits.DOCKERFILE_OPTIONS.most:
-            raise step.fault(limits.DOCKERFILE_OPTIONS.exceeded_message)
-        rest = rest[found.end() :]
+            raise step.build_error(limits.DOCKERFILE_OPTIONS.exceeded_message)
+        rest = rest[match.end() :]
     return flags, rest
 
 
-def source_named(step: Step, name: str) -> str:
+def validate_from_option(step: Instruction, name: str) -> str:
     """Return the value of an option `from`."""
     if not name or "$" in name:
-        raise step.fault("--from takes the name of a stage or of an image, and no variable")
+        raise step.build_error("--from takes the name of a stage or of an image, and no variable")
     return name
 
 
-def switch(step: Step, option: str, value: str) -> bool:
+def parse_boolean_option(step: Instruction, option: str, value: str) -> bool:
     """Return whether an option is switched on. Its name alone switches it on."""
     if value.lower() not in _SWITCHES:
-        raise step.fault(f"{option} is true or false, not {value[:40]!r}")
+        raise step.build_error(f"{option} is true or false, not {value[:40]!r}")
     return _SWITCHES[value.lower()]

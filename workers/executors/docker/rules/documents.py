@@ -270,11 +270,11 @@ class PathFacts(TypedDict, total=False):
     linkTarget: str
 
 
-def omitting(document: Document, members: Collection[str]) -> Document:
+def omit_fields(document: Document, fields: Collection[str]) -> Document:
     """Return a document without some members."""
-    return cast("Document", {name: value for name, value in document.items() if name not in members})
+    return cast("Document", {name: value for name, value in document.items() if name not in fields})
 
 
-def merged(document: Document, members: Mapping[str, object]) -> Document:
+def merge_fields(document: Document, fields: Mapping[str, object]) -> Document:
     """Return a document with members whose names only the running program knows."""
-    return cast("Document", {**document, **members})
+    return cast("Document", {**document, **fields})

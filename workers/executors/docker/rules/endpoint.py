@@ -37,40 +37,41 @@ class Endpoint:
     @property
     def labels(self) -> dict[str, str]:
         """The labels by which the node finds the endpoint again."""
-        found = next(({KEY: one.key} for one in (self, *self.others) if one.address), {})
-        return found | ({RESOLVER: self.servers[0]} if self.servers else {})
+        key_label = next(({KEY: endpoint.key} for endpoint in (self, *self.others) if endpoint.address), {})
+        return key_label | ({RESOLVER: self.servers[0]} if self.servers else {})
 
     @property
     def document(self) -> EndpointSettings:
         """The engine's document of it."""
         fixed: EndpointSettings = {"IPAMConfig": {"IPv4Address": self.address}} if self.address else {}
-        return {"Aliases": aliases(self.names), **fixed}
+        return {"Aliases": expand_dns_aliases(self.names), **fixed}
 
 
-def names_in(request: ExecutionRequest) -> tuple[str, ...]:
+def list_dns_names(request: ExecutionRequest) -> tuple[str, ...]:
     """Return all names by which others may look for an execution."""
     return (request.dns_name, *map(str, request.workload.network_aliases))
 
 
-def aliases(names: Iterable[str]) -> list[str]:
+def expand_dns_aliases(names: Iterable[str]) -> list[str]:
     """Return each name with and without the search domain, which a lookup may add."""
     plain = dict.fromkeys(name.removesuffix(".internal") for name in names if name)
     return [alias for name in plain for alias in (name, f"{name}.internal")]
 
 
-def hostname(request: ExecutionRequest, endpoint: Endpoint) -> str:
+def choose_hostname(request: ExecutionRequest, endpoint: Endpoint) -> str:
     """Return the container's hostname. The engine resolves it, too, so it is none of the names that are withheld."""
     name = str(request.workload.hostname or request.dns_name.split(".")[0])[:HOSTNAME_MAX]
-    withheld = name in aliases(names_in(request)) and any(
-        name not in aliases(one.names) for one in (endpoint, *endpoint.others)
+    withheld = name in expand_dns_aliases(list_dns_names(request)) and any(
+        name not in expand_dns_aliases(network_endpoint.names)
+        for network_endpoint in (endpoint, *endpoint.others)
     )
     return f"{name[: HOSTNAME_MAX - 7]}-{request.execution_id[:6]}" if withheld else name
 
 
-def bindings(ports: Iterable[PortBinding], bind_address: str) -> dict[str, list[dict[str, str]]]:
+def build_port_bindings(ports: Iterable[PortBinding], bind_address: str) -> dict[str, list[dict[str, str]]]:
     """Return the engine's document of public ports."""
-    found: dict[str, list[dict[str, str]]] = {}
+    by_port: dict[str, list[dict[str, str]]] = {}
     for port in ports:
         entry = {"HostIp": port.address or bind_address, "HostPort": str(port.public)}
-        found.setdefault(f"{port.private}/{port.protocol}", []).append(entry)
-    return found
+        by_port.setdefault(f"{port.private}/{port.protocol}", []).append(entry)
+    return by_port

@@ -18,7 +18,7 @@ TIMEOUT_NS: Final = 30_000_000_000
 TIMES: Final = {"Interval": "interval", "StartPeriod": "start_period", "StartInterval": "start_interval"}
 
 
-def image_check(config: Config) -> dict[str, Any] | None:
+def parse_image_healthcheck(config: Config) -> dict[str, Any] | None:
     """Return the check of an image from its `Config`, or None if it has none. It never ends a workload."""
     check = config.get("Healthcheck") or {}
     kind, *words = check.get("Test") or ["NONE"]
@@ -28,8 +28,12 @@ def image_check(config: Config) -> dict[str, Any] | None:
         return None
     if not words:
         return None
-    found = {"type": "command", "exec": words, "timeout": check.get("Timeout") or TIMEOUT_NS}
-    found |= {ours: given for theirs, ours in TIMES.items() if (given := check.get(theirs))}
+    healthcheck = {"type": "command", "exec": words, "timeout": check.get("Timeout") or TIMEOUT_NS}
+    healthcheck |= {
+        ensemble_key: duration
+        for engine_key, ensemble_key in TIMES.items()
+        if (duration := check.get(engine_key))
+    }
     if check.get("Retries"):
-        found["retries"] = check["Retries"]
-    return found | {"on_unhealthy": KEEP}
+        healthcheck["retries"] = check["Retries"]
+    return healthcheck | {"on_unhealthy": KEEP}

@@ -29,7 +29,7 @@ class Subpath:
     name: str
 
 
-def mount_document(mount: Mount, request: ExecutionRequest) -> NewMount:
+def build_mount_document(mount: Mount, request: ExecutionRequest) -> NewMount:
     """Return one item of `HostConfig.Mounts`."""
     place: NewMount = {"Target": mount.destination, "ReadOnly": mount.read_only}
     if not mount.subpath:
@@ -46,19 +46,21 @@ def mount_document(mount: Mount, request: ExecutionRequest) -> NewMount:
     return {"Type": "volume", "Source": f"dms-subpath-{key}", **place, "VolumeOptions": options}
 
 
-def subpaths_of(container: AnyContainer) -> list[Subpath]:
+def list_subpaths(container: AnyContainer) -> list[Subpath]:
     """Return the subpaths of an inspected container. Its labels cannot say them, because an image may set any."""
-    found = []
-    for asked in (container.get("HostConfig") or {}).get("Mounts") or ():
-        options = asked.get("VolumeOptions") or {}
+    subpaths = []
+    for mount in (container.get("HostConfig") or {}).get("Mounts") or ():
+        options = mount.get("VolumeOptions") or {}
         if SUBPATH in (labels := options.get("Labels") or {}):
             link = Path(options["DriverConfig"]["Options"]["device"])
-            found.append(Subpath(Path(labels[VOLUME]), labels[SUBPATH], link, asked["Source"]))
-    return found
+            subpaths.append(Subpath(Path(labels[VOLUME]), labels[SUBPATH], link, mount["Source"]))
+    return subpaths
 
 
-def engine_volumes(container: AnyContainer) -> list[MountPoint]:
+def list_engine_volumes(container: AnyContainer) -> list[MountPoint]:
     """Return the mounts of an inspected container whose files the engine keeps."""
-    ours = {one.name for one in subpaths_of(container)}
+    subpath_names = {subpath.name for subpath in list_subpaths(container)}
     mounts = container.get("Mounts") or ()
-    return [one for one in mounts if one.get("Type") == "volume" and one.get("Name") not in ours]
+    return [
+        mount for mount in mounts if mount.get("Type") == "volume" and mount.get("Name") not in subpath_names
+    ]

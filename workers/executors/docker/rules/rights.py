@@ -14,36 +14,38 @@ from deployments.rules.confinement import SAFE_SECURITY, USUAL_CAPABILITIES
 from deployments.spec.ensemble.workload.model import Workload
 from deployments.spec.ensemble.workload.options import HOST
 from node.allowance.rules import DEVICES, build_device_allowance, has_allowance
-from workers.executors.docker.rules.documents import HostConfig, merged
+from workers.executors.docker.rules.documents import HostConfig, merge_fields
 
 ALL: Final = "ALL"
 NO_NEW: Final = "no-new-privileges"
 
 
-def rights(workload: Workload, allowances: Collection[str], *, default: bool = False) -> HostConfig:
+def build_privilege_options(
+    workload: Workload, allowances: Collection[str], *, default: bool = False
+) -> HostConfig:
     """Return the members of HostConfig about rights. Nothing here goes beyond `allowances`.
 
     The container begins with the tight set, or with Docker's `default` one. `rules.container.refuse_unconfined` has
     already refused a workload that asks for more.
     """
-    found = _capabilities(workload, allowances, default) | {
-        "SecurityOpt": _security(workload, allowances, default)
+    config = _build_capability_options(workload, allowances, default) | {
+        "SecurityOpt": _build_security_options(workload, allowances, default)
     }
     if workload.privileged and "privileged" in allowances:
-        found["Privileged"] = True
+        config["Privileged"] = True
         if not default:
-            found |= {"SecurityOpt": [], "CapDrop": []}
-    found |= _devices(
+            config |= {"SecurityOpt": [], "CapDrop": []}
+    config |= _build_device_options(
         [text for text in workload.devices if has_allowance(allowances, build_device_allowance(text))]
     )
     if DEVICES in allowances and (rules := list(workload.device_cgroup_rules)):
-        found["DeviceCgroupRules"] = rules
+        config["DeviceCgroupRules"] = rules
     if workload.sysctls and "security_options" in allowances:
-        found["Sysctls"] = dict(workload.sysctls)
+        config["Sysctls"] = dict(workload.sysctls)
     if workload.oom_score_adj and "security_options" in allowances:
-        found["OomScoreAdj"] = workload.oom_score_adj
+        config["OomScoreAdj"] = workload.oom_score_adj
     elif workload.oom_score_adj > 0:
-        found["OomScoreAdj"] = max(workload.oom_score_adj, NUMBERS.workload_oom_score)
+        config["OomScoreAdj"] = max(workload.oom_score_adj, NUMBERS.workload_oom_score)
     if "host_namespaces" in allowances:
         namespaces = {
             "PidMode": workload.pid,
@@ -52,11 +54,13 @@ def rights(workload: Workload, allowances: Collection[str], *, default: bool = F
             "UTSMode": workload.uts,
             "CgroupnsMode": workload.cgroup,
         }
-        found = merged(found, {option: HOST for option, asked in namespaces.items() if asked == HOST})
-    return found
+        config = merge_fields(
+            config, {option: HOST for option, requested in namespaces.items() if requested == HOST}
+        )
+    return config
 
 
-def _capabilities(workload: Workload, allowances: Collection[str], default: bool) -> HostConfig:
+def _build_capability_options(workload: Workload, allowances: Collection[str], default: bool) -> HostConfig:
     added = [name.upper().removeprefix("CAP_") for name in workload.cap_add]
     if "kernel_capabilities" not in allowances:
         added = [name for name in added if name in USUAL_CAPABILITIES]
@@ -66,24 +70,26 @@ def _capabilities(workload: Workload, allowances: Collection[str], default: bool
     return {"CapDrop": dropped, "CapAdd": added} if added else {"CapDrop": dropped}
 
 
-def _security(workload: Workload, allowances: Collection[str], default: bool) -> list[str]:
-    asked = list(workload.security_opt)
+def _build_security_options(workload: Workload, allowances: Collection[str], default: bool) -> list[str]:
+    requested = list(workload.security_opt)
     if "security_options" not in allowances:
-        asked = [NO_NEW] if SAFE_SECURITY.intersection(asked) else []
-    return asked if default or any(text.startswith(NO_NEW) for text in asked) else [NO_NEW, *asked]
+        requested = [NO_NEW] if SAFE_SECURITY.intersection(requested) else []
+    return (
+        requested if default or any(text.startswith(NO_NEW) for text in requested) else [NO_NEW, *requested]
+    )
 
 
-def _devices(asked: list[str]) -> HostConfig:
+def _build_device_options(requested: list[str]) -> HostConfig:
     """Return the devices in the engine's form: nodes below /dev, and devices by the name that a vendor gives them."""
-    paths = [text for text in asked if text.startswith("/")]
-    named = [text for text in asked if not text.startswith("/")]
-    found: HostConfig = {"Devices": [_device(text) for text in paths]} if paths else {}
+    paths = [text for text in requested if text.startswith("/")]
+    named = [text for text in requested if not text.startswith("/")]
+    config: HostConfig = {"Devices": [_parse_device(text) for text in paths]} if paths else {}
     if named:
-        found["DeviceRequests"] = [{"Driver": "cdi", "DeviceIDs": named}]
-    return found
+        config["DeviceRequests"] = [{"Driver": "cdi", "DeviceIDs": named}]
+    return config
 
 
-def _device(text: str) -> dict[str, str]:
+def _parse_device(text: str) -> dict[str, str]:
     source, *rest = text.split(":")
     inside = rest.pop(0) if rest and rest[0].startswith("/") else source
     return {

@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from node.machine.rules.quantities import format_byte_size
-from workers.executors.base import HEALTHCHECK, LABEL, NOTES, Cause, Execution, State
+from workers.executors.base import HEALTHCHECK, LABEL, NOTES, Cause, Execution, ExecutionState
 from workers.executors.docker.rules.documents import AnyContainer, Container, ListedContainer
 
 KILLED_CODE = 128 + signal.SIGKILL
@@ -22,17 +22,17 @@ INIT_FAILED = re.compile(
 # A workload that runs out of memory first stops answering. Its health check may end it before the kernel does.
 MEMORY_BEFORE_UNHEALTHY = timedelta(seconds=5)
 STATES = {
-    "created": State.STARTING,
-    "running": State.RUNNING,
-    "paused": State.RUNNING,
-    "restarting": State.RUNNING,
-    "removing": State.EXITED,
-    "exited": State.EXITED,
-    "dead": State.EXITED,
+    "created": ExecutionState.STARTING,
+    "running": ExecutionState.RUNNING,
+    "paused": ExecutionState.RUNNING,
+    "restarting": ExecutionState.RUNNING,
+    "removing": ExecutionState.EXITED,
+    "exited": ExecutionState.EXITED,
+    "dead": ExecutionState.EXITED,
 }
 
 
-def moment(text: str) -> datetime | None:
+def parse_engine_time(text: str) -> datetime | None:
     """Return the engine's time stamp (with nanoseconds) as a time, or None for the engine's zero time."""
     match = re.fullmatch(r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(\.\d+)?(Z|[+-]\d\d:\d\d)", text)
     if match is None or text.startswith("0001"):
@@ -41,46 +41,50 @@ def moment(text: str) -> datetime | None:
     return datetime.fromisoformat(f"{match[1]}{(match[2] or '.0')[:7]:0<7}{zone}").astimezone(UTC)
 
 
-def addresses(document: AnyContainer) -> dict[str, str]:
+def get_addresses_by_network(document: AnyContainer) -> dict[str, str]:
     """Return the container's addresses by the names of its networks. The engine's lists and inspections hold them."""
     networks = (document.get("NetworkSettings") or {}).get("Networks") or {}
-    return {name: str(end["IPAddress"]) for name, end in networks.items() if end.get("IPAddress")}
+    return {
+        name: str(endpoint["IPAddress"]) for name, endpoint in networks.items() if endpoint.get("IPAddress")
+    }
 
 
-def address(document: AnyContainer) -> str:
+def get_primary_address(document: AnyContainer) -> str:
     """Return the container's address in the network in which it was created, or else in any."""
-    found = addresses(document)
-    return found.get((document.get("HostConfig") or {}).get("NetworkMode", "")) or next(
-        iter(found.values()), ""
+    by_network = get_addresses_by_network(document)
+    return by_network.get((document.get("HostConfig") or {}).get("NetworkMode", "")) or next(
+        iter(by_network.values()), ""
     )
 
 
-def exposed(document: Container) -> tuple[int, ...]:
+def list_exposed_ports(document: Container) -> tuple[int, ...]:
     """Return the TCP ports that the image or the container's configuration names."""
-    named = (document.get("Config") or {}).get("ExposedPorts") or {}
-    ports = [port for port, _, protocol in (str(name).partition("/") for name in named) if protocol == "tcp"]
+    port_specs = (document.get("Config") or {}).get("ExposedPorts") or {}
+    ports = [
+        port for port, _, protocol in (str(name).partition("/") for name in port_specs) if protocol == "tcp"
+    ]
     return tuple(sorted(int(port) for port in ports if port.isdecimal()))
 
 
-def kind(document: Container) -> str:
+def get_allocation_type(document: Container) -> str:
     """Return service or task, or an empty text for a container of an earlier release."""
-    marks = (document.get("Config") or {}).get("Labels") or {}
-    return str(marks.get(f"{LABEL}.type", ""))
+    labels = (document.get("Config") or {}).get("Labels") or {}
+    return str(labels.get(f"{LABEL}.type", ""))
 
 
-def listed(document: ListedContainer, execution_id: str) -> Execution:
+def parse_listed_container(document: ListedContainer, execution_id: str) -> Execution:
     """Return the execution of a container in the engine's list, which has neither times nor causes."""
-    marks = document.get("Labels") or {}
+    labels = document.get("Labels") or {}
     return Execution(
         execution_id=execution_id,
-        allocation_id=str(marks.get(f"{LABEL}.allocation", "")),
-        deployment_id=str(marks.get(f"{LABEL}.deployment", "")),
-        state=STATES.get(str(document.get("State")), State.EXITED),
-        priv_addr=address(document),
+        allocation_id=str(labels.get(f"{LABEL}.allocation", "")),
+        deployment_id=str(labels.get(f"{LABEL}.deployment", "")),
+        state=STATES.get(str(document.get("State")), ExecutionState.EXITED),
+        priv_addr=get_primary_address(document),
     )
 
 
-def execution(
+def parse_inspected_container(
     document: Container,
     *,
     remembered: tuple[Cause, str] | None = None,
@@ -91,42 +95,45 @@ def execution(
     `remembered` is the cause that this node stored when it ended the container. `ran_out_of_memory` comes from the
     engine's events, and supplements the flag in the document.
     """
-    found = document.get("State") or {}
-    marks = (document.get("Config") or {}).get("Labels") or {}
-    state = STATES.get(str(found.get("Status", "")), State.EXITED)
+    container_state = document.get("State") or {}
+    labels = (document.get("Config") or {}).get("Labels") or {}
+    state = STATES.get(str(container_state.get("Status", "")), ExecutionState.EXITED)
     cause, detail, code = None, "", None
-    if state is State.EXITED:
-        code = int(found.get("ExitCode", 0))
+    if state is ExecutionState.EXITED:
+        code = int(container_state.get("ExitCode", 0))
         memory = int((document.get("HostConfig") or {}).get("Memory") or 0)
-        cause, detail = remembered or why(
+        cause, detail = remembered or classify_exit(
             code,
-            oom=bool(found.get("OOMKilled")) or ran_out_of_memory,
-            error=str(found.get("Error") or ""),
+            oom=bool(container_state.get("OOMKilled")) or ran_out_of_memory,
+            error=str(container_state.get("Error") or ""),
             memory_bytes=memory,
         )
-    started, finished = moment(str(found.get("StartedAt", ""))), moment(str(found.get("FinishedAt", "")))
+    started, finished = (
+        parse_engine_time(str(container_state.get("StartedAt", ""))),
+        parse_engine_time(str(container_state.get("FinishedAt", ""))),
+    )
     if started and finished and finished < started:
         # The engine records the start after the process began, and a short process has ended by then.
         finished = started
     return Execution(
-        execution_id=str(marks.get(f"{LABEL}.execution", "")),
-        allocation_id=str(marks.get(f"{LABEL}.allocation", "")),
-        deployment_id=str(marks.get(f"{LABEL}.deployment", "")),
+        execution_id=str(labels.get(f"{LABEL}.execution", "")),
+        allocation_id=str(labels.get(f"{LABEL}.allocation", "")),
+        deployment_id=str(labels.get(f"{LABEL}.deployment", "")),
         state=state,
         cause=cause,
         exit_code=code,
         detail=detail,
-        priv_addr=address(document),
-        pid=int(found.get("Pid") or 0),
-        exposed=exposed(document),
-        image_check=json.loads(marks.get(HEALTHCHECK) or "null"),
-        notes=tuple(str(marks.get(NOTES) or "").splitlines()),
+        priv_addr=get_primary_address(document),
+        pid=int(container_state.get("Pid") or 0),
+        exposed=list_exposed_ports(document),
+        image_check=json.loads(labels.get(HEALTHCHECK) or "null"),
+        notes=tuple(str(labels.get(NOTES) or "").splitlines()),
         started_at=started,
-        ended_at=finished if state is State.EXITED else None,
+        ended_at=finished if state is ExecutionState.EXITED else None,
     )
 
 
-def why(code: int, *, oom: bool, error: str, memory_bytes: int) -> tuple[Cause, str]:
+def classify_exit(code: int, *, oom: bool, error: str, memory_bytes: int) -> tuple[Cause, str]:
     """Return the cause of an end and a detail.
 
     The engine's out-of-memory flag means that some process of the container was killed for memory at some time. It
@@ -148,31 +155,31 @@ def why(code: int, *, oom: bool, error: str, memory_bytes: int) -> tuple[Cause, 
     return Cause.EXIT_CODE, detail
 
 
-def not_started(found: Execution, document: Container, last_error: str) -> Execution:
+def detect_failed_start(execution: Execution, document: Container, last_error: str) -> Execution:
     """Return the execution as `start_failed` if its last line says that the init process could not run the command.
 
     The container's first process is an init, so the engine sees the failure of a bad command as a normal exit.
     """
-    said = INIT_FAILED.match(last_error)
-    if said is None:
-        return found
-    text, code = said["tini"], found.exit_code
-    if why := said["why"]:
+    match = INIT_FAILED.match(last_error)
+    if match is None:
+        return execution
+    text, code = match["tini"], execution.exit_code
+    if reason := match["why"]:
         config = document.get("Config") or {}
         program = next(iter([*(config.get("Entrypoint") or ()), *(config.get("Cmd") or ())]), "")
-        text, code = f"exec {program} failed: {why}", 127 if why.startswith("No such file") else 126
+        text, code = f"exec {program} failed: {reason}", 127 if reason.startswith("No such file") else 126
     detail = f"the command cannot be run: {text.strip()}"
-    return replace(found, cause=Cause.START_FAILED, detail=detail, exit_code=code)
+    return replace(execution, cause=Cause.START_FAILED, detail=detail, exit_code=code)
 
 
-def memory_matters_since(found: Execution, *, ended_by_us: bool) -> datetime | None:
+def find_oom_window_start(execution: Execution, *, ended_by_us: bool) -> datetime | None:
     """Return the time since which an out-of-memory kill would explain this end, or None when it would not."""
-    if found.started_at is None or found.ended_at is None:
+    if execution.started_at is None or execution.ended_at is None:
         return None
-    if found.cause is Cause.KILLED and not ended_by_us:
-        return found.started_at
-    if found.cause is Cause.UNHEALTHY:
-        return max(found.started_at, found.ended_at - MEMORY_BEFORE_UNHEALTHY)
+    if execution.cause is Cause.KILLED and not ended_by_us:
+        return execution.started_at
+    if execution.cause is Cause.UNHEALTHY:
+        return max(execution.started_at, execution.ended_at - MEMORY_BEFORE_UNHEALTHY)
     return None
 
 

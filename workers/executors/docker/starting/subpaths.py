@@ -24,13 +24,13 @@ from capabilities.config.numbers import NUMBERS
 from node.workers.locks import hold_file_lock
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.hijack import hijacked
+from workers.executors.docker.hijack import open_hijacked_stream
 from workers.executors.docker.rules.documents import Container, NewContainer, NewMount
-from workers.executors.docker.rules.mounts import SUBPATH, Subpath, subpaths_of
+from workers.executors.docker.rules.mounts import SUBPATH, Subpath, list_subpaths
 from workers.executors.docker.rules.selinux import UNCONFINED
-from workers.executors.docker.starting.volumes import passing
-from workers.executors.docker.streams import frames
-from workers.executors.docker.terminal import chunks_of
+from workers.executors.docker.starting.volumes import create_temporary_container
+from workers.executors.docker.streams import iter_frames
+from workers.executors.docker.terminal import iter_socket_chunks
 from workers.executors.order import Mount
 from workers.images import base
 
@@ -49,20 +49,26 @@ read -r end
 
 
 @contextmanager
-def held(engine: Engine, container: Container, cause: Cause = Cause.START_FAILED) -> Iterator[None]:
+def hold_subpath_mounts(
+    engine: Engine, container: Container, cause: Cause = Cause.START_FAILED
+) -> Iterator[None]:
     """Keep the subpaths of an inspected container mounted. ExecutorError names one that is no folder of its volume."""
-    with ExitStack() as holding:
-        if subpaths := subpaths_of(container):
-            for one in subpaths:
-                _demand_folder(one, cause)
-            with engine.errors("mounting a folder of a volume", cause), _linked(subpaths):
-                said = _hold(engine, _holder(container, subpaths), holding)
-            if said != HELD:
-                raise _unfit(subpaths[int(said) if said.isdigit() else 0], "is no folder in it", cause)
+    with ExitStack() as stack:
+        if subpaths := list_subpaths(container):
+            for subpath in subpaths:
+                _require_folder(subpath, cause)
+            with engine.translate_errors("mounting a folder of a volume", cause), _link_subpaths(subpaths):
+                holder_output = _start_holder(engine, _build_holder_document(container, subpaths), stack)
+            if holder_output != HELD:
+                raise _build_subpath_error(
+                    subpaths[int(holder_output) if holder_output.isdigit() else 0],
+                    "is no folder in it",
+                    cause,
+                )
         yield
 
 
-class Leftovers:
+class SubpathVolumeCleaner:
     """Removes the engine's volumes of a node's subpaths that no container has any more. Their files stay.
 
     The file `mark` spares a node that never had a subpath the question.
@@ -71,17 +77,17 @@ class Leftovers:
     def __init__(self, engine: Engine, node_did: str, mark: Path) -> None:
         self._engine, self._node_did, self._mark = engine, node_did, mark
 
-    def expect(self, mounts: Iterable[Mount]) -> None:
+    def record_mounts(self, mounts: Iterable[Mount]) -> None:
         """Hear of the mounts of a container that is about to be created."""
         if any(mount.subpath for mount in mounts):
             self._mark.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             self._mark.touch()
 
-    def remove(self) -> None:
+    def remove_unused(self) -> None:
         """Remove them. What fails now goes with the next container."""
         if not self._mark.exists():
             return
-        with suppress(ExecutorError), self._engine.errors("removing the mounts of subpaths"):
+        with suppress(ExecutorError), self._engine.translate_errors("removing the mounts of subpaths"):
             client = self._engine.client()
             unused = {"dangling": True, "label": [f"{LABEL}.node={self._node_did}", SUBPATH]}
             for volume in client.volumes(filters=unused)["Volumes"] or ():
@@ -89,49 +95,51 @@ class Leftovers:
                     client.remove_volume(volume["Name"])
 
 
-def _demand_folder(one: Subpath, cause: Cause) -> None:
+def _require_folder(subpath: Subpath, cause: Cause) -> None:
     """Name the usual faults. The holder decides, because the site may not be allowed to look."""
     try:
-        found = (one.volume / one.path).resolve(strict=True)
+        resolved = (subpath.volume / subpath.path).resolve(strict=True)
     except PermissionError:
         return
     except (OSError, RuntimeError):
-        raise _unfit(one, "does not exist; let a service on which this one depends make it", cause) from None
-    if not found.is_relative_to(one.volume.resolve()):
-        raise _unfit(one, "leads out of it by a link", cause)
-    if not found.is_dir():
-        raise _unfit(one, "is no folder; mount the folder above it", cause)
+        raise _build_subpath_error(
+            subpath, "does not exist; let a service on which this one depends make it", cause
+        ) from None
+    if not resolved.is_relative_to(subpath.volume.resolve()):
+        raise _build_subpath_error(subpath, "leads out of it by a link", cause)
+    if not resolved.is_dir():
+        raise _build_subpath_error(subpath, "is no folder; mount the folder above it", cause)
 
 
-def _unfit(one: Subpath, why: str, cause: Cause) -> ExecutorError:
-    return ExecutorError(cause, f"the subpath {one.path!r} of the volume {one.volume.name} {why}")
+def _build_subpath_error(subpath: Subpath, reason: str, cause: Cause) -> ExecutorError:
+    return ExecutorError(cause, f"the subpath {subpath.path!r} of the volume {subpath.volume.name} {reason}")
 
 
 @contextmanager
-def _linked(subpaths: Sequence[Subpath]) -> Iterator[None]:
+def _link_subpaths(subpaths: Sequence[Subpath]) -> Iterator[None]:
     with hold_file_lock(subpaths[0].link.with_name(".subpaths.lock")):
         try:
-            for one in subpaths:
-                one.link.unlink(missing_ok=True)
-                one.link.symlink_to(f"{one.volume.name}/{one.path}")
+            for subpath in subpaths:
+                subpath.link.unlink(missing_ok=True)
+                subpath.link.symlink_to(f"{subpath.volume.name}/{subpath.path}")
             yield
         finally:
-            for one in subpaths:
-                one.link.unlink(missing_ok=True)
+            for subpath in subpaths:
+                subpath.link.unlink(missing_ok=True)
 
 
-def _holder(container: Container, subpaths: Sequence[Subpath]) -> NewContainer:
+def _build_holder_document(container: Container, subpaths: Sequence[Subpath]) -> NewContainer:
     mounts: list[NewMount] = []
     binds: list[str] = []
-    for number, one in enumerate(subpaths):
-        whole: NewMount = {"Type": "bind", "Source": str(one.volume), "Target": f"/whole/{number}"}
+    for number, subpath in enumerate(subpaths):
+        whole: NewMount = {"Type": "bind", "Source": str(subpath.volume), "Target": f"/whole/{number}"}
         mounts.append(whole | {"ReadOnly": True})
         # Docker relabels a volume in `Mounts` for SELinux, and this folder is not checked yet.
-        binds.append(f"{one.name}:/part/{number}:ro,nocopy")
+        binds.append(f"{subpath.name}:/part/{number}:ro,nocopy")
     return {
         "Image": base.REFERENCE,
         "Entrypoint": ["sh", "-c", HOLDER, "holder"],
-        "Cmd": [one.path for one in subpaths],
+        "Cmd": [subpath.path for subpath in subpaths],
         "User": "0:0",
         "OpenStdin": True,
         "StdinOnce": True,
@@ -140,17 +148,19 @@ def _holder(container: Container, subpaths: Sequence[Subpath]) -> NewContainer:
     }
 
 
-def _hold(engine: Engine, document: NewContainer, holding: ExitStack) -> bytes:
-    """Start the holder, which lasts as long as `holding`, and return its answer."""
+def _start_holder(engine: Engine, document: NewContainer, stack: ExitStack) -> bytes:
+    """Start the holder, which lasts as long as `stack`, and return its answer."""
     client = engine.client()
     try:
-        holder = holding.enter_context(passing(engine, document))
+        holder = stack.enter_context(create_temporary_container(engine, document))
     except ImageNotFound:
         with hold_file_lock(settings.DMS_HOME.path("run", "base-image.lock")):
-            base.ensure(client, timeout_s=NUMBERS.docker_timeout_s)
-        holder = holding.enter_context(passing(engine, document))
-    connection, begun = hijacked(engine, f"/containers/{holder}/attach?stream=1&stdin=1&stdout=1", {})
-    holding.enter_context(closing(connection))
+            base.ensure_base_image(client, timeout_s=NUMBERS.docker_timeout_s)
+        holder = stack.enter_context(create_temporary_container(engine, document))
+    connection, buffered = open_hijacked_stream(
+        engine, f"/containers/{holder}/attach?stream=1&stdin=1&stdout=1", {}
+    )
+    stack.enter_context(closing(connection))
     client.start(holder)
     connection.settimeout(NUMBERS.docker_timeout_s)
-    return next(frames(chunks_of(connection, begun)), (0, b""))[1].strip()
+    return next(iter_frames(iter_socket_chunks(connection, buffered)), (0, b""))[1].strip()

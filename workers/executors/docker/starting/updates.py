@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from docker.errors import APIError
 
 from capabilities.config.numbers import NUMBERS
-from workers.executors.docker.engine import Engine, words
+from workers.executors.docker.engine import Engine, describe_api_error
 from workers.executors.docker.rules.documents import Container, HostConfig
 from workers.executors.order import ExecutionRequest
 
@@ -24,7 +24,7 @@ RUNC = ("runc", "io.containerd.runc.v2")
 HAS_ENDED = ("stopped container", "container not running")
 
 
-def may_follow(engine: Engine, request: ExecutionRequest) -> bool:
+def can_limit_after_start(engine: Engine, request: ExecutionRequest) -> bool:
     """Say whether the container may get its limit after its start.
 
     An update writes the rules for devices again, without those that a hook or another runtime has added. The container
@@ -34,7 +34,7 @@ def may_follow(engine: Engine, request: ExecutionRequest) -> bool:
     return plain and not engine.traits.podman and next(iter(engine.runtimes), "") in RUNC
 
 
-def renew(engine: Engine, container: Container, wanted: HostConfig) -> None:
+def sync_container_limits(engine: Engine, container: Container, wanted: HostConfig) -> None:
     """Give an inspected container that does not run the limits in the HostConfig `wanted`."""
     limits = {key: value for key, value in wanted.items() if key in CHANGEABLE and isinstance(value, int)}
     if not engine.traits.can_update_limits or all(
@@ -43,14 +43,14 @@ def renew(engine: Engine, container: Container, wanted: HostConfig) -> None:
         return
     if engine.traits.podman and "NanoCpus" in limits:  # which it ignores in an update
         limits |= {"CpuPeriod": PERIOD_US, "CpuQuota": limits.pop("NanoCpus") * PERIOD_US // 1_000_000_000}
-    update(engine, str(container["Id"]), limits)
+    update_container_limits(engine, str(container["Id"]), limits)
 
 
-def update(engine: Engine, container: str, limits: Mapping[str, int]) -> None:
+def update_container_limits(engine: Engine, container: str, limits: Mapping[str, int]) -> None:
     """Set limits of a container. Harmless when it has just ended."""
-    with engine.errors("setting its limits"):
+    with engine.translate_errors("setting its limits"):
         try:
-            engine.open(
+            engine.open_stream(
                 "POST",
                 f"/containers/{container}/update",
                 params={},
@@ -60,7 +60,7 @@ def update(engine: Engine, container: str, limits: Mapping[str, int]) -> None:
             ).close()
         except APIError as error:
             # A short task may have ended already, even if the engine has not noted that yet.
-            if any(mark in words(error) for mark in HAS_ENDED):
+            if any(mark in describe_api_error(error) for mark in HAS_ENDED):
                 return
             if engine.client().inspect_container(container)["State"].get("Running"):
                 raise

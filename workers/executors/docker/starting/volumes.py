@@ -14,71 +14,82 @@ from docker.errors import NotFound
 
 from deployments.spec.formats.paths import normalize_from_root
 from node.workers.stopping import raise_if_stopping
-from workers.executors.base import EXECUTOR, LABEL, ExecutorError, NotRescued
+from workers.executors.base import EXECUTOR, LABEL, ExecutorError, VolumeRescueError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.rules.container import FOLDER, GO_FOLDER, PASSING
+from workers.executors.docker.rules.container import FOLDER, GO_FOLDER, HELPER_EXECUTOR
 from workers.executors.docker.rules.documents import Container, Image, NewContainer, NewMount
-from workers.executors.docker.rules.mounts import engine_volumes
-from workers.executors.docker.starting.first_files import inside_of
-from workers.executors.order import BEGINS, ExecutionRequest, Mount, Unnamed
-from workers.images.platforms import of_container
-from workers.storage.volume.folders import filling, is_reserved
+from workers.executors.docker.rules.mounts import list_engine_volumes
+from workers.executors.docker.starting.initial_files import open_container_view
+from workers.executors.order import VOLUME_SEED_PATH, ExecutionRequest, Mount, UnnamedVolumeFactory
+from workers.images.platforms import find_container_platform
+from workers.storage.volume.folders import is_reserved_mount_path, lock_new_volumes
 
 
-def declared(engine: Engine, request: ExecutionRequest, image: Image) -> list[str]:
+def list_declared_volumes(engine: Engine, request: ExecutionRequest, image: Image) -> list[str]:
     """Return the paths that the image or the ensemble declares as volumes, and at which nothing else is mounted."""
-    asked = [*((image.get("Config") or {}).get("Volumes") or ()), *(request.workload.unnamed_volumes)]
+    declared_paths = [
+        *((image.get("Config") or {}).get("Volumes") or ()),
+        *(request.workload.unnamed_volumes),
+    ]
     in_memory = [str(folder).partition(":")[0] for folder in request.workload.tmpfs]
     taken = {
         normalize_from_root(path) for path in (*in_memory, *(mount.destination for mount in request.mounts))
     }
-    return _possible(engine, {normalize_from_root(str(path)) for path in asked} - taken)
+    return _filter_mountable(engine, {normalize_from_root(str(path)) for path in declared_paths} - taken)
 
 
-def _possible(engine: Engine, paths: Iterable[str]) -> list[str]:
+def _filter_mountable(engine: Engine, paths: Iterable[str]) -> list[str]:
     """Return the paths at which the node can mount its folders. An engine on another machine does not see them."""
-    return sorted(path for path in paths if engine.is_local and path != "/" and not is_reserved(path))
+    return sorted(
+        path for path in paths if engine.is_local and path != "/" and not is_reserved_mount_path(path)
+    )
 
 
-def fill(engine: Engine, container: Container, request: ExecutionRequest) -> None:
+def populate_volumes(engine: Engine, container: Container, request: ExecutionRequest) -> None:
     """Give the new volumes of an inspected container their first files, and bring the others up to date.
 
     A new volume gets its bundle, or else what the image has at its place. The container itself cannot serve: its mounts
     hide the image's files, may be read-only, and one may lie inside another.
     """
-    with engine.errors("filling a volume"), ExitStack() as made:
-        bare = cache(lambda: made.enter_context(_unstarted(engine, container)))
-        with filling(request.mounts, request.cancelled) as new:
+    with engine.translate_errors("filling a volume"), ExitStack() as stack:
+        bare = cache(lambda: stack.enter_context(_create_unstarted_clone(engine, container)))
+        with lock_new_volumes(request.mounts, request.cancelled) as new:
             beginnings = dict(request.beginnings)
             for folder in new & beginnings.keys():
-                bind: NewMount = {"Type": "bind", "Source": str(folder), "Target": BEGINS}
-                with _unstarted(engine, container, bind) as writer:
-                    engine.client().put_archive(writer, "/", beginnings[folder](inside_of(engine, bare())))
+                bind: NewMount = {"Type": "bind", "Source": str(folder), "Target": VOLUME_SEED_PATH}
+                with _create_unstarted_clone(engine, container, bind) as writer:
+                    engine.client().put_archive(
+                        writer, "/", beginnings[folder](open_container_view(engine, bare()))
+                    )
             for mount in request.mounts:
                 if mount.source in new - beginnings.keys() and not (mount.nocopy or mount.subpath):
                     _copy(engine, container, bare(), mount)
         for merge in request.merges:
-            merge(inside_of(engine, bare()).user)
+            merge(open_container_view(engine, bare()).user)
 
 
-def rescue(engine: Engine, container: Container, unnamed: Unnamed, alive: Callable[[], None]) -> None:
+def rescue_anonymous_volumes(
+    engine: Engine, container: Container, unnamed: UnnamedVolumeFactory, alive: Callable[[], None]
+) -> None:
     """Copy the engine's anonymous volumes of an ended container, which release 0.2 has started, into the node's.
 
-    If that is impossible, the container goes and the engine's volumes stay. NotRescued names them.
+    If that is impossible, the container goes and the engine's volumes stay. VolumeRescueError names them.
     """
-    names = {str(one["Destination"]): str(one["Name"]) for one in engine_volumes(container)}
-    paths = _possible(engine, names)
+    names = {str(volume["Destination"]): str(volume["Name"]) for volume in list_engine_volumes(container)}
+    paths = _filter_mountable(engine, names)
     if not paths:
         return
     try:
-        with engine.errors("copying its volumes"):
+        with engine.translate_errors("copying its volumes"):
             for mount in unnamed(paths):
                 _copy(engine, container, str(container["Id"]), mount, alive)
     except (ExecutorError, OSError) as error:
-        with engine.errors("removing the container"):
+        with engine.translate_errors("removing the container"):
             engine.client().remove_container(container["Id"], force=True)
         left = ", ".join(f"{names[path]} ({path})" for path in paths)
-        raise NotRescued(f"{error}; the files stay in the container engine's volumes {left}") from error
+        raise VolumeRescueError(
+            f"{error}; the files stay in the container engine's volumes {left}"
+        ) from error
 
 
 def _copy(
@@ -109,7 +120,7 @@ def _copy(
 
     # The archive's first entry is the folder itself, so the volume gets its owner and rights, too.
     bind: NewMount = {"Type": "bind", "Source": str(mount.source), "Target": f"/{FOLDER}/{facts['name']}"}
-    with _unstarted(engine, container, bind) as writer, closing(content):
+    with _create_unstarted_clone(engine, container, bind) as writer, closing(content):
         client.put_archive(writer, f"/{FOLDER}", chunks())
 
 
@@ -119,7 +130,9 @@ def _drain(content: Iterable[bytes]) -> None:
         continue
 
 
-def _unstarted(engine: Engine, like: Container, *mounts: NewMount) -> AbstractContextManager[str]:
+def _create_unstarted_clone(
+    engine: Engine, like: Container, *mounts: NewMount
+) -> AbstractContextManager[str]:
     """Give a container of the same image that never starts."""
     document: NewContainer = {
         "Image": like["Image"],
@@ -128,17 +141,23 @@ def _unstarted(engine: Engine, like: Container, *mounts: NewMount) -> AbstractCo
         "Labels": like["Config"].get("Labels") or {},
         "User": like["Config"].get("User") or "",
     }
-    return passing(engine, document, of_container(like))
+    return create_temporary_container(engine, document, find_container_platform(like))
 
 
 @contextmanager
-def passing(engine: Engine, document: NewContainer, platform: str | None = None) -> Iterator[str]:
+def create_temporary_container(
+    engine: Engine, document: NewContainer, platform: str | None = None
+) -> Iterator[str]:
     """Give a container that is no execution and never starts. If the worker is killed, it goes with the deployment."""
-    client, marks = engine.client(), document["Labels"]
-    labels = {key: marks[key] for key in (f"{LABEL}.node", f"{LABEL}.deployment")} | {EXECUTOR: PASSING}
-    made = str(client.create_container_from_config({**document, "Labels": labels}, None, platform)["Id"])  # type: ignore[no-untyped-call]
+    client, source_labels = engine.client(), document["Labels"]
+    labels = {key: source_labels[key] for key in (f"{LABEL}.node", f"{LABEL}.deployment")} | {
+        EXECUTOR: HELPER_EXECUTOR
+    }
+    container_id = str(
+        client.create_container_from_config({**document, "Labels": labels}, None, platform)["Id"]
+    )  # type: ignore[no-untyped-call]
     try:
-        yield made
+        yield container_id
     finally:
         with suppress(NotFound):
-            client.remove_container(made, v=True, force=True)
+            client.remove_container(container_id, v=True, force=True)

@@ -24,11 +24,11 @@ from deployments.access.subnet.rules.wire import (
 # Within the tunnels, a relaying router has one of these ports for each member.
 RELAY_PORTS: Final = range(1024, 5120)
 # This host, loopback, link-local, and multicast with all above it. No other machine has such an address.
-NOWHERE: Final = tuple(map(IPv4Network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3")))
+UNROUTABLE: Final = tuple(map(IPv4Network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3")))
 
 
 @dataclass(frozen=True)
-class Attachment:
+class RouterAttachment:
     """The router's place in a network of the engine. It gets a new `id` whenever it is connected."""
 
     id: str
@@ -41,8 +41,8 @@ class RouterHost:
     """The surroundings of a router: its UDP port, the network of its encrypted side, and its bridges by segment."""
 
     port: int
-    outside: Attachment
-    bridges: Mapping[str, Attachment] = field(default_factory=dict)
+    outside: RouterAttachment
+    bridges: Mapping[str, RouterAttachment] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,7 @@ class Interface:
     subnet: IPv4Network
     address: IPv4Address
     ranges: tuple[IPv4Network, ...]
-    bridge: Attachment | None
+    bridge: RouterAttachment | None
 
     @property
     def reserved(self) -> tuple[IPv4Address, ...]:
@@ -63,7 +63,7 @@ class Interface:
 
 
 @dataclass(frozen=True)
-class Peer:
+class TunnelPeer:
     """The other end of a tunnel. A client has no `address`, because it dials by itself and need not answer a ping."""
 
     member: str
@@ -80,7 +80,7 @@ class Peer:
 
 
 @dataclass(frozen=True)
-class Passage:
+class RelayPath:
     """One direction of a relay. Each side stands for the other one under a port of the relaying router."""
 
     sender: IPv4Address
@@ -90,60 +90,64 @@ class Passage:
 
 
 @dataclass(frozen=True)
-class Layout:
+class RouterLayout:
     """Everything that one router has to do. Other routers reach it at `address` within the tunnels."""
 
     place: RouterHost
     address: IPv4Address | None = None
     host: bool = False
     interfaces: tuple[Interface, ...] = ()
-    peers: tuple[Peer, ...] = ()
-    passages: tuple[Passage, ...] = ()
+    peers: tuple[TunnelPeer, ...] = ()
+    passages: tuple[RelayPath, ...] = ()
     forwards: tuple[AddressForward, ...] = ()
 
 
-def numbered(names: Iterable[str], numbers: range) -> dict[str, int]:
+def assign_stable_numbers(names: Iterable[str], numbers: range) -> dict[str, int]:
     """Give each name a number of its own, which nearly always stays when other names come and go."""
-    given: dict[int, str] = {}
+    name_by_number: dict[int, str] = {}
     for name in sorted(set(names)):
         index = int.from_bytes(hashlib.sha256(name.encode()).digest()[:4])
-        while numbers[index % len(numbers)] in given:
+        while numbers[index % len(numbers)] in name_by_number:
             index += 1
-        given[numbers[index % len(numbers)]] = name
-    return {name: number for number, name in given.items()}
+        name_by_number[numbers[index % len(numbers)]] = name
+    return {name: number for number, name in name_by_number.items()}
 
 
-def within(address: IPv4Address, networks: Iterable[IPv4Network]) -> bool:
+def is_in_networks(address: IPv4Address, networks: Iterable[IPv4Network]) -> bool:
     """Say whether one of the networks has the address."""
     return any(address in network for network in networks)
 
 
-def shares_of(plan: NetworkPlan, member_id: str) -> dict[str, AddressShare]:
+def select_usable_shares(plan: NetworkPlan, member_id: str) -> dict[str, AddressShare]:
     """Return the usable shares of a member by segment, the usual one first. They lie within their subnets."""
-    member, subnets = plan.find_member(member_id), _subnets(plan)
-    found = {}
-    for share in sorted(member.shares if member else (), key=lambda one: one.segment):
+    member, subnets = plan.find_member(member_id), _select_usable_subnets(plan)
+    usable = {}
+    for share in sorted(member.shares if member else (), key=lambda member_share: member_share.segment):
         subnet = subnets.get(share.segment)
-        ranges = tuple(collapse_addresses(one for one in share.ranges if subnet and one.subnet_of(subnet)))
-        if within(share.router, ranges):
-            found[share.segment] = share.model_copy(update={"ranges": ranges})
-    return found
+        ranges = tuple(
+            collapse_addresses(network for network in share.ranges if subnet and network.subnet_of(subnet))
+        )
+        if is_in_networks(share.router, ranges):
+            usable[share.segment] = share.model_copy(update={"ranges": ranges})
+    return usable
 
 
-def _subnets(plan: NetworkPlan) -> dict[str, IPv4Network]:
-    found: dict[str, IPv4Network] = {}
+def _select_usable_subnets(plan: NetworkPlan) -> dict[str, IPv4Network]:
+    subnets: dict[str, IPv4Network] = {}
     for segment in plan.segments:
-        if not any(map(segment.subnet.overlaps, (*NOWHERE, *found.values()))):
-            found.setdefault(segment.key, segment.subnet)
-    return found
+        if not any(map(segment.subnet.overlaps, (*UNROUTABLE, *subnets.values()))):
+            subnets.setdefault(segment.key, segment.subnet)
+    return subnets
 
 
-def layout_of(plan: NetworkPlan, member_id: str, public_key: str, place: RouterHost) -> Layout:
+def compute_router_layout(
+    plan: NetworkPlan, member_id: str, public_key: str, place: RouterHost
+) -> RouterLayout:
     """Return the work of a member's router. A router without a share has none."""
-    shares = {member.id: shares_of(plan, member.id) for member in plan.members}
-    me, subnets = plan.find_member(member_id), _subnets(plan)
+    shares = {member.id: select_usable_shares(plan, member.id) for member in plan.members}
+    me, subnets = plan.find_member(member_id), _select_usable_subnets(plan)
     if me is None or not shares[member_id]:
-        return Layout(place)
+        return RouterLayout(place)
     interfaces = tuple(
         Interface(key, subnets[key], share.router, share.ranges, place.bridges.get(key))
         for key, share in shares[member_id].items()
@@ -153,16 +157,24 @@ def layout_of(plan: NetworkPlan, member_id: str, public_key: str, place: RouterH
         for member in plan.members
         if shares[member.id] and member.via is None
     }
-    reading = _Reading(plan, me, interfaces, shares, addresses, numbered(addresses, RELAY_PORTS), place)
-    peers = tuple(reading.peers(public_key))
-    passages = tuple(reading.passages({peer.member for peer in peers}))
-    return Layout(
-        place, interfaces[0].address, me.host, interfaces, peers, passages, tuple(_forwards(plan, interfaces))
+    reading = _PlanReader(
+        plan, me, interfaces, shares, addresses, assign_stable_numbers(addresses, RELAY_PORTS), place
+    )
+    peers = tuple(reading.list_peers(public_key))
+    passages = tuple(reading.list_relay_paths({peer.member for peer in peers}))
+    return RouterLayout(
+        place,
+        interfaces[0].address,
+        me.host,
+        interfaces,
+        peers,
+        passages,
+        tuple(_resolve_forwards(plan, interfaces)),
     )
 
 
 @dataclass(frozen=True)
-class _Reading:
+class _PlanReader:
     plan: NetworkPlan
     me: NetworkMember
     interfaces: tuple[Interface, ...]
@@ -171,32 +183,39 @@ class _Reading:
     ports: Mapping[str, int]
     place: RouterHost
 
-    def peers(self, own_key: str) -> Iterator[Peer]:
+    def list_peers(self, own_key: str) -> Iterator[TunnelPeer]:
         keys, members = {own_key}, {self.me.id}
         for member in self.plan.members:
             key, address = member.public_key, self.addresses.get(member.id)
             if (
                 not key
-                or not _canonical(key)
+                or not _is_valid_key(key)
                 or key in keys
                 or member.id in members
                 or member.via not in (None, self.me.id)
             ):
                 continue
-            ranges = self._ranges(member)
-            if not ranges or (address and not within(address, ranges)):
+            ranges = self._list_allowed_ranges(member)
+            if not ranges or (address and not is_in_networks(address, ranges)):
                 continue
             keys.add(key)
             members.add(member.id)
             if address is None:
-                yield Peer(member.id, key, None, ranges)
+                yield TunnelPeer(member.id, key, None, ranges)
             else:
-                yield Peer(member.id, key, address, ranges, self._direct(member), self._relay(member))
+                yield TunnelPeer(
+                    member.id,
+                    key,
+                    address,
+                    ranges,
+                    self._list_direct_endpoints(member),
+                    self._find_relay(member),
+                )
 
-    def _ranges(self, member: NetworkMember) -> tuple[IPv4Network, ...]:
+    def _list_allowed_ranges(self, member: NetworkMember) -> tuple[IPv4Network, ...]:
         """Return the addresses from which a peer may send: its own and those of its clients."""
-        holders = [member.id, *(one.id for one in self.plan.members if one.via == member.id)]
-        found = [
+        holders = [member.id, *(client.id for client in self.plan.members if client.via == member.id)]
+        candidates = [
             network
             for holder in holders
             for interface in self.interfaces
@@ -204,46 +223,61 @@ class _Reading:
             for network in share.ranges
         ]
         if address := self.addresses.get(member.id):
-            found.append(IPv4Network(address))
+            candidates.append(IPv4Network(address))
         own = [
-            network for interface in self.interfaces for network in (*interface.ranges, *_gateway(interface))
+            network
+            for interface in self.interfaces
+            for network in (*interface.ranges, *_list_gateway_networks(interface))
         ]
         own.append(self.place.outside.subnet)
-        return tuple(collapse_addresses(one for one in found if not any(map(one.overlaps, own))))
+        return tuple(
+            collapse_addresses(network for network in candidates if not any(map(network.overlaps, own)))
+        )
 
-    def _direct(self, member: NetworkMember) -> tuple[Endpoint, ...]:
-        inside = (*NOWHERE, self.place.outside.subnet, *(interface.subnet for interface in self.interfaces))
-        return tuple(dict.fromkeys(one for one in member.endpoints if not within(one.host, inside)))
+    def _list_direct_endpoints(self, member: NetworkMember) -> tuple[Endpoint, ...]:
+        inside = (
+            *UNROUTABLE,
+            self.place.outside.subnet,
+            *(interface.subnet for interface in self.interfaces),
+        )
+        return tuple(
+            dict.fromkeys(
+                endpoint for endpoint in member.endpoints if not is_in_networks(endpoint.host, inside)
+            )
+        )
 
-    def _relay(self, member: NetworkMember) -> Endpoint | None:
+    def _find_relay(self, member: NetworkMember) -> Endpoint | None:
         pair = {self.me.id, member.id}
-        found = (
+        endpoints = (
             Endpoint(host=self.addresses[relay.by], port=self.ports[member.id])
             for relay in self.plan.relays
             if {relay.left, relay.right} == pair and relay.by in self.addresses and relay.by not in pair
         )
-        return next(found, None)
+        return next(endpoints, None)
 
-    def passages(self, peers: set[str]) -> Iterator[Passage]:
+    def list_relay_paths(self, peers: set[str]) -> Iterator[RelayPath]:
         routers = peers & set(self.addresses)
         for relay in self.plan.relays:
             if relay.by == self.me.id and relay.left != relay.right and {relay.left, relay.right} <= routers:
-                left, right = ((self.addresses[one], self.ports[one]) for one in (relay.left, relay.right))
-                yield Passage(*left, *right)
-                yield Passage(*right, *left)
+                left, right = (
+                    (self.addresses[member_id], self.ports[member_id])
+                    for member_id in (relay.left, relay.right)
+                )
+                yield RelayPath(*left, *right)
+                yield RelayPath(*right, *left)
 
 
-def _canonical(key: str) -> bool:
+def _is_valid_key(key: str) -> bool:
     """Say whether WireGuard reads a key. The last letter has two spare bits, and a key of zeros means none."""
     raw = base64.b64decode(key)
     return any(raw) and base64.b64encode(raw).decode() == key
 
 
-def _gateway(interface: Interface) -> list[IPv4Network]:
+def _list_gateway_networks(interface: Interface) -> list[IPv4Network]:
     return [IPv4Network(interface.bridge.gateway)] if interface.bridge else []
 
 
-def _forwards(plan: NetworkPlan, interfaces: Iterable[Interface]) -> Iterator[AddressForward]:
+def _resolve_forwards(plan: NetworkPlan, interfaces: Iterable[Interface]) -> Iterator[AddressForward]:
     """Yield each old address with the last one of its holder, who may have moved several times."""
     named = {name.address for name in plan.names}
     steps = {forward.old: forward.new for forward in plan.forwards if forward.old not in named}
@@ -254,8 +288,8 @@ def _forwards(plan: NetworkPlan, interfaces: Iterable[Interface]) -> Iterator[Ad
             last = steps[last]
         for interface in interfaces:
             usable = (
-                one in interface.subnet and one not in (*interface.reserved, interface.address)
-                for one in (old, last)
+                address in interface.subnet and address not in (*interface.reserved, interface.address)
+                for address in (old, last)
             )
             if last not in passed and all(usable):
                 yield AddressForward(old=old, new=last)

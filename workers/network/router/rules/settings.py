@@ -13,7 +13,7 @@ from typing import Final
 
 from deployments.access.subnet.rules.wire import MTU, Endpoint, Link, Name, Way
 from workers.network.router.rules import names, packets
-from workers.network.router.rules.layout import Layout, Peer, within
+from workers.network.router.rules.layout import RouterLayout, TunnelPeer, is_in_networks
 
 BRIDGE_MTU: Final = 1500
 # A relayed packet passes the tunnel with the headers of IPv4, UDP and WireGuard.
@@ -36,54 +36,56 @@ NOTHING: Final = "-"
 ROUND_TRIP_MAX_MS: Final = 60_000
 
 
-def files(layout: Layout, private_key: str, known: Sequence[Name], askers: names.Views) -> dict[str, str]:
+def render_router_files(
+    layout: RouterLayout, private_key: str, records: Sequence[Name], askers: names.SegmentsByAddress
+) -> dict[str, str]:
     """Return the router's settings by file name."""
-    views = names.views_of(layout, askers)
+    views = names.build_dns_views(layout, askers)
     return {
         "key": f"{private_key}\n",
         "tunnel": f"{layout.place.port} {BRIDGE_MTU} {layout.place.outside.gateway} {packets.OUTSIDE_GROUP}\n",
-        "tables": _lines(TABLES),
-        "bridges": _lines(_bridges(layout)),
-        "rules": packets.ruleset(layout, views),
-        "routes": _lines(_routes(layout)),
-        "announced": _lines(_announced(layout)),
-        "peers": _lines(map(_peer, layout.peers)),
-        "views": _lines(str(view.port) for view in views),
-        "servers": names.servers(known),
-        **{f"hosts.{view.port}": names.hosts(view, known) for view in views},
+        "tables": _join_lines(TABLES),
+        "bridges": _join_lines(_format_bridges(layout)),
+        "rules": packets.render_router_ruleset(layout, views),
+        "routes": _join_lines(_format_routes(layout)),
+        "announced": _join_lines(_format_announcements(layout)),
+        "peers": _join_lines(map(_format_peer, layout.peers)),
+        "views": _join_lines(str(view.port) for view in views),
+        "servers": names.render_servers_file(records),
+        **{f"hosts.{view.port}": names.render_hosts_file(view, records) for view in views},
     }
 
 
-def digest(settings: Mapping[str, str]) -> str:
+def digest_router_files(settings: Mapping[str, str]) -> str:
     """Return the word by which a router says that it has these settings."""
     return hashlib.sha256(repr(sorted(settings.items())).encode()).hexdigest()[:16]
 
 
-def archive(settings: Mapping[str, str]) -> bytes:
+def pack_router_files(settings: Mapping[str, str]) -> bytes:
     """Return the settings and their digest as a tar archive. The name server cannot read the key."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.USTAR_FORMAT) as tar:
-        for name, text in {**settings, "digest": f"{digest(settings)}\n"}.items():
+        for name, text in {**settings, "digest": f"{digest_router_files(settings)}\n"}.items():
             entry = tarfile.TarInfo(name)
             entry.mode, entry.size = 0o600 if name == "key" else 0o644, len(text.encode())
             tar.addfile(entry, io.BytesIO(text.encode()))
     return buffer.getvalue()
 
 
-def _lines(lines: Iterable[str]) -> str:
+def _join_lines(lines: Iterable[str]) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-def _bridges(layout: Layout) -> Iterator[str]:
+def _format_bridges(layout: RouterLayout) -> Iterator[str]:
     for interface in layout.interfaces:
         if interface.bridge:
             # A new router keeps the hardware address, which its neighbours remember for half a minute.
             hardware = f"02:42:{interface.address.packed.hex(':')}"
-            group = packets.group(layout, interface)
+            group = packets.get_interface_group(layout, interface)
             yield f"{interface.address} {interface.subnet.prefixlen} {group} {hardware} {interface.bridge.id}"
 
 
-def _routes(layout: Layout) -> Iterator[str]:
+def _format_routes(layout: RouterLayout) -> Iterator[str]:
     """Yield the objects of `ip`, without a verb. The kernel answers ARP for whatever it routes into the tunnel."""
     yield f"route default via {layout.place.outside.gateway} mtu lock {OUTSIDE_MTU}"
     for interface in layout.interfaces:
@@ -101,25 +103,28 @@ def _routes(layout: Layout) -> Iterator[str]:
         yield f"route {network} {into} src {layout.address} mtu lock {RELAYED_MTU}"
 
 
-def _announced(layout: Layout) -> Iterator[str]:
+def _format_announcements(layout: RouterLayout) -> Iterator[str]:
     """Yield the addresses that neighbours may still look for elsewhere, each after that of its bridge."""
     for interface in layout.interfaces:
         if interface.bridge:
             old = [forward.old for forward in layout.forwards if forward.old in interface.subnet]
             yield from (
-                f"{interface.address} {one} {interface.bridge.id}" for one in (interface.address, *old)
+                f"{interface.address} {address} {interface.bridge.id}"
+                for address in (interface.address, *old)
             )
 
 
-def _peer(peer: Peer) -> str:
-    relay, *direct = (f"{one.host}:{one.port}" if one else NOTHING for one in (peer.relay, *peer.direct))
+def _format_peer(peer: TunnelPeer) -> str:
+    relay, *direct = (
+        f"{endpoint.host}:{endpoint.port}" if endpoint else NOTHING for endpoint in (peer.relay, *peer.direct)
+    )
     return " ".join(
         [peer.tag, peer.key, str(peer.address or NOTHING), ",".join(map(str, peer.ranges)), relay, *direct]
     )
 
 
 @dataclass(frozen=True)
-class Status:
+class RouterStatus:
     """The last line of a router. `heard` has the endpoint and the round trip of each peer that answers, by its tag."""
 
     digest: str = ""
@@ -127,11 +132,11 @@ class Status:
     heard: Mapping[str, tuple[Endpoint, float | None]] = field(default_factory=dict)
 
 
-def status_of(line: str) -> Status:
+def parse_router_status(line: str) -> RouterStatus:
     """Read `links DIGEST TAG,HOST:PORT,MILLISECONDS ..` or `failed DIGEST WORDS`. Anything else says nothing."""
     match line.split():
         case ["failed", loaded, *words]:
-            return Status(loaded, " ".join(words) or "no reason was given")
+            return RouterStatus(loaded, " ".join(words) or "no reason was given")
         case ["links", loaded, *entries]:
             heard = {}
             for entry in entries:
@@ -141,22 +146,22 @@ def status_of(line: str) -> Status:
                     took = None if round_trip == NOTHING else float(f"{float(round_trip):.2g}")
                     if took is None or 0 <= took <= ROUND_TRIP_MAX_MS:
                         heard[tag] = (Endpoint(host=IPv4Address(host), port=int(port)), took)
-            return Status(loaded, heard=heard)
-    return Status()
+            return RouterStatus(loaded, heard=heard)
+    return RouterStatus()
 
 
-def links(layout: Layout, status: Status) -> tuple[Link, ...]:
+def compute_peer_links(layout: RouterLayout, status: RouterStatus) -> tuple[Link, ...]:
     """Return the way to each peer."""
     tunnelled = [network for peer in layout.peers for network in peer.ranges]
-    found = []
+    peer_links = []
     for peer in layout.peers:
         endpoint, round_trip = status.heard.get(peer.tag, (None, None))
         if endpoint is None:
-            found.append(Link(to=peer.member, way=Way.NONE))
-        elif within(endpoint.host, tunnelled):
-            found.append(Link(to=peer.member, way=Way.RELAYED, round_trip_ms=round_trip))
+            peer_links.append(Link(to=peer.member, way=Way.NONE))
+        elif is_in_networks(endpoint.host, tunnelled):
+            peer_links.append(Link(to=peer.member, way=Way.RELAYED, round_trip_ms=round_trip))
         else:
             # A proxy of the engine hides the sender behind its own address.
             seen_at = None if endpoint.host in layout.place.outside.subnet else endpoint
-            found.append(Link(to=peer.member, way=Way.DIRECT, seen_at=seen_at, round_trip_ms=round_trip))
-    return tuple(found)
+            peer_links.append(Link(to=peer.member, way=Way.DIRECT, seen_at=seen_at, round_trip_ms=round_trip))
+    return tuple(peer_links)

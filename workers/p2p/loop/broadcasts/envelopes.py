@@ -14,7 +14,7 @@ from node.actors.rules.envelope import Envelope, EnvelopeError
 from node.network.admission import REVOCATION, BroadcastHeader
 
 
-class Envelopes:
+class BroadcastInspector:
     """Reads one message after the other, and keeps the last one for further questions about it."""
 
     def __init__(self) -> None:
@@ -32,12 +32,12 @@ class Envelopes:
 
     def describe_missing_capability(self, data: bytes, header: BroadcastHeader) -> str:
         """Return why no token allows this broadcast; empty when one does. Signatures are checked later."""
-        envelope = self._envelope(data)
+        envelope = self._parse_cached(data)
         try:
-            listed = TokenList.parse(envelope.capabilities).tokens
-        except TokenError as fault:
-            return fault.detail
-        for token in listed:
+            tokens = TokenList.parse(envelope.capabilities).tokens
+        except TokenError as error:
+            return error.detail
+        for token in tokens:
             if token.subject != header.author or token.action == "revoke":
                 continue
             if any(implies(topic, header.topic) for topic in token.topics) and any(
@@ -51,7 +51,7 @@ class Envelopes:
     def has_valid_signature(self, data: bytes, header: BroadcastHeader) -> bool:
         """Say whether the author has signed the envelope."""
         try:
-            self._envelope(data).verify()
+            self._parse_cached(data).verify()
         except EnvelopeError:
             return False
         return True
@@ -62,22 +62,22 @@ class Envelopes:
             return ""
         now_ns = time.time_ns()
         try:
-            payload: Any = self._envelope(data).payload()
-            listed = TokenList.from_document(
+            payload: Any = self._parse_cached(data).payload()
+            tokens = TokenList.from_document(
                 payload.get("Token") if isinstance(payload, dict) else None
             ).tokens
-            if len(listed) > NUMBERS.gossip_revocations_max:
-                return f"{len(listed)} revocations, at most {NUMBERS.gossip_revocations_max} in one message"
-            for token in listed:
+            if len(tokens) > NUMBERS.gossip_revocations_max:
+                return f"{len(tokens)} revocations, at most {NUMBERS.gossip_revocations_max} in one message"
+            for token in tokens:
                 if token.action != "revoke":
                     return f"{token.key} is a {token.action} token, not a revocation"
                 if token.expires_ns >= now_ns:
                     verify_token(token, now_ns=now_ns, cache=self._revocations)
-        except Refusal as fault:
-            return fault.detail
+        except Refusal as error:
+            return error.detail
         return ""
 
-    def _envelope(self, data: bytes) -> Envelope:
+    def _parse_cached(self, data: bytes) -> Envelope:
         if self._last is not None and self._last[0] is data:
             return self._last[1]
         return Envelope.parse(data)

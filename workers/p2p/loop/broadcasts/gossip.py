@@ -23,12 +23,12 @@ from capabilities.rules.refusal import Refusal
 from node.network.admission import REVOCATION, TOPICS, AdmissionLimits, GossipAdmission, GossipVerdict
 from node.network.buckets import TokenBucket
 from node.network.scores import WEIGHTS, PeerScore, PeerScores, ScoreEvent, compute_total_score
-from workers.p2p.loop.actor_protocol import protocol_of
-from workers.p2p.loop.broadcasts.envelopes import Envelopes
-from workers.p2p.loop.connections.failures import FAULTS
-from workers.p2p.loop.host import Parts
-from workers.p2p.loop.outside import Calls
-from workers.p2p.loop.storage import scores_read, scores_write
+from workers.p2p.loop.actor_protocol import format_inbox_protocol
+from workers.p2p.loop.broadcasts.envelopes import BroadcastInspector
+from workers.p2p.loop.connections.failures import LIBP2P_ERRORS
+from workers.p2p.loop.host import HostComponents
+from workers.p2p.loop.outside import SiteCallbacks
+from workers.p2p.loop.storage import load_peer_scores, save_peer_scores
 
 logger = logging.getLogger(__name__)
 # Messages of one topic that wait for the site. Beyond that, new ones replace the oldest, which are counted.
@@ -37,66 +37,66 @@ WAITING_MAX = 250
 THREADS = 4
 # For this long a peer's total score is kept if nothing new counts. It fades by about one percent in that time.
 POINTS_KEPT_S = 5.0
-BACKLOG_LOOK_S = 0.1
+BACKLOG_POLL_S = 0.1
 
 
-class Waiting:
+class TopicQueues:
     """Messages that wait for the site, with a queue for each topic, so that one topic cannot push out another.
 
     Revocations come first, then the topic that has waited longest.
     """
 
-    def __init__(self, most: int = WAITING_MAX) -> None:
-        self._most = most
-        self._held: dict[str, deque[tuple[bytes, str]]] = {}
-        self._there = trio.Semaphore(0)
+    def __init__(self, max_length: int = WAITING_MAX) -> None:
+        self._max_length = max_length
+        self._queues: dict[str, deque[tuple[bytes, str]]] = {}
+        self._available = trio.Semaphore(0)
 
     def put(self, topic: str, data: bytes, peer_id: str) -> bool:
         """Add a message; return False when the oldest of its topic was dropped for it."""
-        held = self._held.setdefault(topic, deque())
-        held.append((data, peer_id))
-        if len(held) > self._most:
-            held.popleft()
+        queue = self._queues.setdefault(topic, deque())
+        queue.append((data, peer_id))
+        if len(queue) > self._max_length:
+            queue.popleft()
             return False
-        self._there.release()
+        self._available.release()
         return True
 
     async def take(self) -> tuple[bytes, str]:
         """Return the next message and the peer that sent it, as soon as there is one."""
-        await self._there.acquire()
+        await self._available.acquire()
         topic = (
             REVOCATION
-            if self._held.get(REVOCATION)
-            else next(one for one, held in self._held.items() if held)
+            if self._queues.get(REVOCATION)
+            else next(candidate for candidate, queue in self._queues.items() if queue)
         )
-        held = self._held.pop(topic)
-        found = held.popleft()
+        queue = self._queues.pop(topic)
+        message = queue.popleft()
         # The topic goes to the end of the line.
-        self._held[topic] = held
-        return found
+        self._queues[topic] = queue
+        return message
 
 
 class Gossip:
     """Publishes, judges and scores gossip. `counts`: the number of messages by topic and outcome."""
 
-    def __init__(self, parts: Parts, calls: Calls, kept: Path | None = None) -> None:
-        self._kept, self._changed, self._save_now = kept, False, trio.Event()
+    def __init__(self, parts: HostComponents, calls: SiteCallbacks, scores_path: Path | None = None) -> None:
+        self._scores_path, self._changed, self._save_now = scores_path, False, trio.Event()
         self._pubsub, self._mesh, self._calls = parts.pubsub, parts.router.mesh, calls
         self._store = parts.host.get_peerstore()
         self._buckets = {
             topic: TokenBucket(NUMBERS.p2p_publish_per_s, NUMBERS.p2p_publish_burst) for topic in TOPICS
         }
         self._admission = GossipAdmission(
-            Envelopes(), AdmissionLimits(message_max_bytes=NUMBERS.p2p_gossip_max_bytes)
+            BroadcastInspector(), AdmissionLimits(message_max_bytes=NUMBERS.p2p_gossip_max_bytes)
         )
         self.scores = PeerScores()
-        self.scores.restore(scores_read(kept) if kept else [])
-        self._added: dict[Any, tuple[PeerScore, float, float]] = {}
+        self.scores.restore(load_peer_scores(scores_path) if scores_path else [])
+        self._total_cache: dict[Any, tuple[PeerScore, float, float]] = {}
         # The library takes its score from here and counts nothing itself.
-        parts.router.scorer.params.app_specific_score_fn = self._points
+        parts.router.scorer.params.app_specific_score_fn = self._compute_total_score
         now = time.time()
         self._banned = {score.peer for score in self.scores.list_scores_to_store(now) if score.is_banned(now)}
-        self._waiting = Waiting()
+        self._waiting = TopicQueues()
         # Gossip has threads of its own: other work must not delay messages until they are dropped.
         self._threads = trio.CapacityLimiter(THREADS)
         self.counts: Counter[tuple[str, str]] = Counter()
@@ -109,8 +109,8 @@ class Gossip:
             for topic in TOPICS:
                 nursery.start_soon(self._read, topic, await self._pubsub.subscribe(topic))
             for _ in range(THREADS):
-                nursery.start_soon(self._take, nursery)
-            nursery.start_soon(self._keep)
+                nursery.start_soon(self._deliver_forever, nursery)
+            nursery.start_soon(self._save_scores_forever)
             self._pubsub.watch(self)
 
     async def publish(self, topic: str, envelope: bytes) -> None:
@@ -132,30 +132,30 @@ class Gossip:
         given_up_at = trio.current_time() + NUMBERS.p2p_publish_wait_s
         await trio.sleep(wait_s)
         # Half of each queue is left for the messages that this host passes on.
-        while self._pubsub.backlog(topic) >= NUMBERS.p2p_queue_max // 2:
+        while self._pubsub.count_backlog(topic) >= NUMBERS.p2p_queue_max // 2:
             if trio.current_time() > given_up_at:
                 raise Refusal("busy", f"{topic}: no peer takes messages now", status=503)
-            await trio.sleep(BACKLOG_LOOK_S)
+            await trio.sleep(BACKLOG_POLL_S)
         await self._pubsub.publish(topic, envelope)
         self.counts[topic, "published"] += 1
 
-    def judged(self, peer_id: str, topics: list[str], data: bytes) -> bool:
+    def admit_message(self, peer_id: str, topics: list[str], data: bytes) -> bool:
         """Say whether a message is accepted, and count the result in the score of the peer that forwards it."""
         now = time.time()
         if len(topics) != 1:
-            self.blamed(peer_id, "format")
+            self.penalize(peer_id, "format")
             return False
-        found = self._admission.judge_message(peer_id, topics[0], data, now)
-        self.counts[topics[0], found.check or found.verdict.value] += 1
-        self._noted(peer_id, found.check, found.verdict is GossipVerdict.REJECT, now)
-        return found.verdict is GossipVerdict.ACCEPT
+        judgement = self._admission.judge_message(peer_id, topics[0], data, now)
+        self.counts[topics[0], judgement.check or judgement.verdict.value] += 1
+        self._record_verdict(peer_id, judgement.check, judgement.verdict is GossipVerdict.REJECT, now)
+        return judgement.verdict is GossipVerdict.ACCEPT
 
-    def blamed(self, peer_id: str, check: str) -> None:
+    def penalize(self, peer_id: str, check: str) -> None:
         """Record a failed check against a peer, for data that is no message to judge."""
         self.counts["", check] += 1
-        self._noted(peer_id, check, True, time.time())
+        self._record_verdict(peer_id, check, True, time.time())
 
-    def _noted(self, peer_id: str, check: str, rejected: bool, now: float) -> None:
+    def _record_verdict(self, peer_id: str, check: str, rejected: bool, now: float) -> None:
         before = self.scores.get_score(peer_id, now)
         score = self.scores.record_verdict(peer_id, check, rejected, now)
         self._changed = self._changed or score is not before
@@ -164,17 +164,17 @@ class Gossip:
             self._save_now.set()
             logger.warning("%s is banned for %.0f s: %s", peer_id, score.banned_until - now, score.ban_reason)
 
-    def banned_s(self, peer_id: str) -> float:
+    def get_ban_remaining_s(self, peer_id: str) -> float:
         """Return for how many more seconds a peer is banned."""
         if peer_id not in self._banned:
             return 0.0
         now = time.time()
-        left_s = self.score_of(peer_id).banned_until - now
+        left_s = self.get_score(peer_id).banned_until - now
         if left_s <= 0:
             self._banned.discard(peer_id)
         return max(0.0, left_s)
 
-    def greeted(self, peer_id: str) -> None:
+    def credit_hello(self, peer_id: str) -> None:
         """Credit a peer, once, for answering a hello."""
         self._credit(peer_id, ScoreEvent.HELLO_BOTH)
 
@@ -189,64 +189,64 @@ class Gossip:
         for peer in set().union(*self._mesh.values()):
             self._credit(str(peer), ScoreEvent.MESH_SECONDS, seconds)
             with contextlib.suppress(PeerStoreError):
-                if self._store.supports_protocols(peer, [protocol_of("")]):
+                if self._store.supports_protocols(peer, [format_inbox_protocol("")]):
                     self._credit(str(peer), ScoreEvent.PROTOCOL)
 
-    async def _keep(self) -> None:
+    async def _save_scores_forever(self) -> None:
         """Store changed scores regularly, after each new ban, and at the end."""
-        looked = time.monotonic()
+        credited_at = time.monotonic()
         try:
             while True:
                 with trio.move_on_after(NUMBERS.score_save_s):
                     await self._save_now.wait()
                 self._save_now = trio.Event()
-                looked, before = time.monotonic(), looked
-                self._credit_neighbours(looked - before)
-                if self._kept and self._changed:
+                credited_at, before = time.monotonic(), credited_at
+                self._credit_neighbours(credited_at - before)
+                if self._scores_path and self._changed:
                     self._changed = False
                     rows = self.scores.list_scores_to_store(time.time())
-                    await trio.to_thread.run_sync(scores_write, self._kept, rows)
+                    await trio.to_thread.run_sync(save_peer_scores, self._scores_path, rows)
         finally:
-            if self._kept and self._changed:
-                scores_write(self._kept, self.scores.list_scores_to_store(time.time()))
+            if self._scores_path and self._changed:
+                save_peer_scores(self._scores_path, self.scores.list_scores_to_store(time.time()))
 
-    def score_of(self, peer_id: str) -> PeerScore:
+    def get_score(self, peer_id: str) -> PeerScore:
         """Return the score of a peer."""
         return self.scores.get_score(peer_id, time.time())
 
-    def _points(self, peer: Any) -> float:
+    def _compute_total_score(self, peer: Any) -> float:
         """Return a peer's total score. The library asks for it several times at each heartbeat."""
-        now, score = time.time(), self.score_of(str(peer))
+        now, score = time.time(), self.get_score(str(peer))
         if not score.counts:
             return 0.0
-        before = self._added.get(peer)
+        before = self._total_cache.get(peer)
         if before is None or before[0] is not score or now - before[1] > POINTS_KEPT_S:
-            if len(self._added) > NUMBERS.p2p_connections_max:
-                self._added.clear()
-            before = self._added[peer] = (score, now, compute_total_score(score, now))
+            if len(self._total_cache) > NUMBERS.p2p_connections_max:
+                self._total_cache.clear()
+            before = self._total_cache[peer] = (score, now, compute_total_score(score, now))
         return before[2]
 
     async def _read(self, topic: str, subscription: Any) -> None:
         while True:
             message = await subscription.get()
-            if not self._waiting.put(topic, bytes(message.data), str(_peer(message.from_id))):
+            if not self._waiting.put(topic, bytes(message.data), str(_parse_peer_id(message.from_id))):
                 self.counts[topic, "overtaken"] += 1
 
-    async def _take(self, nursery: trio.Nursery) -> None:
+    async def _deliver_forever(self, nursery: trio.Nursery) -> None:
         while True:
             data, peer_id = await self._waiting.take()
             try:
-                take = functools.partial(self._calls.gossip, data, peer_id)
-                answer = await trio.to_thread.run_sync(take, limiter=self._threads)
-            except FAULTS:
+                deliver = functools.partial(self._calls.receive_gossip, data, peer_id)
+                response = await trio.to_thread.run_sync(deliver, limiter=self._threads)
+            except LIBP2P_ERRORS:
                 logger.exception("a message of %s", peer_id)
                 continue
-            if answer and self.reply:
+            if response and self.reply:
                 # A peer that cannot be reached must not delay other messages.
-                nursery.start_soon(self.reply, *answer)
+                nursery.start_soon(self.reply, *response)
 
 
-def _peer(raw: bytes) -> Any:
+def _parse_peer_id(raw: bytes) -> Any:
     from libp2p.peer.id import ID
 
     return ID(raw)

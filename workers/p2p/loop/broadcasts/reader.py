@@ -25,7 +25,7 @@ from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
 from capabilities.config.numbers import NUMBERS
 from node.network.buckets import TokenBucket
-from workers.p2p.loop.connections.failures import FAULTS, unspoken
+from workers.p2p.loop.connections.failures import LIBP2P_ERRORS, is_protocol_unsupported
 from workers.p2p.rules.framing import ReadAhead
 
 logger = logging.getLogger(__name__)
@@ -33,16 +33,16 @@ logger = logging.getLogger(__name__)
 UNWANTED_COSTS = 0.25
 
 
-class Watch(Protocol):
+class GossipJudge(Protocol):
     """Judges what is read. `peer_id` is the peer that sends a message, not its author."""
 
-    def judged(self, peer_id: str, topics: list[str], data: bytes) -> bool:
+    def admit_message(self, peer_id: str, topics: list[str], data: bytes) -> bool:
         """Say whether a message is accepted."""
 
-    def blamed(self, peer_id: str, check: str) -> None:
+    def penalize(self, peer_id: str, check: str) -> None:
         """Record a failed check of `node.network.admission` against a peer."""
 
-    def banned_s(self, peer_id: str) -> float:
+    def get_ban_remaining_s(self, peer_id: str) -> float:
         """Return for how many more seconds a peer is banned."""
 
 
@@ -51,43 +51,43 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self._watch: Watch | None = None
+        self._watch: GossipJudge | None = None
         self._watching = trio.Event()
         self._paces: dict[str, TokenBucket] = {}
         self._streams: Counter[str] = Counter()
 
-    def watch(self, watch: Watch) -> None:
+    def watch(self, watch: GossipJudge) -> None:
         """Begin to read; `watch` judges the messages."""
         self._watch = watch
         self._watching.set()
 
-    def backlog(self, topic: str) -> int:
+    def count_backlog(self, topic: str) -> int:
         """Return how many packets wait for the fastest peer of a topic. One slow peer must not hold up the others."""
         peers = self.peer_topics.get(topic, ())
         return min((len(self.peer_queues[peer]) for peer in peers if peer in self.peer_queues), default=0)
 
     async def stream_handler(self, stream: Any) -> None:
         """Read a peer's stream until it ends; reset it when the peer has too many."""
-        who = str(stream.muxed_conn.peer_id)
-        self._streams[who] += 1
+        peer_id = str(stream.muxed_conn.peer_id)
+        self._streams[peer_id] += 1
         try:
-            if self._streams[who] <= NUMBERS.p2p_gossip_streams_of_peer:
+            if self._streams[peer_id] <= NUMBERS.p2p_gossip_streams_of_peer:
                 await self._watching.wait()
                 await self.continuously_read_stream(stream)
         except IncompleteReadError:
             self._handle_dead_peer(stream.muxed_conn.peer_id)
-        except FAULTS as fault:
+        except LIBP2P_ERRORS as error:
             # The peer may still be there. Starting again now would end its own stream, and so on.
-            logger.debug("a gossip stream of %s: %s", who, fault)
+            logger.debug("a gossip stream of %s: %s", peer_id, error)
         finally:
             with trio.CancelScope(shield=True), trio.move_on_after(1.0):
                 await stream.reset()
-            self._streams[who] -= 1
-            if not self._streams[who]:
-                del self._streams[who]
-                if not self._host_has(stream.muxed_conn.peer_id):
+            self._streams[peer_id] -= 1
+            if not self._streams[peer_id]:
+                del self._streams[peer_id]
+                if not self._is_peer_connected(stream.muxed_conn.peer_id):
                     # The rate limit stays while the peer is connected, so that a new stream does not reset it.
-                    self._paces.pop(who, None)
+                    self._paces.pop(peer_id, None)
                     self._forget_all_subscriptions(stream.muxed_conn.peer_id)
 
     async def handle_dead_peer_queue(self) -> None:
@@ -99,8 +99,10 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
         async with self.dead_peer_receive_channel as losses:
             self.event_handle_dead_peer_queue_started.set()
             async for peer in losses:
-                connections = (one.muxed_conn for one in self.host.get_network().get_connections(peer))
-                living = [one for one in connections if not one.is_closed]
+                connections = (
+                    connection.muxed_conn for connection in self.host.get_network().get_connections(peer)
+                )
+                living = [connection for connection in connections if not connection.is_closed]
                 if not living or (peer in self.peers and self.peers[peer].muxed_conn not in living):
                     self._handle_dead_peer(peer)
 
@@ -108,10 +110,10 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
         """Begin to gossip with a peer. Allow a new try after a slow negotiation, which the library would not make."""
         try:
             await super()._handle_new_peer(peer_id)
-        except StreamFailure as fault:
-            if unspoken(fault):
+        except StreamFailure as error:
+            if is_protocol_unsupported(error):
                 raise
-            raise SwarmException(f"{fault}") from fault
+            raise SwarmException(f"{error}") from error
 
     def _forget_all_subscriptions(self, peer_id: Any) -> None:
         """Forget the subscriptions of a peer, but only when all of its own streams have ended.
@@ -128,28 +130,28 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
     async def continuously_read_stream(self, stream: Any) -> None:
         """Handle one packet after the other."""
         peer = stream.muxed_conn.peer_id
-        who, watch = str(peer), self._watch
+        peer_id, watch = str(peer), self._watch
         assert watch is not None  # noqa: S101 - for the type checker: `stream_handler` has waited
         pace = self._paces.setdefault(
-            who, TokenBucket(NUMBERS.p2p_gossip_read_per_s, NUMBERS.p2p_gossip_read_burst)
+            peer_id, TokenBucket(NUMBERS.p2p_gossip_read_per_s, NUMBERS.p2p_gossip_read_burst)
         )
         record, reader = b"", ReadAhead(stream.read)
         while self.manager.is_running:
-            while (banned_s := watch.banned_s(who)) > 0:
+            while (banned_s := watch.get_ban_remaining_s(peer_id)) > 0:
                 await trio.sleep(min(banned_s, 1.0))
             try:
                 read = await read_varint_prefixed_bytes_limited(reader, NUMBERS.p2p_gossip_read_max_bytes)
                 rpc = rpc_pb2.RPC.FromString(read)
             except MessageTooLarge:
-                watch.blamed(who, "size")
+                watch.penalize(peer_id, "size")
                 return
             except (DecodeError, ParseError):
-                watch.blamed(who, "format")
+                watch.penalize(peer_id, "format")
                 return
             for _ in range(max(1, len(rpc.publish))):
-                wait_s = pace.spend(trio.current_time(), _costs(rpc))
+                wait_s = pace.spend(trio.current_time(), _compute_cost(rpc))
                 if wait_s > 0:
-                    watch.blamed(who, "rate")
+                    watch.penalize(peer_id, "rate")
                     await trio.sleep(wait_s)
             # Every packet contains its sender's record, which rarely changes: verify it only then.
             if rpc.HasField("senderRecord") and rpc.senderRecord != record:
@@ -157,27 +159,27 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
                     continue
                 record = rpc.senderRecord
             rpc.ClearField("senderRecord")
-            await self._taken(peer, rpc)
+            await self._handle_packet(peer, rpc)
 
-    async def _taken(self, peer: Any, rpc: Any) -> None:
+    async def _handle_packet(self, peer: Any, rpc: Any) -> None:
         for message in rpc.publish:
             await self.push_msg(peer, message)
         for subscription in rpc.subscriptions[: self.max_subscriptions_per_rpc]:
             self.handle_subscription(peer, subscription)
         if rpc.HasField("control"):
-            self._bounded(rpc.control)
+            self._trim_control(rpc.control)
             await self.router.handle_rpc(rpc, peer)
         # Other tasks run between two packets, however much one peer sends.
         await trio.lowlevel.checkpoint()
 
-    def _bounded(self, control: Any) -> None:
+    def _trim_control(self, control: Any) -> None:
         """Remove control messages for other topics, and those above the limit of each kind."""
-        for listed in (control.ihave, control.graft, control.prune):
-            known = [one for one in listed if one.topicID in self.allowed_topics]
-            del listed[:]
-            listed.extend(known)
-        for listed in (control.ihave, control.graft, control.prune, control.iwant, control.idontwant):
-            del listed[NUMBERS.p2p_gossip_controls_max :]
+        for controls in (control.ihave, control.graft, control.prune):
+            allowed = [message for message in controls if message.topicID in self.allowed_topics]
+            del controls[:]
+            controls.extend(allowed)
+        for controls in (control.ihave, control.graft, control.prune, control.iwant, control.idontwant):
+            del controls[NUMBERS.p2p_gossip_controls_max :]
 
     async def push_msg(self, msg_forwarder: Any, msg: Any) -> None:
         """Judge a message, and pass it on when it is accepted."""
@@ -188,30 +190,32 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
             await self.router.publish(me, msg)
             return
         assert watch is not None  # noqa: S101 - for the type checker: `stream_handler` has waited
-        who, topics = str(msg_forwarder), list(msg.topicIDs)
+        peer_id, topics = str(msg_forwarder), list(msg.topicIDs)
         if not self._is_subscribed_to_msg(msg):
-            watch.blamed(who, "topic")
-        elif watch.banned_s(who) > 0 or self._is_msg_seen(msg):
+            watch.penalize(peer_id, "topic")
+        elif watch.get_ban_remaining_s(peer_id) > 0 or self._is_msg_seen(msg):
             return
-        elif not _signed(msg):
-            watch.blamed(who, "signature")
-        elif watch.judged(who, topics, msg.data) and msg.from_id != me.to_bytes():
+        elif not _has_valid_signature(msg):
+            watch.penalize(peer_id, "signature")
+        elif watch.admit_message(peer_id, topics, msg.data) and msg.from_id != me.to_bytes():
             self._mark_msg_seen(msg)
             self.notify_subscriptions(msg)
             await self.router.publish(msg_forwarder, msg)
 
-    def _host_has(self, peer: Any) -> bool:
+    def _is_peer_connected(self, peer: Any) -> bool:
         return bool(self.host.get_network().get_connections(peer))
 
 
-def _costs(rpc: Any) -> float:
+def _compute_cost(rpc: Any) -> float:
     """Return the cost of each message in a packet, or of the packet when it has none."""
-    says = rpc.control
-    more = rpc.publish or rpc.subscriptions or says.ihave or says.iwant or says.graft or says.prune
-    return UNWANTED_COSTS if says.idontwant and not more else 1.0
+    control = rpc.control
+    more = (
+        rpc.publish or rpc.subscriptions or control.ihave or control.iwant or control.graft or control.prune
+    )
+    return UNWANTED_COSTS if control.idontwant and not more else 1.0
 
 
-def _signed(message: Any) -> bool:
+def _has_valid_signature(message: Any) -> bool:
     try:
         return bool(signature_validator(message))
     except Exception:  # noqa: BLE001 - the library raises anything for an invalid key

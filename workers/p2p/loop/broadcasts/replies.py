@@ -16,41 +16,41 @@ from node.actors.rules.envelope import Envelope, EnvelopeError
 from node.actors.rules.handle import ROOT_INBOX
 from node.network.buckets import TokenBucket
 from workers.p2p.control import BODY_MAX_BYTES
-from workers.p2p.loop.actor_protocol import Messages
+from workers.p2p.loop.actor_protocol import ActorProtocol
 from workers.p2p.loop.broadcasts.gossip import Gossip
 
 
 class ReplyCollector:
-    """Publishes broadcasts of this site's users and collects replies. `there`: returns how many members may reply."""
+    """Publishes broadcasts of this site's users and collects replies. `count_members`: returns how many members may reply."""
 
-    def __init__(self, messages: Messages, gossip: Gossip, there: Callable[[], int]) -> None:
-        self._messages, self._gossip, self._there = messages, gossip, there
+    def __init__(self, messages: ActorProtocol, gossip: Gossip, count_members: Callable[[], int]) -> None:
+        self._messages, self._gossip, self._count_members = messages, gossip, count_members
         # Peers blame this host for a flood of messages, whoever has signed them.
         self._pace = TokenBucket(NUMBERS.gossip_author_per_s, NUMBERS.gossip_author_burst)
 
     async def gather(self, envelope: bytes, timeout_s: float) -> bytes:
         """Publish a broadcast; return a JSON list with one reply of each host, when all have replied or time is up."""
-        question, heard, left = Envelope.parse(envelope), dict[str, bytes](), BODY_MAX_BYTES - 2
-        if not self._there():
+        request, replies, left = Envelope.parse(envelope), dict[str, bytes](), BODY_MAX_BYTES - 2
+        if not self._count_members():
             return b"[]"
         if not self._pace.take(trio.current_time()):
             raise Refusal("busy", "the users of this site send too many broadcasts", status=429)
-        inbox = question.sender.inbox or ROOT_INBOX
+        inbox = request.sender.inbox or ROOT_INBOX
         with (
-            self._messages.awaited(
-                "", question.reply_to, inbox, NUMBERS.p2p_gossip_replies_of_all
-            ) as answers,
+            self._messages.expect_responses(
+                "", request.reply_to, inbox, NUMBERS.p2p_gossip_replies_of_all
+            ) as responses,
             trio.move_on_after(timeout_s),
         ):
-            await self._gossip.publish(question.topic, envelope)
-            while len(heard) < self._there():
-                data = await answers.receive()
+            await self._gossip.publish(request.topic, envelope)
+            while len(replies) < self._count_members():
+                data = await responses.receive()
                 with contextlib.suppress(EnvelopeError):
                     host = Envelope.parse(data).sender.host
-                    if host not in heard and len(data) < left:
-                        heard[host] = data
+                    if host not in replies and len(data) < left:
+                        replies[host] = data
                         left -= len(data) + 1
-        return b"[" + b",".join(heard.values()) + b"]"
+        return b"[" + b",".join(replies.values()) + b"]"
 
 
 logger = logging.getLogger(__name__)
@@ -59,23 +59,23 @@ logger = logging.getLogger(__name__)
 class ReplySender:
     """Sends replies to broadcasts, a few per second in all. In a large network only some members reply, by lot.
 
-    `there`: returns the number of members; `counts`: counts replies that are left out, as `unanswered`.
+    `count_members`: returns the number of members; `counts`: counts replies that are left out, as `unanswered`.
     """
 
     def __init__(
-        self, messages: Messages, there: Callable[[], int], counts: Counter[tuple[str, str]]
+        self, messages: ActorProtocol, count_members: Callable[[], int], counts: Counter[tuple[str, str]]
     ) -> None:
-        self._messages, self._there, self._counts = messages, there, counts
+        self._messages, self._count_members, self._counts = messages, count_members, counts
         self._pace = TokenBucket(NUMBERS.p2p_gossip_replies_per_s, NUMBERS.p2p_gossip_replies_burst)
 
     async def send(self, peer_id: str, reply: bytes) -> None:
         """Send a reply to the peer, or leave it out. Never raises."""
-        drawn = random.random() * self._there() < NUMBERS.p2p_gossip_replies_of_all  # noqa: S311 - spreads load
+        drawn = random.random() * self._count_members() < NUMBERS.p2p_gossip_replies_of_all  # noqa: S311 - spreads load
         if not drawn or not self._pace.take(trio.current_time()):
             self._counts["", "unanswered"] += 1
             return
         timeout_s, connect_s = NUMBERS.p2p_message_timeout_s, NUMBERS.peer_connect_timeout_s
         try:
-            await self._messages.carry(peer_id, [], reply, "send", timeout_s, connect_s)
-        except Exception as fault:  # noqa: BLE001 - the library raises anything, and no caller waits
-            logger.debug("a reply to a broadcast of %s: %s", peer_id, fault)
+            await self._messages.send_envelope(peer_id, [], reply, "send", timeout_s, connect_s)
+        except Exception as error:  # noqa: BLE001 - the library raises anything, and no caller waits
+            logger.debug("a reply to a broadcast of %s: %s", peer_id, error)

@@ -9,7 +9,7 @@ from libp2p.pubsub.gossipsub import GossipSub
 from capabilities.config.numbers import NUMBERS
 
 
-class Router(GossipSub):  # type: ignore[misc]  # the library's types are loose
+class GossipRouter(GossipSub):  # type: ignore[misc]  # the library's types are loose
     """Tells its peers that it has a message already (IDONTWANT) only when the message is large.
 
     https://github.com/libp2p/specs/blob/master/pubsub/gossipsub/gossipsub-v1.2.md
@@ -19,6 +19,8 @@ class Router(GossipSub):  # type: ignore[misc]  # the library's types are loose
 
     async def emit_idontwant(self, msg_ids: list[bytes], *more: Any, **options: Any) -> None:
         """Send the notice to a peer, unless all its messages are small."""
-        messages = (self.mcache.get(one) for one in msg_ids)
-        if any(one is None or len(one.data) >= NUMBERS.p2p_gossip_large_bytes for one in messages):
+        messages = (self.mcache.get(message_id) for message_id in msg_ids)
+        if any(
+            message is None or len(message.data) >= NUMBERS.p2p_gossip_large_bytes for message in messages
+        ):
             await super().emit_idontwant(msg_ids, *more, **options)

@@ -20,23 +20,30 @@ from libp2p.peer.id import ID
 
 from capabilities.config.numbers import NUMBERS
 from workers.p2p.loop.connections.backoff import Backoff
-from workers.p2p.loop.connections.failures import FAULTS, SILENT, failed, opens, step_of, words
-from workers.p2p.loop.connections.names import ways_of
-from workers.p2p.loop.connections.relays import CIRCUIT, HOP, relay_of, through
-from workers.p2p.loop.connections.timeouts import Timeouts
-from workers.p2p.loop.host import Parts
-from workers.p2p.loop.outside import Wanted
+from workers.p2p.loop.connections.failures import (
+    LIBP2P_ERRORS,
+    SILENT,
+    build_unreachable_error,
+    can_open_tcp,
+    classify_dial_failure,
+    format_error_chain,
+)
+from workers.p2p.loop.connections.names import resolve_dial_addresses
+from workers.p2p.loop.connections.relays import CIRCUIT, HOP, connect_through_relay, parse_relay_id
+from workers.p2p.loop.connections.timeouts import LoadAwareTimeouts
+from workers.p2p.loop.host import HostComponents
+from workers.p2p.loop.outside import WantedPeer
 
 logger = logging.getLogger(__name__)
-KNOWN_S = 3_600
+ADDRESS_TTL_S = 3_600
 # The part of a connection's time limit that is left to find out why the connection failed.
 EXPLAIN_PART = 0.25
 # Return a peer by its name. Each message needs this, and decoding base58 takes as long as sending one.
-named = functools.lru_cache(NUMBERS.members_max)(ID.from_string)
+parse_peer_id = functools.lru_cache(NUMBERS.members_max)(ID.from_string)
 
 
 @dataclass(slots=True)
-class Link:
+class PeerLink:
     """The state of one peer: when to dial it again, its round trip, and since when it is connected."""
 
     backoff: Backoff = field(
@@ -52,57 +59,59 @@ class Link:
 class Dialer:
     """Connects to peers on request, and knows the open connections."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: HostComponents) -> None:
         self._host, self._dht = parts.host, parts.dht
         self._network: Any = parts.host.get_network()
         self._network.retry_config = RetryConfig(max_retries=0)
-        self._timeouts = Timeouts()
+        self._timeouts = LoadAwareTimeouts()
         # The peers that this host keeps connected. Only these are asked to relay.
-        self._wanted: dict[str, Wanted] = {}
+        self._wanted: dict[str, WantedPeer] = {}
         # Called with a peer that is still reached only through a relay.
-        self.relayed: Callable[[str], None] = lambda peer_id: None
-        self.links: dict[str, Link] = {}
+        self.on_still_relayed: Callable[[str], None] = lambda peer_id: None
+        self.links: dict[str, PeerLink] = {}
         self.own = str(parts.host.get_id())
 
-    def link(self, peer_id: str) -> Link:
+    def get_link(self, peer_id: str) -> PeerLink:
         """Return the state of the peer."""
-        return self.links.setdefault(peer_id, Link())
+        return self.links.setdefault(peer_id, PeerLink())
 
     def connections(self, peer_id: str) -> list[Any]:
         """Return the open connections with a peer; none when `peer_id` is not valid, since others may have sent it."""
         try:
-            found = self._network.get_connections(named(peer_id))
+            connections = self._network.get_connections(parse_peer_id(peer_id))
         except ValueError:
             return []
-        return [one for one in found if not one.is_closed]
+        return [connection for connection in connections if not connection.is_closed]
 
-    def connected(self) -> list[str]:
+    def list_connected_peers(self) -> list[str]:
         """Return the connected peers."""
-        found = self._network.get_connections_map().items()
-        return [str(peer) for peer, conns in found if any(not one.is_closed for one in conns)]
+        by_peer = self._network.get_connections_map().items()
+        return [str(peer) for peer, conns in by_peer if any(not connection.is_closed for connection in conns)]
 
-    def addresses(self, peer_id: str) -> list[str]:
+    def list_addresses(self, peer_id: str) -> list[str]:
         """Return the addresses at which a peer is connected."""
-        found = []
-        for one in self.connections(peer_id):
+        addresses = []
+        for connection in self.connections(peer_id):
             try:
-                found += [_shown(str(address)) for address in one.get_transport_addresses()]
-            except FAULTS:
+                addresses += [
+                    _strip_peer_id(str(address)) for address in connection.get_transport_addresses()
+                ]
+            except LIBP2P_ERRORS:
                 continue
-        return list(dict.fromkeys(found))
+        return list(dict.fromkeys(addresses))
 
-    def source(self, peer_id: str) -> str:
+    def get_remote_ip(self, peer_id: str) -> str:
         """Return the IP address at the other end of a socket to the peer; empty if only a relay connects the two."""
-        for one in self.connections(peer_id):
-            with contextlib.suppress(*FAULTS):
+        for connection in self.connections(peer_id):
+            with contextlib.suppress(*LIBP2P_ERRORS):
                 # The addresses of a connection may be those that the peer has announced; its socket does not lie.
-                if not is_relayed(one) and (remote := one.muxed_conn.get_remote_address()):
+                if not is_relayed(connection) and (remote := connection.muxed_conn.get_remote_address()):
                     return str(remote[0])
         return ""
 
-    def direct(self, peer_id: str) -> bool:
+    def is_direct(self, peer_id: str) -> bool:
         """Say whether the peer is connected without a relay."""
-        return any(not relay_of(one) for one in self.addresses(peer_id))
+        return any(not parse_relay_id(address) for address in self.list_addresses(peer_id))
 
     async def connect(
         self, peer_id: str, addresses: Sequence[str], *, timeout_s: float, explain: bool = True
@@ -114,10 +123,10 @@ class Dialer:
         """
         if self.connections(peer_id):
             return
-        link = self.link(peer_id)
+        link = self.get_link(peer_id)
         where = f"/p2p/{peer_id}"
-        last: BaseException | None = None
-        looking = False
+        last_error: BaseException | None = None
+        resolving = False
         ends_at, explain_s = trio.current_time() + timeout_s, timeout_s * EXPLAIN_PART
         if explain:
             timeout_s *= 1 - EXPLAIN_PART
@@ -128,118 +137,129 @@ class Dialer:
             async with link.lock:
                 if self.connections(peer_id):
                     return
-                relays = self._relays(peer_id)
+                relays = self._list_relays(peer_id)
                 # A firewall may drop packets without an answer: keep half of the time for the relays.
                 with limited(timeout_s / 2 if relays else timeout_s) as directly:
-                    looking = True
-                    ways = await self._ways(peer_id, addresses)
-                    looking = False
-                    for address in ways:
+                    resolving = True
+                    candidates = await self._list_dial_addresses(peer_id, addresses)
+                    resolving = False
+                    for address in candidates:
                         try:
                             await self._dial(peer_id, address)
-                        except FAULTS as fault:
-                            last = fault
+                        except LIBP2P_ERRORS as error:
+                            last_error = error
                             where = f"{address}/p2p/{peer_id}"
                             continue
                         return
-                if await self._through(relays, peer_id):
+                if await self._try_relays(relays, peer_id):
                     return
                 if directly.cancelled_caught:
-                    last = trio.TooSlowError()
-                elif last is None:
-                    raise failed("resolve", where, "no address of it is known here", again=True)
-        if looking:
-            raise failed("resolve", where, f"no address of it was found in {timeout_s:.1f} s", again=True)
-        why: BaseException | str = f"it took more than {timeout_s:.1f} s"
-        if last is not None and not isinstance(last, trio.TooSlowError):
-            why = last
-            if (step := step_of(last)) != "connect":
-                raise failed(step, where, why, again=True)
+                    last_error = trio.TooSlowError()
+                elif last_error is None:
+                    raise build_unreachable_error(
+                        "resolve", where, "no address of it is known here", again=True
+                    )
+        if resolving:
+            raise build_unreachable_error(
+                "resolve", where, f"no address of it was found in {timeout_s:.1f} s", again=True
+            )
+        reason: BaseException | str = f"it took more than {timeout_s:.1f} s"
+        if last_error is not None and not isinstance(last_error, trio.TooSlowError):
+            reason = last_error
+            if (step := classify_dial_failure(last_error)) != "connect":
+                raise build_unreachable_error(step, where, reason, again=True)
         # On a busy machine the time may be over already: the test still gets its part.
         with trio.move_on_at(max(ends_at, trio.current_time() + explain_s)):
-            if explain and await opens(addresses):
-                raise failed("tls", where, f"{SILENT}: {words(why)}", again=True)
-        raise failed("connect", where, why, again=True)
+            if explain and await can_open_tcp(addresses):
+                raise build_unreachable_error(
+                    "tls", where, f"{SILENT}: {format_error_chain(reason)}", again=True
+                )
+        raise build_unreachable_error("connect", where, reason, again=True)
 
-    def _relays(self, peer_id: str) -> list[str]:
+    def _list_relays(self, peer_id: str) -> list[str]:
         """Return the peers that could relay a connection to this one, the nearest first."""
         store = self._host.get_peerstore()
-        found = [
-            (self.link(one).rtt_ms or NUMBERS.p2p_ping_timeout_s * 1000, one)
-            for one in self.connected()
-            if one != peer_id and one in self._wanted and self.direct(one) and _carries(store, one)
+        candidates = [
+            (self.get_link(relay).rtt_ms or NUMBERS.p2p_ping_timeout_s * 1000, relay)
+            for relay in self.list_connected_peers()
+            if relay != peer_id
+            and relay in self._wanted
+            and self.is_direct(relay)
+            and _supports_relaying(store, relay)
         ]
-        return [one for _, one in sorted(found)[: NUMBERS.p2p_relays_tried_max]]
+        return [relay for _, relay in sorted(candidates)[: NUMBERS.p2p_relays_tried_max]]
 
-    async def _through(self, relays: Sequence[str], peer_id: str) -> bool:
+    async def _try_relays(self, relays: Sequence[str], peer_id: str) -> bool:
         """Connect to the peer through one of the relays; return whether that worked."""
         for relay in relays:
             try:
                 with trio.fail_after(NUMBERS.p2p_relay_timeout_s):
-                    await through(self._host, relay, peer_id)
-            except Exception as fault:  # noqa: BLE001 - a relay sends anything, and the next one may work
-                logger.debug("%s through %s: %s", peer_id, relay, fault)
+                    await connect_through_relay(self._host, relay, peer_id)
+            except Exception as error:  # noqa: BLE001 - a relay sends anything, and the next one may work
+                logger.debug("%s through %s: %s", peer_id, relay, error)
                 continue
-            self.link(peer_id).direct_at = trio.current_time() + self._direct_again_s(peer_id)
+            self.get_link(peer_id).direct_at = trio.current_time() + self._compute_direct_retry_s(peer_id)
             return True
         return False
 
-    def _direct_again_s(self, peer_id: str) -> float:
+    def _compute_direct_retry_s(self, peer_id: str) -> float:
         """Return the pause before a direct try. Two peers differ in it, or each would close the other's connection."""
         return NUMBERS.p2p_direct_again_s * (1 if self.own < peer_id else 2)
 
-    async def _directly(self, wanted: Wanted, link: Link, limiter: trio.CapacityLimiter) -> None:
+    async def _try_direct(self, wanted: WantedPeer, link: PeerLink, limiter: trio.CapacityLimiter) -> None:
         """Try to connect directly to a peer that is connected through a relay."""
         async with limiter, link.lock:
-            for address in await self._ways(wanted.peer_id, wanted.addresses):
+            for address in await self._list_dial_addresses(wanted.peer_id, wanted.addresses):
                 try:
                     await self._dial(wanted.peer_id, address)
                     # Gossip keeps using the first connection, so close all of them and dial the address that works.
-                    await self._close(named(wanted.peer_id))
+                    await self._close(parse_peer_id(wanted.peer_id))
                     await self._dial(wanted.peer_id, address)
-                except Exception as fault:  # noqa: BLE001 - the address comes from others, and no caller waits
-                    logger.debug("%s without a relay: %s", wanted.peer_id, fault)
+                except Exception as error:  # noqa: BLE001 - the address comes from others, and no caller waits
+                    logger.debug("%s without a relay: %s", wanted.peer_id, error)
                     continue
                 return
-        self.relayed(wanted.peer_id)
+        self.on_still_relayed(wanted.peer_id)
 
     async def _dial(self, peer_id: str, address: str) -> None:
-        peer = named(peer_id)
+        peer = parse_peer_id(peer_id)
         with self._timeouts.fail_after(NUMBERS.p2p_dial_timeout_s):
-            found = await ways_of(self._network.dns_resolver, address, peer_id)
-            for left, way in zip(range(len(found), 0, -1), found, strict=True):
+            resolved = await resolve_dial_addresses(self._network.dns_resolver, address, peer_id)
+            for left, candidate in zip(range(len(resolved), 0, -1), resolved, strict=True):
                 # A silent address must leave time for the next ones.
                 left_s = trio.current_effective_deadline() - trio.current_time()
                 try:
                     with self._timeouts.fail_after(max(0.0, left_s / left)):
                         self._network.unblock_peer(peer)
-                        connection = await self._network.dial_addr(way, peer)
+                        connection = await self._network.dial_addr(candidate, peer)
                         await connection.event_started.wait()
-                except FAULTS:
+                except LIBP2P_ERRORS:
                     if left == 1:
                         raise
                 else:
                     break
-        self._host.get_peerstore().add_addrs(peer, [multiaddr.Multiaddr(address)], KNOWN_S)
+        self._host.get_peerstore().add_addrs(peer, [multiaddr.Multiaddr(address)], ADDRESS_TTL_S)
 
-    async def _ways(self, peer_id: str, addresses: Sequence[str]) -> list[str]:
+    async def _list_dial_addresses(self, peer_id: str, addresses: Sequence[str]) -> list[str]:
         """Return the addresses to dial, without their /p2p/; TCP first, which costs the library less than QUIC."""
-        bare = [one.partition("/p2p/")[0] for one in addresses]
-        bare = [one for one in bare if one] or [
-            one.partition("/p2p/")[0] for one in self.link(peer_id).addresses
+        bare = [address.partition("/p2p/")[0] for address in addresses]
+        bare = [address for address in bare if address] or [
+            address.partition("/p2p/")[0] for address in self.get_link(peer_id).addresses
         ]
         if not any(bare):
-            bare = await self._looked_up(peer_id)
-        return sorted((one for one in dict.fromkeys(bare) if one), key=lambda one: "/udp/" in one)
+            bare = await self._look_up_in_dht(peer_id)
+        return sorted(
+            (address for address in dict.fromkeys(bare) if address), key=lambda address: "/udp/" in address
+        )
 
-    async def _looked_up(self, peer_id: str) -> list[str]:
+    async def _look_up_in_dht(self, peer_id: str) -> list[str]:
         """Return the peer's addresses from the DHT."""
         with trio.move_on_after(NUMBERS.peer_hello_timeout_s):
             try:
-                found = await self._dht.find_peer(named(peer_id))
-            except FAULTS:
+                peer_info = await self._dht.find_peer(parse_peer_id(peer_id))
+            except LIBP2P_ERRORS:
                 return []
-            return [str(one).partition("/p2p/")[0] for one in found.addrs] if found else []
+            return [str(address).partition("/p2p/")[0] for address in peer_info.addrs] if peer_info else []
         return []
 
     async def _close(self, peer: ID) -> None:
@@ -247,24 +267,24 @@ class Dialer:
         for connection in list(self._network.get_connections(peer)):
             try:
                 await connection.close()
-            except FAULTS as fault:
-                logger.debug("closing %s: %s", peer, fault)
+            except LIBP2P_ERRORS as error:
+                logger.debug("closing %s: %s", peer, error)
 
 
 def is_relayed(connection: Any) -> bool:
     """Say whether a connection leads through a relay."""
-    return any(relay_of(str(address)) for address in connection.get_transport_addresses())
+    return any(parse_relay_id(str(address)) for address in connection.get_transport_addresses())
 
 
-def _shown(address: str) -> str:
+def _strip_peer_id(address: str) -> str:
     """Return an address without the peer's id at its end, but with that of a relay."""
-    before, found, _ = address.partition(CIRCUIT)
-    return before + found if found else address.partition("/p2p/")[0]
+    before, separator, _ = address.partition(CIRCUIT)
+    return before + separator if separator else address.partition("/p2p/")[0]
 
 
-def _carries(store: Any, peer_id: str) -> bool:
+def _supports_relaying(store: Any, peer_id: str) -> bool:
     """Say whether a peer has announced that it relays connections."""
     try:
-        return bool(store.supports_protocols(named(peer_id), [HOP]))
-    except FAULTS:
+        return bool(store.supports_protocols(parse_peer_id(peer_id), [HOP]))
+    except LIBP2P_ERRORS:
         return False

@@ -13,10 +13,10 @@ from multiaddr.exceptions import MultiaddrError, ResolutionError
 
 from node.peers.rules.delivery import DeliveryStep, Unreachable
 
-OPENS_S = 2.0
+TCP_PROBE_S = 2.0
 SILENT = "a connection opens, but the other side does not answer in a known protocol"
 # Exceptions of the library while it dials, opens, reads and writes. Many come from below it.
-FAULTS = (
+LIBP2P_ERRORS = (
     BaseLibp2pError,
     OSError,
     trio.TooSlowError,
@@ -26,7 +26,7 @@ FAULTS = (
     AddressError,
     MultiaddrError,
 )
-SAYS: dict[str, str] = {
+STEP_DESCRIPTIONS: dict[str, str] = {
     "resolve": "the name does not resolve",
     "connect": "no connection",
     "tls": "no secure connection; in a private network both need the same swarm.key",
@@ -35,20 +35,25 @@ SAYS: dict[str, str] = {
 }
 
 
-def failed(step: DeliveryStep, address: str, fault: BaseException | str, *, again: bool) -> Unreachable:
+def build_unreachable_error(
+    step: DeliveryStep, address: str, error: BaseException | str, *, again: bool
+) -> Unreachable:
     """Return the exception for a failed attempt."""
-    said = words(fault)
+    detail = format_error_chain(error)
     return Unreachable(
-        step, f"{address} cannot be reached: {SAYS[step]} ({said[:300]})", address=address, again=again
+        step,
+        f"{address} cannot be reached: {STEP_DESCRIPTIONS[step]} ({detail[:300]})",
+        address=address,
+        again=again,
     )
 
 
-async def opens(addresses: Iterable[str]) -> bool:
+async def can_open_tcp(addresses: Iterable[str]) -> bool:
     """Say whether a plain TCP connection to one of the addresses works: then the protocols behind it differ."""
     for address in addresses:
-        _, kind, host, way, port, *_ = [*address.split("/"), "", "", "", "", ""]
-        if kind in ("ip4", "ip6") and way == "tcp":
-            with trio.move_on_after(OPENS_S):
+        _, kind, host, transport, port, *_ = [*address.split("/"), "", "", "", "", ""]
+        if kind in ("ip4", "ip6") and transport == "tcp":
+            with trio.move_on_after(TCP_PROBE_S):
                 try:
                     await (await trio.open_tcp_stream(host, int(port))).aclose()
                 except (OSError, ValueError):
@@ -57,38 +62,38 @@ async def opens(addresses: Iterable[str]) -> bool:
     return False
 
 
-def unspoken(fault: BaseException) -> bool:
+def is_protocol_unsupported(error: BaseException) -> bool:
     """Say whether a stream did not open because the peer does not support its protocol."""
     # The library wraps this exception in a general one.
-    return isinstance(fault.__cause__, MultiselectClientError) and "not supported" in str(fault.__cause__)
+    return isinstance(error.__cause__, MultiselectClientError) and "not supported" in str(error.__cause__)
 
 
-def step_of(fault: BaseException) -> DeliveryStep:
+def classify_dial_failure(error: BaseException) -> DeliveryStep:
     """Return the step at which dialling failed: the name, encryption, or the connection itself."""
-    seen: BaseException | None = fault
-    while seen is not None:
-        if isinstance(seen, SecurityUpgradeFailure):
+    cause: BaseException | None = error
+    while cause is not None:
+        if isinstance(cause, SecurityUpgradeFailure):
             return "tls"
-        if isinstance(seen, ResolutionError):
+        if isinstance(cause, ResolutionError):
             return "resolve"
-        seen = seen.__cause__ or seen.__context__
+        cause = cause.__cause__ or cause.__context__
     return "connect"
 
 
-def words(fault: BaseException | str) -> str:
+def format_error_chain(error: BaseException | str) -> str:
     """Return a fault with its causes in one line: the library wraps faults in others, and some have no text."""
-    if isinstance(fault, str):
-        return fault
-    found: list[str] = []
-    seen: BaseException | None = fault
-    while seen is not None and len(found) < 3:
-        if isinstance(seen, trio.TooSlowError):
-            said = "it took too long"
-        elif isinstance(seen, MultiError):
-            said = "; ".join(str(one) for one in getattr(seen, "errors", ()))
+    if isinstance(error, str):
+        return error
+    messages: list[str] = []
+    cause: BaseException | None = error
+    while cause is not None and len(messages) < 3:
+        if isinstance(cause, trio.TooSlowError):
+            message = "it took too long"
+        elif isinstance(cause, MultiError):
+            message = "; ".join(str(inner) for inner in getattr(cause, "errors", ()))
         else:
-            said = str(seen)
-        if said and said not in found and not any(said in one for one in found):
-            found.append(said)
-        seen = seen.__cause__
-    return ": ".join(found).replace("\n", " ") or type(fault).__name__
+            message = str(cause)
+        if message and message not in messages and not any(message in earlier for earlier in messages):
+            messages.append(message)
+        cause = cause.__cause__
+    return ": ".join(messages).replace("\n", " ") or type(error).__name__

@@ -24,24 +24,24 @@ from capabilities.config.numbers import NUMBERS
 from workers.p2p.loop.connections.streams import reset_stream
 
 
-class Punching(DCUtRProtocol):  # type: ignore[misc]  # the library's types are loose
-    """The library's protocol with these limits. `known`: says whether a peer is a site that this one knows."""
+class HolePuncher(DCUtRProtocol):  # type: ignore[misc]  # the library's types are loose
+    """The library's protocol with these limits. `is_known`: says whether a peer is a site that this one knows."""
 
-    def __init__(self, host: Any, known: Callable[[str], bool]) -> None:
+    def __init__(self, host: Any, is_known: Callable[[str], bool]) -> None:
         super().__init__(host)
-        self._known = known
+        self._is_known = is_known
         # The service itself would do this later. A peer that connects before and finds no protocol does not ask again.
         host.set_stream_handler(PROTOCOL, self._handle_dcutr_stream)
 
     async def _handle_dcutr_stream(self, stream: Any) -> None:
-        if self._known(str(stream.muxed_conn.peer_id)):
+        if self._is_known(str(stream.muxed_conn.peer_id)):
             await super()._handle_dcutr_stream(stream)
         else:
             await reset_stream(stream)
 
     async def initiate_hole_punch(self, peer_id: ID) -> bool:
         """Try once to connect to a peer without its relay; return whether that worked."""
-        begins = str(self.host.get_id()) < str(peer_id) and self._known(str(peer_id))
+        begins = str(self.host.get_id()) < str(peer_id) and self._is_known(str(peer_id))
         return begins and bool(await super().initiate_hole_punch(peer_id))
 
     async def _try_unilateral_upgrade(self, peer_id: ID) -> bool:
@@ -57,6 +57,6 @@ class Punching(DCUtRProtocol):  # type: ignore[misc]  # the library's types are 
     ) -> None:
         await super()._close_relayed_conns_after_grace(peer_id, grace)
 
-    def again(self, peer_id: str) -> None:
+    def reset_attempts(self, peer_id: str) -> None:
         """Allow new tries with a peer after failed ones."""
         self._hole_punch_attempts.pop(ID.from_string(peer_id), None)

@@ -17,64 +17,70 @@ from libp2p.discovery.events.peerDiscovery import peerDiscovery
 
 from capabilities.config.numbers import NUMBERS
 from node.peers.rules.multiaddr import extract_peer_id
-from workers.p2p.loop.connections.dialer import KNOWN_S, Dialer, Link, is_relayed, named
-from workers.p2p.loop.connections.failures import FAULTS, failed
-from workers.p2p.loop.connections.pings import Pings
-from workers.p2p.loop.connections.relays import relay_of
-from workers.p2p.loop.host import Parts
-from workers.p2p.loop.outside import Calls, Wanted
+from workers.p2p.loop.connections.dialer import ADDRESS_TTL_S, Dialer, PeerLink, is_relayed, parse_peer_id
+from workers.p2p.loop.connections.failures import LIBP2P_ERRORS, build_unreachable_error
+from workers.p2p.loop.connections.pings import Pinger
+from workers.p2p.loop.connections.relays import parse_relay_id
+from workers.p2p.loop.host import HostComponents
+from workers.p2p.loop.outside import SiteCallbacks, WantedPeer
 
 logger = logging.getLogger(__name__)
 
 
-class Links(Dialer):
+class LinkManager(Dialer):
     """Knows the peers that should be connected, and keeps them so."""
 
-    def __init__(self, parts: Parts, calls: Calls, bootstrap: Sequence[str]) -> None:
+    def __init__(self, parts: HostComponents, calls: SiteCallbacks, bootstrap: Sequence[str]) -> None:
         super().__init__(parts)
-        self._calls, self._pings = calls, Pings(parts.host)
-        self._bootstrap = [Wanted(extract_peer_id(one), (one,)) for one in bootstrap if extract_peer_id(one)]
+        self._calls, self._pings = calls, Pinger(parts.host)
+        self._bootstrap = [
+            WantedPeer(extract_peer_id(address), (address,))
+            for address in bootstrap
+            if extract_peer_id(address)
+        ]
         self._known: set[str] = set()
-        self._kept = {one.peer_id for one in self._bootstrap}
-        self._looked = False
-        self._local: dict[str, Wanted] = {}
+        self._pinned = {peer.peer_id for peer in self._bootstrap}
+        self._refreshed = False
+        self._local: dict[str, WantedPeer] = {}
         # Slow or silent peers must not occupy threads that others need.
         self._greetings = trio.CapacityLimiter(NUMBERS.p2p_greetings_at_once)
-        self._on_met: list[Callable[[str], None]] = []
-        self.members: Callable[[], Sequence[Wanted]] = tuple
-        self.greeted: Callable[[str], None] = lambda peer_id: None
-        self.banned_s: Callable[[str], float] = lambda peer_id: 0.0
+        self._connect_listeners: list[Callable[[str], None]] = []
+        self.members: Callable[[], Sequence[WantedPeer]] = tuple
+        self.on_greeted: Callable[[str], None] = lambda peer_id: None
+        self.get_ban_remaining_s: Callable[[str], float] = lambda peer_id: 0.0
 
     def watch_local_network(self) -> Callable[[], None]:
         """Connect to peers that mDNS finds in its own thread; call the returned function to stop that."""
         token = trio.lowlevel.current_trio_token()
 
-        def found(info: Any) -> None:
-            peer_id, addresses = str(info.peer_id), tuple(str(one) for one in info.addrs)
+        def on_discovered(info: Any) -> None:
+            peer_id, addresses = str(info.peer_id), tuple(str(address) for address in info.addrs)
             with contextlib.suppress(trio.RunFinishedError):
-                token.run_sync_soon(self._discovered, peer_id, addresses)
+                token.run_sync_soon(self._add_local_peer, peer_id, addresses)
 
-        peerDiscovery.register_peer_discovered_handler(found)
-        return functools.partial(peerDiscovery.unregister_peer_discovered_handler, found)
+        peerDiscovery.register_peer_discovered_handler(on_discovered)
+        return functools.partial(peerDiscovery.unregister_peer_discovered_handler, on_discovered)
 
-    def _discovered(self, peer_id: str, addresses: tuple[str, ...]) -> None:
+    def _add_local_peer(self, peer_id: str, addresses: tuple[str, ...]) -> None:
         if not addresses:
             return
-        self._local[peer_id] = Wanted(peer_id, addresses)
+        self._local[peer_id] = WantedPeer(peer_id, addresses)
         if len(self._local) > NUMBERS.p2p_wanted_max:
             # Forget the peer that was found first and is not connected.
-            here = {peer_id, *self.connected()}
-            del self._local[next((one for one in self._local if one not in here), peer_id)]
+            connected = {peer_id, *self.list_connected_peers()}
+            del self._local[
+                next((candidate for candidate in self._local if candidate not in connected), peer_id)
+            ]
 
-    def on_met(self, told: Callable[[str], None]) -> None:
-        """Call `told` with each peer that has just connected."""
-        self._on_met.append(told)
+    def add_connect_listener(self, listener: Callable[[str], None]) -> None:
+        """Call `listener` with each peer that has just connected."""
+        self._connect_listeners.append(listener)
 
-    def kept(self) -> frozenset[str]:
+    def get_pinned_peers(self) -> frozenset[str]:
         """Return the peers that stay connected in any case: known sites, local ones, and those of the settings."""
-        return frozenset(self._kept)
+        return frozenset(self._pinned)
 
-    def knows(self, peer_id: str) -> bool:
+    def is_known_site(self, peer_id: str) -> bool:
         """Say whether the peer is a site that this one knows, not only a member of the network."""
         return peer_id in self._known
 
@@ -82,151 +88,155 @@ class Links(Dialer):
         """Keep the peers connected, for ever."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._timeouts.run)
-            nursery.start_soon(self._look)
+            nursery.start_soon(self._refresh_wanted_forever)
             nursery.start_soon(self._redial)
             nursery.start_soon(self._ping_all)
 
-    async def _look(self) -> None:
+    async def _refresh_wanted_forever(self) -> None:
         while True:
-            found = await trio.to_thread.run_sync(self._calls.wanted)
-            here = set(self.connected())
+            known_sites = await trio.to_thread.run_sync(self._calls.wanted)
+            connected = set(self.list_connected_peers())
             # There may be more known sites than places, and their order changes: prefer those that are connected.
-            sites = sorted(found, key=lambda one: one.peer_id not in here)[: NUMBERS.p2p_wanted_max]
+            sites = sorted(known_sites, key=lambda candidate: candidate.peer_id not in connected)[
+                : NUMBERS.p2p_wanted_max
+            ]
             # Later entries win: the addresses of a site's own record count more than those that members tell.
             everybody = (*self._local.values(), *self.members(), *self._bootstrap, *sites)
-            wanted: dict[str, Wanted] = {}
-            for one in everybody:
-                if one.peer_id != self.own and (one.addresses or one.peer_id not in wanted):
-                    wanted[one.peer_id] = one
+            wanted: dict[str, WantedPeer] = {}
+            for candidate in everybody:
+                if candidate.peer_id != self.own and (candidate.addresses or candidate.peer_id not in wanted):
+                    wanted[candidate.peer_id] = candidate
             self._wanted = wanted
-            self._known = {one.peer_id for one in found}
-            self._kept = {one.peer_id for one in (*self._local.values(), *self._bootstrap, *sites)}
-            for one in sites:
-                self.link(one.peer_id).addresses = one.addresses
-            self._give_way(here)
-            here |= self._wanted.keys()
+            self._known = {candidate.peer_id for candidate in known_sites}
+            self._pinned = {
+                candidate.peer_id for candidate in (*self._local.values(), *self._bootstrap, *sites)
+            }
+            for candidate in sites:
+                self.get_link(candidate.peer_id).addresses = candidate.addresses
+            self._delay_first_dials(connected)
+            connected |= self._wanted.keys()
             for gone in [
-                peer for peer, link in self.links.items() if peer not in here and not link.lock.locked()
+                peer for peer, link in self.links.items() if peer not in connected and not link.lock.locked()
             ]:
                 del self.links[gone]
             await trio.sleep(NUMBERS.p2p_wanted_look_s)
 
-    def _give_way(self, here: set[str]) -> None:
+    def _delay_first_dials(self, connected: set[str]) -> None:
         """Give new members with a lower id some time to dial this host first: otherwise both dial at the same time.
 
         A host that has just started is not known to the others yet, so it dials all of them.
         """
-        first_at = trio.current_time() + NUMBERS.p2p_give_way_s if self._looked else 0.0
-        for peer_id in self._wanted.keys() - self._kept - self.links.keys() - here:
-            self.link(peer_id).backoff.due_at = first_at if peer_id < self.own else 0.0
-        self._looked = True
+        first_at = trio.current_time() + NUMBERS.p2p_give_way_s if self._refreshed else 0.0
+        for peer_id in self._wanted.keys() - self._pinned - self.links.keys() - connected:
+            self.get_link(peer_id).backoff.due_at = first_at if peer_id < self.own else 0.0
+        self._refreshed = True
 
     async def _redial(self) -> None:
         limiter = trio.CapacityLimiter(NUMBERS.p2p_redials_at_first)
-        known: set[str] = set()
+        connected_before: set[str] = set()
         async with trio.open_nursery() as nursery:
             while True:
                 now = trio.current_time()
-                self._pace(limiter)
-                here = set(self.connected())
-                for peer_id in here - known:
-                    self._came(peer_id, now)
-                    nursery.start_soon(self._met, peer_id)
-                for peer_id in known - here:
-                    self.link(peer_id).rtt_ms = None
-                known = here
+                self._adjust_dial_limit(limiter)
+                connected = set(self.list_connected_peers())
+                for peer_id in connected - connected_before:
+                    self._record_connected(peer_id, now)
+                    nursery.start_soon(self._greet_peer, peer_id)
+                for peer_id in connected_before - connected:
+                    self.get_link(peer_id).rtt_ms = None
+                connected_before = connected
                 for wanted in self._wanted.values():
-                    if self.banned_s(wanted.peer_id) > 0:
+                    if self.get_ban_remaining_s(wanted.peer_id) > 0:
                         continue
-                    link = self.link(wanted.peer_id)
-                    if wanted.peer_id in here and not link.lock.locked() and now >= link.direct_at:
-                        link.direct_at = now + self._direct_again_s(wanted.peer_id)
-                        if not self.direct(wanted.peer_id):
-                            nursery.start_soon(self._directly, wanted, link, limiter)
-                        elif any(map(relay_of, self.addresses(wanted.peer_id))):
+                    link = self.get_link(wanted.peer_id)
+                    if wanted.peer_id in connected and not link.lock.locked() and now >= link.direct_at:
+                        link.direct_at = now + self._compute_direct_retry_s(wanted.peer_id)
+                        if not self.is_direct(wanted.peer_id):
+                            nursery.start_soon(self._try_direct, wanted, link, limiter)
+                        elif any(map(parse_relay_id, self.list_addresses(wanted.peer_id))):
                             nursery.start_soon(self._leave_relay, wanted.peer_id)
-                    if wanted.peer_id in here or link.lock.locked() or now < link.backoff.due_at:
+                    if wanted.peer_id in connected or link.lock.locked() or now < link.backoff.due_at:
                         continue
                     # Start no second try while this one waits for its turn.
-                    link.backoff.due_at = now + KNOWN_S
-                    nursery.start_soon(self._again, wanted, link, limiter)
+                    link.backoff.due_at = now + ADDRESS_TTL_S
+                    nursery.start_soon(self._redial_peer, wanted, link, limiter)
                 await trio.sleep(NUMBERS.p2p_redial_s)
 
-    def _pace(self, limiter: trio.CapacityLimiter) -> None:
+    def _adjust_dial_limit(self, limiter: trio.CapacityLimiter) -> None:
         """Dial only as many peers at once as this host can handle: late tries fail and must be repeated."""
-        if self._timeouts.late_within():
+        if self._timeouts.was_late_within():
             limiter.total_tokens = max(1, int(limiter.total_tokens) // 2)
         elif limiter.statistics().tasks_waiting:
             limiter.total_tokens = min(2 * int(limiter.total_tokens), NUMBERS.p2p_redials_at_once)
         else:
             limiter.total_tokens = NUMBERS.p2p_redials_at_first
 
-    async def _again(self, wanted: Wanted, link: Link, limiter: trio.CapacityLimiter) -> None:
+    async def _redial_peer(self, wanted: WantedPeer, link: PeerLink, limiter: trio.CapacityLimiter) -> None:
         async with limiter:
             try:
                 timeout_s = NUMBERS.p2p_dial_timeout_s
                 await self.connect(wanted.peer_id, wanted.addresses, timeout_s=timeout_s, explain=False)
-            except Exception as fault:  # noqa: BLE001 - the library raises anything; the next try is the answer
-                logger.debug("dialling %s again: %s", wanted.peer_id, fault)
-                link.backoff.failure(trio.current_time(), random.random())  # noqa: S311 - spreads load
+            except Exception as error:  # noqa: BLE001 - the library raises anything; the next try is the answer
+                logger.debug("dialling %s again: %s", wanted.peer_id, error)
+                link.backoff.record_failure(trio.current_time(), random.random())  # noqa: S311 - spreads load
             else:
-                link.backoff.success()
+                link.backoff.reset()
 
     async def _leave_relay(self, peer_id: str) -> None:
         """Close the relayed connections with a peer once a direct one answers.
 
-        The peer may come back through the relay while `_directly` dials it again, and gossip would stay on that way.
+        The peer may come back through the relay while `_try_direct` dials it again, and gossip would stay on that way.
         """
-        found = self.connections(peer_id)
+        connections = self.connections(peer_id)
         try:
-            relayed = [one for one in found if is_relayed(one)]
-            direct = next(one for one in found if one not in relayed)
+            relayed = [candidate for candidate in connections if is_relayed(candidate)]
+            direct = next(candidate for candidate in connections if candidate not in relayed)
             with self._timeouts.fail_after(NUMBERS.p2p_ping_timeout_s):
-                await self._pings.rtt_ms(direct)
+                await self._pings.measure_rtt_ms(direct)
                 for connection in relayed:
                     await connection.close()
-        except Exception as fault:  # noqa: BLE001 - the library raises anything; the next look tries again
-            logger.debug("leaving the relay to %s: %s", peer_id, fault)
+        except Exception as error:  # noqa: BLE001 - the library raises anything; the next look tries again
+            logger.debug("leaving the relay to %s: %s", peer_id, error)
 
-    def _came(self, peer_id: str, now: float) -> None:
-        link = self.link(peer_id)
-        link.backoff.success()
+    def _record_connected(self, peer_id: str, now: float) -> None:
+        link = self.get_link(peer_id)
+        link.backoff.reset()
         link.since = now
-        for told in self._on_met:
-            told(peer_id)
+        for listener in self._connect_listeners:
+            listener(peer_id)
 
-    async def _met(self, peer_id: str) -> None:
-        if self.banned_s(peer_id) > 0:
+    async def _greet_peer(self, peer_id: str) -> None:
+        if self.get_ban_remaining_s(peer_id) > 0:
             return
-        addresses = [one for one in self.addresses(peer_id) if not relay_of(one)]
-        await self._dht.add_peer(named(peer_id), skip_server_mode_check=True)
+        addresses = [address for address in self.list_addresses(peer_id) if not parse_relay_id(address)]
+        await self._dht.add_peer(parse_peer_id(peer_id), skip_server_mode_check=True)
         if await trio.to_thread.run_sync(self._calls.met, peer_id, addresses, limiter=self._greetings):
-            self.greeted(peer_id)
+            self.on_greeted(peer_id)
 
     async def _ping_all(self) -> None:
         while True:
-            self._pings.forget()
+            self._pings.forget_closed()
             async with trio.open_nursery() as nursery:
-                for peer_id in self.connected():
+                for peer_id in self.list_connected_peers():
                     for connection in self.connections(peer_id):
                         nursery.start_soon(self._ping_one, peer_id, connection)
                     await trio.sleep(0)
             await trio.sleep(NUMBERS.p2p_ping_s)
 
     async def _ping_one(self, peer_id: str, connection: Any) -> None:
-        link = self.link(peer_id)
+        link = self.get_link(peer_id)
         for _ in range(NUMBERS.p2p_ping_tries):
             # The peer's machine may be busy, so one silent ping proves nothing.
             try:
                 with self._timeouts.fail_after(NUMBERS.p2p_ping_timeout_s):
-                    link.rtt_ms = await self._pings.rtt_ms(connection)
+                    link.rtt_ms = await self._pings.measure_rtt_ms(connection)
                 # The peer's addresses may have arrived after the connection was opened.
-                await self._dht.add_peer(named(peer_id), skip_server_mode_check=True)
-            except Exception as fault:  # noqa: BLE001 - after any fault the connection does not work
-                logger.debug("no answer to a ping by %s: %s", peer_id, fault)
+                await self._dht.add_peer(parse_peer_id(peer_id), skip_server_mode_check=True)
+            except Exception as error:  # noqa: BLE001 - after any fault the connection does not work
+                logger.debug("no answer to a ping by %s: %s", peer_id, error)
                 continue
             return
-        if self._timeouts.late_within(NUMBERS.p2p_ping_timeout_s):
+        if self._timeouts.was_late_within(NUMBERS.p2p_ping_timeout_s):
             return
         link.rtt_ms = None
         with contextlib.suppress(Exception), trio.move_on_after(1.0):
@@ -234,20 +244,20 @@ class Links(Dialer):
 
     async def ping(self, peer_id: str) -> float:
         """Return the round trip of a ping in ms; Unreachable when no connection answers."""
-        last: BaseException = ConnectionError("it is not connected")
-        found = self.connections(peer_id)
-        for connection in found:
+        last_error: BaseException = ConnectionError("it is not connected")
+        connections = self.connections(peer_id)
+        for connection in connections:
             try:
-                with self._timeouts.fail_after(NUMBERS.p2p_ping_timeout_s / len(found)):
-                    return await self._pings.rtt_ms(connection)
-            except FAULTS as fault:
-                last = fault
-        raise failed("answer", f"/p2p/{peer_id}", last, again=True)
+                with self._timeouts.fail_after(NUMBERS.p2p_ping_timeout_s / len(connections)):
+                    return await self._pings.measure_rtt_ms(connection)
+            except LIBP2P_ERRORS as error:
+                last_error = error
+        raise build_unreachable_error("answer", f"/p2p/{peer_id}", last_error, again=True)
 
-    async def let_go(self, peer_id: str) -> None:
+    async def disconnect_member(self, peer_id: str) -> None:
         """Close the connections with a peer that is only a member; it connects again if it needs this host."""
-        if peer_id in self._kept:
+        if peer_id in self._pinned:
             return
         self._wanted.pop(peer_id, None)
         with trio.move_on_after(1.0):
-            await self._close(named(peer_id))
+            await self._close(parse_peer_id(peer_id))

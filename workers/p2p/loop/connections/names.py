@@ -23,30 +23,32 @@ class Resolver(Protocol):
         """Return the addresses behind a multiaddr that begins with a name; only those of its peer, if it names one."""
 
 
-async def ways_of(resolver: Resolver, address: str, peer_id: str) -> list[Multiaddr]:
+async def resolve_dial_addresses(resolver: Resolver, address: str, peer_id: str) -> list[Multiaddr]:
     """Return the addresses to dial for an address without its /p2p/, TCP first; ResolutionError when there are none."""
     if not address.startswith("/dns"):
         return [Multiaddr(address)]
     # After a timeout the resolver returns None.
-    listed = await resolver.resolve(Multiaddr(f"{address}/p2p/{peer_id}")) or []
-    found: list[str] = []
-    for one in listed:
-        behind = [one]
-        if address.startswith("/dnsaddr/") and str(one).startswith("/dns/"):
+    records = await resolver.resolve(Multiaddr(f"{address}/p2p/{peer_id}")) or []
+    dialable: list[str] = []
+    for record in records:
+        targets = [record]
+        if address.startswith("/dnsaddr/") and str(record).startswith("/dns/"):
             # The library resolves listed dns4 and dns6 names, but not these.
             with contextlib.suppress(ResolutionError):
-                behind = await resolver.resolve(one)
-        found += [str(way).partition("/p2p/")[0] for way in behind if _dialled(str(way))]
-    if not found:
+                targets = await resolver.resolve(record)
+        dialable += [str(target).partition("/p2p/")[0] for target in targets if _is_dialable(str(target))]
+    if not dialable:
         raise ResolutionError(f"no address that can be dialled is known for {address}")
     # The owner of the name may list hundreds of addresses, also of other hosts.
-    ways = sorted(dict.fromkeys(found), key=lambda one: "/udp/" in one)[: NUMBERS.peer_addresses_max]
-    return [Multiaddr(one) for one in ways]
+    chosen = sorted(dict.fromkeys(dialable), key=lambda candidate: "/udp/" in candidate)[
+        : NUMBERS.peer_addresses_max
+    ]
+    return [Multiaddr(candidate) for candidate in chosen]
 
 
-def _dialled(way: str) -> bool:
+def _is_dialable(address: str) -> bool:
     """Say whether this host supports the transport of an address, which must not begin with a name."""
     try:
-        return multiaddr_check(way).startswith("/ip")
+        return multiaddr_check(address).startswith("/ip")
     except Refusal:
         return False

@@ -22,30 +22,30 @@ class Negotiator(MultiselectClient):  # type: ignore[misc]  # the library's type
 
     async def select_one_of(self, protocols: Any, communicator: Any, *more: Any, **options: Any) -> Any:
         """Return the first of the protocols that the peer speaks."""
-        greeted = MultiselectCommunicator(Greeted(communicator.read_writer))
+        greeted = MultiselectCommunicator(GreetingStream(communicator.read_writer))
         return await super().select_one_of(protocols, greeted, *more, **options)
 
     async def handshake(self, communicator: Any) -> None:
-        """Do nothing: `Greeted` exchanges the greetings."""
+        """Do nothing: `GreetingStream` exchanges the greetings."""
 
 
-class Greeted:
+class GreetingStream:
     """A stream that puts the greeting in front of its first write, and takes the peer's before its first read."""
 
     def __init__(self, stream: Any) -> None:
         self._stream = stream
         self._unsent: bytes = encode_delim(GREETING)
-        self._heard = False
+        self._greeting_read = False
 
     async def write(self, data: bytes) -> None:
         """Send `data`."""
         data, self._unsent = self._unsent + data, b""
         await self._stream.write(data)
 
-    async def read(self, most: int) -> bytes:
-        """Return up to `most` bytes."""
-        if not self._heard:
-            self._heard = True
+    async def read(self, max_bytes: int) -> bytes:
+        """Return up to `max_bytes` bytes."""
+        if not self._greeting_read:
+            self._greeting_read = True
             if await read_delim(self._stream) != GREETING:
                 raise MultiselectCommunicatorError("the peer does not speak multistream-select 1.0.0")
-        return bytes(await self._stream.read(most))
+        return bytes(await self._stream.read(max_bytes))

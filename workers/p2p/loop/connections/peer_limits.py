@@ -23,7 +23,7 @@ from libp2p.stream_muxer.yamux.yamux import Yamux
 
 from capabilities.config.numbers import NUMBERS
 from node.actors.rules.limits import compute_rate_limit_key
-from workers.p2p.loop.connections.streams import write_whole
+from workers.p2p.loop.connections.streams import write_whole_frame
 
 logger = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ class LimitedYamux(Yamux):  # type: ignore[misc]  # the library's types are loos
     """A connection that writes its frames whole, and ends when too many of its bytes wait to be read."""
 
     def __init__(self, secured_conn: Any, *more: Any, **options: Any) -> None:
-        secured_conn.write = functools.partial(write_whole, secured_conn.write, secured_conn.close)
+        secured_conn.write = functools.partial(write_whole_frame, secured_conn.write, secured_conn.close)
         super().__init__(secured_conn, *more, **options)
 
     async def _read_data_body(self, length: int) -> bytes:
@@ -43,59 +43,62 @@ class LimitedYamux(Yamux):  # type: ignore[misc]  # the library's types are loos
         return bytes(await super()._read_data_body(length))
 
 
-def set_limits(network: Any) -> None:
+def install_peer_limits(network: Any) -> None:
     """Make a host's network forget ended connections, limit those of each peer, and survive faults of its handlers."""
     handler = network.common_stream_handler
-    open_of: Counter[str] = Counter()
+    streams_by_peer: Counter[str] = Counter()
 
-    async def contained(stream: Any) -> None:
-        who = str(stream.muxed_conn.peer_id)
-        if open_of[who] >= NUMBERS.p2p_streams_of_peer or open_of.total() >= NUMBERS.p2p_streams_in_max:
-            await _let_go(stream.reset)
+    async def handle_stream(stream: Any) -> None:
+        peer_id = str(stream.muxed_conn.peer_id)
+        if (
+            streams_by_peer[peer_id] >= NUMBERS.p2p_streams_of_peer
+            or streams_by_peer.total() >= NUMBERS.p2p_streams_in_max
+        ):
+            await _close_quietly(stream.reset)
             return
-        open_of[who] += 1
+        streams_by_peer[peer_id] += 1
         try:
             await handler(stream)
-        except Exception as fault:  # noqa: BLE001 - a peer sends anything, and the library raises anything
-            logger.debug("a stream of %s: %s", who, fault)
-            await _let_go(stream.reset)
+        except Exception as error:  # noqa: BLE001 - a peer sends anything, and the library raises anything
+            logger.debug("a stream of %s: %s", peer_id, error)
+            await _close_quietly(stream.reset)
         finally:
-            open_of[who] -= 1
-            if not open_of[who]:
-                del open_of[who]
+            streams_by_peer[peer_id] -= 1
+            if not streams_by_peer[peer_id]:
+                del streams_by_peer[peer_id]
 
-    open_from: Counter[str] = Counter()
+    connections_by_source: Counter[str] = Counter()
 
-    async def inbound(link: Any, address: Any, _event: Any) -> None:
-        where = _counted(link)
-        if where and open_from[where] >= NUMBERS.p2p_connections_of_address:
-            await _let_go(link.close)
+    async def handle_inbound(link: Any, address: Any, _event: Any) -> None:
+        source = _get_address_key(link)
+        if source and connections_by_source[source] >= NUMBERS.p2p_connections_of_address:
+            await _close_quietly(link.close)
             return
-        open_from[where] += 1
+        connections_by_source[source] += 1
         try:
             if isinstance(link, IMuxedConn):
                 connection = await network.add_conn(link, direction="inbound")
             else:
                 connection = await network.upgrade_inbound_raw_conn(RawConnection(link, False), address)
             await connection.event_closed.wait()
-        except Exception as fault:  # noqa: BLE001 - as above
-            logger.debug("a connection that came in at %s: %s", address, fault)
-            await _let_go(link.close)
+        except Exception as error:  # noqa: BLE001 - as above
+            logger.debug("a connection that came in at %s: %s", address, error)
+            await _close_quietly(link.close)
         finally:
-            open_from[where] -= 1
-            if not open_from[where]:
-                del open_from[where]
+            connections_by_source[source] -= 1
+            if not connections_by_source[source]:
+                del connections_by_source[source]
 
-    network.set_stream_handler(contained)
-    network._do_handle_inbound_connection = inbound
+    network.set_stream_handler(handle_stream)
+    network._do_handle_inbound_connection = handle_inbound
 
 
-def limit_inbound(network: Any, most: int) -> None:
+def limit_inbound(network: Any, maximum: int) -> None:
     """Let peers open only so many connections. Without its own search for peers, the library lets them take all."""
-    network._inbound_limiter.total_tokens = most
+    network._inbound_limiter.total_tokens = maximum
 
 
-def _counted(link: Any) -> str:
+def _get_address_key(link: Any) -> str:
     """Return the public address for which a connection counts; empty for other addresses, which have no limit."""
     try:
         host = ip_address(link.get_remote_address()[0])
@@ -105,7 +108,7 @@ def _counted(link: Any) -> str:
     return compute_rate_limit_key(str(host)) if host.is_global else ""
 
 
-async def _let_go(end: Callable[[], Awaitable[Any]]) -> None:
+async def _close_quietly(close: Callable[[], Awaitable[Any]]) -> None:
     """End a stream or a connection, and ignore any failure: it may be broken."""
     with contextlib.suppress(Exception), trio.move_on_after(1.0):
-        await end()
+        await close()

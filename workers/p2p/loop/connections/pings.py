@@ -18,42 +18,42 @@ from libp2p.io.utils import read_exactly
 from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicator
 
 from capabilities.config.numbers import NUMBERS
-from workers.p2p.loop.connections.failures import FAULTS
+from workers.p2p.loop.connections.failures import LIBP2P_ERRORS
 from workers.p2p.loop.connections.streams import reset_stream
 
 
-class Pings:
-    """Sends pings with `rtt_ms`, and answers those of peers from its creation on."""
+class Pinger:
+    """Sends pings with `measure_rtt_ms`, and answers those of peers from its creation on."""
 
     def __init__(self, host: Any) -> None:
         self._host = host
         self._streams: dict[Any, Any] = {}
-        host.set_stream_handler(PING, _answer)
+        host.set_stream_handler(PING, _echo_pings)
 
-    async def rtt_ms(self, connection: Any) -> float:
+    async def measure_rtt_ms(self, connection: Any) -> float:
         """Return the round trip of a ping in ms. Without an answer the library's exception is raised."""
-        kept = self._streams.pop(connection, None)
-        if kept is not None:
+        open_stream = self._streams.pop(connection, None)
+        if open_stream is not None:
             try:
-                return await self._once(connection, kept)
-            except FAULTS:
+                return await self._ping_once(connection, open_stream)
+            except LIBP2P_ERRORS:
                 # The peer may have closed the stream after a while without pings.
                 pass
         stream = await connection.new_stream()
         try:
-            asked = MultiselectCommunicator(stream)
-            await self._host.multiselect_client.select_one_of([PING], asked)
+            communicator = MultiselectCommunicator(stream)
+            await self._host.multiselect_client.select_one_of([PING], communicator)
         except BaseException:
             await reset_stream(stream)
             raise
-        return await self._once(connection, stream)
+        return await self._ping_once(connection, stream)
 
-    async def _once(self, connection: Any, stream: Any) -> float:
+    async def _ping_once(self, connection: Any, stream: Any) -> float:
         try:
-            begin = time.perf_counter()
+            started_at = time.perf_counter()
             await stream.write(random.randbytes(PING_BYTES))  # noqa: S311 - guards nothing
             await read_exactly(stream, PING_BYTES)
-            took_ms = (time.perf_counter() - begin) * 1000
+            took_ms = (time.perf_counter() - started_at) * 1000
         except BaseException:
             await reset_stream(stream)
             raise
@@ -62,13 +62,13 @@ class Pings:
             await reset_stream(other)
         return took_ms
 
-    def forget(self) -> None:
+    def forget_closed(self) -> None:
         """Forget connections that have ended."""
-        for connection in [one for one in self._streams if one.is_closed]:
+        for connection in [candidate for candidate in self._streams if candidate.is_closed]:
             del self._streams[connection]
 
 
-async def _answer(stream: Any) -> None:
+async def _echo_pings(stream: Any) -> None:
     """Send back each ping, until none has come for a while."""
     while True:
         with trio.fail_after(NUMBERS.p2p_ping_kept_s):

@@ -16,7 +16,7 @@ logger = logging.getLogger(__name__)
 GRACE_S = 1.0
 
 
-async def write_whole(
+async def write_whole_frame(
     write: Callable[[bytes], Awaitable[None]], close: Callable[[], Awaitable[None]], frame: bytes
 ) -> None:
     """Write a frame even if its writer is cancelled meanwhile; close a connection that does not take it in time.
@@ -42,8 +42,8 @@ async def reset_stream(stream: Any) -> None:
     with trio.CancelScope(shield=True), trio.move_on_after(0.5):
         try:
             await stream.reset()
-        except Exception as fault:  # noqa: BLE001 - it is closed already
-            logger.debug("resetting a stream: %s", fault)
+        except Exception as error:  # noqa: BLE001 - it is closed already
+            logger.debug("resetting a stream: %s", error)
 
 
 async def close_connections(network: Any) -> None:
@@ -55,11 +55,11 @@ async def close_connections(network: Any) -> None:
     async def close(connection: Any) -> None:
         try:
             await connection.muxed_conn.close()
-        except Exception as fault:  # noqa: BLE001 - as above
-            logger.debug("closing a connection: %s", fault)
+        except Exception as error:  # noqa: BLE001 - as above
+            logger.debug("closing a connection: %s", error)
 
     with trio.CancelScope(shield=True), trio.move_on_after(0.5):
         async with trio.open_nursery() as nursery:
             for connections in network.get_connections_map().values():
-                for one in connections:
-                    nursery.start_soon(close, one)
+                for open_connection in connections:
+                    nursery.start_soon(close, open_connection)

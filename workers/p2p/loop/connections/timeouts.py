@@ -20,7 +20,7 @@ TURNS: Final = 5
 LONGEST: Final = 10.0
 
 
-class Timeouts:
+class LoadAwareTimeouts:
     """Extends time limits by the time in which this host did not run, which `run` measures."""
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class Timeouts:
         if scope.cancelled_caught:
             raise trio.TooSlowError
 
-    def late_within(self, seconds: float = STEP_S) -> bool:
+    def was_late_within(self, seconds: float = STEP_S) -> bool:
         """Say whether this host was too busy in the last seconds: then the silence of a peer proves nothing."""
         return trio.current_time() - self._late_at < seconds
 

@@ -19,95 +19,100 @@ from node.machine.rules.quantities import format_byte_size
 from node.models import Volume
 from node.workers.locks import hold_file_lock_if_free, try_lock_file
 from node.workers.stopping import sleep_unless_stopping
-from workers.storage.backup.access import backup_folder
+from workers.storage.backup.access import get_backup_work_path
 from workers.storage.backup.volumes import owners
-from workers.storage.browse.unpacker import Room
+from workers.storage.browse.unpacker import SpaceLimit
 from workers.storage.files.removal import remove_folder
-from workers.storage.transfer.ends import Ends
-from workers.storage.transfer.here import program_on
-from workers.storage.transfer.known import Known
-from workers.storage.transfer.passes import Pass, compared
-from workers.storage.volume.folders import used_bytes
+from workers.storage.transfer.endpoint_group import EndpointGroup
+from workers.storage.transfer.equality import EqualFilesCache
+from workers.storage.transfer.launcher import start_transfer_program
+from workers.storage.transfer.passes import TransferPass, verify_pass
+from workers.storage.volume.folders import measure_folder_bytes
 from workers.streams.terminals import AllocationTerminals
 
 # Mirrors are deleted while less than this part of the disk is free.
 FREE_PART: Final = 0.25
-TURN_S: Final = 0.2
+LOCK_RETRY_S: Final = 0.2
 
 
 class Mirror:
     """The connection from a volume to its mirror. restic saves `folder`."""
 
-    def __init__(self, volume: Volume, ends: Ends, stack: ExitStack) -> None:
-        place = _place(volume.pk)
-        self._noted = not owners.is_root()
-        self.folder = place / (owners.NOTED if self._noted else owners.FILES)
-        files = self.folder / owners.FILES if self._noted else self.folder
+    def __init__(self, volume: Volume, ends: EndpointGroup, stack: ExitStack) -> None:
+        place = _get_mirror_path(volume.pk)
+        self._records_owners = not owners.is_root()
+        self.folder = place / (owners.ROOTLESS_FOLDER if self._records_owners else owners.FILES)
+        files = self.folder / owners.FILES if self._records_owners else self.folder
         place.mkdir(mode=0o700, parents=True, exist_ok=True)
         files.mkdir(parents=True, exist_ok=True)
         send, receive = (ExecCommand(files=act, argv=("/",)) for act in ("send", "receive"))
-        told = {"room": room_here(), "counted": used_bytes(files)}
+        limits = {"room": compute_backup_space(), "counted": measure_folder_bytes(files)}
         self._source, self._target = stack.enter_context(
-            ends.opened(
+            ends.open_endpoints(
                 (volume.node.name, partial(AllocationTerminals().open_volume, volume.pk, send)),
-                ("the host node", partial(program_on, {"root": files}, receive, told, as_root=False)),
+                (
+                    "the host node",
+                    partial(start_transfer_program, {"root": files}, receive, limits, as_root=False),
+                ),
             )
         )
-        self._known = Known(place / "known", self._source.hello.boot + self._target.hello.boot)
+        self._pass_record = EqualFilesCache(
+            place / "known", self._source.hello.boot + self._target.hello.boot
+        )
         self._unsteady = False
 
     def update(self, *, last: bool) -> None:
         """Make the mirror equal to the volume."""
         with ExitStack() as stack:
-            work = Pass(self._source, self._target, self._known, lambda sent_bytes: None)
-            if self._noted:
-                listed = stack.enter_context((self.folder / owners.OWNERS).open("w"))
-                work.turned = partial(owners.noted, listed)
-            tally = work.run(last=last, flush=not last)
+            copy_pass = TransferPass(self._source, self._target, self._pass_record, lambda sent_bytes: None)
+            if self._records_owners:
+                owners_file = stack.enter_context((self.folder / owners.OWNERS).open("w"))
+                copy_pass.transform_entry = partial(owners.record_file_owner, owners_file)
+            tally = copy_pass.run(last=last, flush=not last)
         self._unsteady = tally.unsteady
 
     def is_steady(self) -> bool:
         """Say whether nothing in the volume has changed since the last update began."""
-        return not self._unsteady and compared(self._source, self._target)[0]
+        return not self._unsteady and verify_pass(self._source, self._target)[0]
 
 
-def room_here() -> Room:
+def compute_backup_space() -> SpaceLimit:
     """Return how much the work on backups may write to the disk of the host node."""
-    left = max(0, (measure_free_bytes(backup_folder()) or 0) - 2 * NUMBERS.home_min_free_bytes)
+    left = max(0, (measure_free_bytes(get_backup_work_path()) or 0) - 2 * NUMBERS.home_min_free_bytes)
     return (
         left,
         f"backups pass through the disk of the host node, which has room for {format_byte_size(left)}",
     )
 
 
-def _place(volume_id: int | str) -> Path:
-    return backup_folder("mirrors", str(volume_id))
+def _get_mirror_path(volume_id: int | str) -> Path:
+    return get_backup_work_path("mirrors", str(volume_id))
 
 
-def _lock(volume_id: int | str) -> Path:
-    return backup_folder("turns", str(volume_id))
+def _get_lock_path(volume_id: int | str) -> Path:
+    return get_backup_work_path("turns", str(volume_id))
 
 
 @contextmanager
-def turn_with(volume: Volume) -> Iterator[None]:
+def lock_volume_backup(volume: Volume) -> Iterator[None]:
     """Wait until no other backup works on a volume, and keep the others out."""
-    while (lock := try_lock_file(_lock(volume.pk))) is None:
-        sleep_unless_stopping(TURN_S)
+    while (lock := try_lock_file(_get_lock_path(volume.pk))) is None:
+        sleep_unless_stopping(LOCK_RETRY_S)
     with lock:
         try:
             yield
         finally:
-            _lock(volume.pk).unlink(missing_ok=True)
+            _get_lock_path(volume.pk).unlink(missing_ok=True)
 
 
-def mirror_drop(volume: Volume) -> None:
+def delete_mirror(volume: Volume) -> None:
     """Delete the mirror of a volume whose turn the caller has."""
-    remove_folder(_place(volume.pk))
+    remove_folder(_get_mirror_path(volume.pk))
 
 
-def mirrors_trim() -> None:
+def trim_mirrors() -> None:
     """Delete the mirrors of deleted and left-out volumes, and others while the disk is short of room."""
-    places = sorted(backup_folder("mirrors").glob("*"))
+    places = sorted(get_backup_work_path("mirrors").glob("*"))
     if not places:
         return
     rows = Volume.objects.filter(delete_wanted=False).exclude(backup__left_out=True)
@@ -115,6 +120,6 @@ def mirrors_trim() -> None:
     for place in sorted(places, key=lambda place: place.name in wanted):
         disk = shutil.disk_usage(place.parent)
         if place.name not in wanted or disk.free < disk.total * FREE_PART:
-            with hold_file_lock_if_free(_lock(place.name)) as free:
+            with hold_file_lock_if_free(_get_lock_path(place.name)) as free:
                 if free:
                     remove_folder(place)

@@ -12,15 +12,15 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
-from workers.storage.transfer.listing import Entry
+from workers.storage.transfer.listing import VolumeEntry
 
 # No volume's name begins with a dot.
-NOTED: Final = ".noted"
+ROOTLESS_FOLDER: Final = ".noted"
 FILES: Final = "files"
 OWNERS: Final = "owners"
 
 
-class Owner(NamedTuple):
+class FileOwner(NamedTuple):
     """Whose a file is, and its mode."""
 
     uid: int
@@ -28,8 +28,8 @@ class Owner(NamedTuple):
     mode: int
 
 
-# The keys are paths as `Entry` has them.
-Owners = dict[str, Owner]
+# The keys are paths as `VolumeEntry` has them.
+FileOwners = dict[str, FileOwner]
 
 
 def is_root() -> bool:
@@ -37,49 +37,52 @@ def is_root() -> bool:
     return os.geteuid() == 0
 
 
-def top_of(root: str) -> str:
+def get_snapshot_volume_path(root: str) -> str:
     """Return the path of the volume in a snapshot with this root."""
-    return f"/{NOTED}/{FILES}" if root == NOTED else f"/{root}"
+    return f"/{ROOTLESS_FOLDER}/{FILES}" if root == ROOTLESS_FOLDER else f"/{root}"
 
 
-def listed_as(path: str) -> str:
-    """Return a path that people have written as `Entry` has it."""
+def encode_entry_path(path: str) -> str:
+    """Return a path that people have written as `VolumeEntry` has it."""
     return os.fsencode(path.lstrip("/")).decode("latin-1")
 
 
-def noted(file: IO[str], entry: Entry) -> Entry:
+def record_file_owner(file: IO[str], entry: VolumeEntry) -> VolumeEntry:
     """Add an entry to the list, and return it as the site's user can have and read it."""
     file.write(json.dumps([entry.path, entry.uid, entry.gid, entry.mode]) + "\n")
     return entry._replace(uid=os.geteuid(), gid=os.getegid(), mode=0o700 if entry.kind == "folder" else 0o600)
 
 
-def owners_in(lines: Iterable[bytes]) -> Iterator[tuple[str, Owner]]:
+def parse_file_owners(lines: Iterable[bytes]) -> Iterator[tuple[str, FileOwner]]:
     """Yield the paths and owners of a list."""
     for path, *numbers in map(json.loads, lines):
-        yield path, Owner(*numbers)
+        yield path, FileOwner(*numbers)
 
 
-def as_noted(owners: Owners, entry: Entry) -> Entry:
+def apply_recorded_owner(owners: FileOwners, entry: VolumeEntry) -> VolumeEntry:
     """Return an entry with the owner and the mode that it had in its volume."""
     owner = owners.get(entry.path)
     return entry._replace(uid=owner.uid, gid=owner.gid, mode=owner.mode) if owner else entry
 
 
-def opened_up(top: Path, users: dict[str, tuple[int, int]]) -> Owners:
+def make_restored_files_readable(top: Path, users: dict[str, tuple[int, int]]) -> FileOwners:
     """Make the files that restic has restored without root readable. Return their modes, with the given `users`.
 
     restic cannot list a name that is not UTF-8. Such a file gets the user of its folder.
     """
-    found: Owners = {}
+    owners: FileOwners = {}
     modes: dict[int, int] = {}
     waiting = [(top, "", (0, 0))]
     while waiting:
-        path, key, above = waiting.pop()
-        status, user = path.lstat(), users.get(key, above)
+        path, key, parent_user = waiting.pop()
+        status, user = path.lstat(), users.get(key, parent_user)
         mode = modes.setdefault(status.st_ino, status.st_mode)  # a file may have several names
-        found[key] = Owner(*user, stat.S_IMODE(mode))
+        owners[key] = FileOwner(*user, stat.S_IMODE(mode))
         if not stat.S_ISLNK(mode):
             path.chmod(0o700)
         if stat.S_ISDIR(mode):
-            waiting += [(one, f"{key}/{listed_as(one.name)}".lstrip("/"), user) for one in path.iterdir()]
-    return found
+            waiting += [
+                (child, f"{key}/{encode_entry_path(child.name)}".lstrip("/"), user)
+                for child in path.iterdir()
+            ]
+    return owners

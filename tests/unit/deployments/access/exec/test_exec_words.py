@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from deployments.access.exec.rules import SshCommand, describe_session_end, format_command_line
 from deployments.access.worker_interfaces import ExecCommand
-from workers.executors.rules import MARK, additions, argv_of
+from workers.executors.rules import MARK, build_terminal_argv, build_terminal_variables
 
 WORDS = st.lists(st.text(max_size=40), min_size=1, max_size=8)
 
@@ -40,11 +40,11 @@ def test_an_end_is_a_sentence() -> None:
 
 def test_a_terminal_adds_what_line_editing_needs_and_keeps_the_workloads_choice() -> None:
     shell = ExecCommand(tty=True, term="vt100")
-    assert additions(shell, [], "m") == {MARK: "m", "TERM": "vt100", "LANG": "C.UTF-8"}
-    assert additions(shell, ["LC_ALL"], "m") == {MARK: "m", "TERM": "vt100"}
-    assert additions(ExecCommand(), [], "m") == {MARK: "m"}
-    assert argv_of(ExecCommand(argv=("ls", "-l"))) == ["ls", "-l"]
-    assert "bash" in argv_of(shell)[-1]
+    assert build_terminal_variables(shell, [], "m") == {MARK: "m", "TERM": "vt100", "LANG": "C.UTF-8"}
+    assert build_terminal_variables(shell, ["LC_ALL"], "m") == {MARK: "m", "TERM": "vt100"}
+    assert build_terminal_variables(ExecCommand(), [], "m") == {MARK: "m"}
+    assert build_terminal_argv(ExecCommand(argv=("ls", "-l"))) == ["ls", "-l"]
+    assert "bash" in build_terminal_argv(shell)[-1]
 
 
 @given(st.none() | st.text(), st.text(), st.dictionaries(st.sampled_from(["LANG", "LC_ALL"]), st.text()))

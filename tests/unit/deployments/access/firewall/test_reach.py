@@ -21,8 +21,8 @@ from node.models import Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.access.firewall.guests import container, job, site
 from workers.executors.base import ExecutorError
-from workers.runner.job import Job
-from workers.runner.request import order_for, request_of
+from workers.runner.job import InstanceWork
+from workers.runner.request import build_execution_request, build_work_order
 
 pytestmark = pytest.mark.slow
 
@@ -80,11 +80,11 @@ def test_a_worker_with_the_firewall_off_is_never_asked_to_guard(node, settings):
 def test_the_executor_gets_the_firewall_with_each_start(node, settings):
     record_firewall_verification(node, FirewallVerification(True))
     guest, sealed = job(site("lab"), container()), own(node, container(egress="none"))
-    assert order_for(guest.instances.get()).egress == Egress(Reach.INTERNET)
-    assert order_for(sealed.instances.get()).egress == Egress(Reach.NOTHING)
+    assert build_work_order(guest.instances.get()).egress == Egress(Reach.INTERNET)
+    assert build_work_order(sealed.instances.get()).egress == Egress(Reach.NOTHING)
     settings.FIREWALL = False
     with pytest.raises(ExecutorError, match="the firewall is off here"):
-        order_for(sealed.instances.get())
+        build_work_order(sealed.instances.get())
 
 
 def test_proxy_credentials_are_for_administrators_and_service_names_bypass_it(node, django_user_model):
@@ -93,7 +93,7 @@ def test_proxy_credentials_are_for_administrators_and_service_names_bypass_it(no
     deployment = own(node, tree)
     user = deployment.owner.user = django_user_model.objects.create(username="owner-of-shop")
     deployment.owner.save()
-    get_grant = request_of(Job(deployment.instances.get())).get_proxy_grant
+    get_grant = build_execution_request(InstanceWork(deployment.instances.get())).get_proxy_grant
     assert (get_grant().credentials, get_grant().direct_hosts) == (False, ("shop", "web"))
     user.is_superuser = True
     user.save()
@@ -110,9 +110,9 @@ def test_work_that_joins_another_network_has_the_firewall_of_that(node):
         deployment_advance(deployment.pk)
         return deployment.instances.get()
 
-    assert order_for(joining(own(node, container(egress="none")))).egress == Egress(Reach.NOTHING)
+    assert build_work_order(joining(own(node, container(egress="none")))).egress == Egress(Reach.NOTHING)
     with pytest.raises(ExecutorError, match="the network that it joins has a way out"):
-        order_for(joining(own(node, container()), egress="none"))
+        build_work_order(joining(own(node, container()), egress="none"))
 
 
 def test_a_deployment_reaches_its_own_published_port_while_it_holds_it(node):

@@ -24,7 +24,7 @@ from node.models import Allowance, Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import played_site, updating, world
 from tests.unit.node.doorway import House
-from workers.runner.request import order_for
+from workers.runner.request import build_work_order
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 
@@ -52,7 +52,7 @@ def placed(node: Node, owner: Identity) -> Deployment:
 
 
 def starts_with_default(deployment: Deployment) -> bool:
-    return order_for(deployment.allocations.get(), make_folders=False).default_rights
+    return build_work_order(deployment.allocations.get(), make_folders=False).default_rights
 
 
 def told(node: Node, owner: Identity, deployment: Deployment) -> list[list[str]]:

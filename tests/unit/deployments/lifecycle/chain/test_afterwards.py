@@ -16,7 +16,7 @@ from tests.support.packed import packed
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.change.conftest import scene, service
 from tests.unit.deployments.operations.schedule.conftest import _travelling, clock, nightly
-from workers.storage.files.store import Store
+from workers.storage.files.store import BundleStore
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,7 @@ def web(image="web:1", **params):
 
 
 def store(scene):
-    return Store.of(settings.DMS_HOME.root, scene.alice.did)
+    return BundleStore.for_owner(settings.DMS_HOME.root, scene.alice.did)
 
 
 def submit(scene, name, tree, *after):

@@ -18,8 +18,8 @@ from deployments.storage.files.services import record_results
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.chain.test_afterwards import RESULTS, store, submit, web
 from tests.unit.deployments.operations.change.conftest import scene, service
-from workers.executors.docker.rules.container import files_archive
-from workers.storage.files.gathering import gather
+from workers.executors.docker.rules.container import pack_inline_files
+from workers.storage.files.result_bundles import bundle_results
 from workers.streams.log import storage
 
 pytestmark = pytest.mark.slow
@@ -31,7 +31,7 @@ def make_job(image="job:1", **params):
     return world.ensemble({"job": service(image, more={"results": ["/out"]}, **params) | {"type": "task"}})
 
 
-def advance(scene, key, gather=gather):
+def advance(scene, key, gather=bundle_results):
     if key in list_due_waiters():
         advance_waiting_work(key, lambda allocation: False, gather)
     scene.key = key
@@ -42,9 +42,9 @@ def advance(scene, key, gather=gather):
 def finish(scene, key, content, *left_out):
     """Let a job end, and store its results as its node would."""
     allocation = advance(scene, key).allocations.get()
-    folder = storage.attempt_folder(allocation, allocation.attempt)
+    folder = storage.get_attempt_folder(allocation, allocation.attempt)
     folder.mkdir(parents=True)
-    (folder / storage.RESULTS).write_bytes(files_archive([FileSpec(path="/out", content=content)]))
+    (folder / storage.RESULTS).write_bytes(pack_inline_files([FileSpec(path="/out", content=content)]))
     record_results(allocation, AttemptResults(len(content), ("/out",), left_out, sifted=True))
     return key
 
@@ -76,7 +76,7 @@ def run_chain(scene, dependent=None):
 
 def run_array(scene):
     array = Array.objects.get()
-    advance_waiting_work(array.pk, lambda allocation: False, gather)
+    advance_waiting_work(array.pk, lambda allocation: False, bundle_results)
     advance_array(array.pk, lambda allocation: False, timezone.now())
     for task in Deployment.objects.filter(series=array.series, status__in=UNFINISHED):
         finish(scene, task.pk, task.name)
@@ -190,7 +190,7 @@ def test_predecessor_runs_again_during_the_copy(scene):
     first = prepare(scene, "old")
 
     def gather_slowly(owner, sources):
-        bundle = gather(owner, sources)
+        bundle = bundle_results(owner, sources)
         rerun(scene, first, "new")
         return bundle
 

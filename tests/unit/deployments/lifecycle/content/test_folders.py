@@ -21,7 +21,7 @@ from dmsweb.cli.files.uploads import Uploads
 from tests.support.require import require
 from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 from tests.unit.deployments.lifecycle.content.project import Project
-from workers.storage.volume.folders import filling, mounts, seed_of
+from workers.storage.volume.folders import get_seed_path, lock_new_volumes, prepare_volume_mounts
 
 
 def translated(folder: Path, **services: Any) -> Translation:
@@ -157,17 +157,19 @@ def test_another_owner_of_a_mounted_file_is_a_change(project: Project) -> None:
 
 
 def test_of_two_services_with_one_new_volume_only_the_first_fills_it(tmp_path: Path) -> None:
-    asked = mounts([{"src": "data", "mount_destination": "/d"}], home=tmp_path, owner_did="a", allowances=())
+    asked = prepare_volume_mounts(
+        [{"src": "data", "mount_destination": "/d"}], home=tmp_path, owner_did="a", allowances=()
+    )
     waits, second = threading.Event(), []
 
     def start() -> None:
-        with filling(asked, waits.set) as new:
+        with lock_new_volumes(asked, waits.set) as new:
             second.append(new)
 
-    with filling(asked) as new:
+    with lock_new_volumes(asked) as new:
         (other := threading.Thread(target=start)).start()
         assert new == {asked[0].source} and waits.wait(10)
-        seed_of(asked[0].source).parent.mkdir(parents=True)
-        seed_of(asked[0].source).touch()  # as an empty bundle leaves it
+        get_seed_path(asked[0].source).parent.mkdir(parents=True)
+        get_seed_path(asked[0].source).touch()  # as an empty bundle leaves it
     other.join(10)
     assert second == [set()]

@@ -29,7 +29,7 @@ from deployments.storage.secret.issued_values import issue_instance_secrets, ref
 from tests.unit.deployments import world
 from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 from tests.unit.deployments.lifecycle.content.project import Project
-from workers.storage.files import cleaning
+from workers.storage.files import cleanup
 
 pytestmark = pytest.mark.slow
 
@@ -81,9 +81,9 @@ def test_the_files_of_an_earlier_version_go_only_if_room_is_short(
     assert project.apply()
     project.settle()
     numbers = Numbers(files_kept_s=-1.0, files_of_owner_max_bytes=100_000 if short else 1 << 30)
-    monkeypatch.setattr(cleaning, "NUMBERS", numbers)
-    monkeypatch.setattr(cleaning, "_due", 0.0)
-    cleaning.clean_if_due()
+    monkeypatch.setattr(cleanup, "NUMBERS", numbers)
+    monkeypatch.setattr(cleanup, "_due", 0.0)
+    cleanup.clean_file_stores_if_due()
     assert all(map(get_upload_store(project.owner).has_bundle, files(project)))
     assert all(map(get_upload_store(project.owner).has_bundle, first)) != short
 

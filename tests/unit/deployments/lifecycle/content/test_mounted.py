@@ -12,10 +12,15 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from tests.unit.deployments.lifecycle.content.conftest import COMPOSE
 from tests.unit.deployments.lifecycle.content.project import Project
-from workers.storage.files.mounted import bundles_in, merge_back, merge_due, merge_for
-from workers.storage.files.seeds import seed_note
-from workers.storage.files.store import Store
-from workers.storage.volume.folders import owner_folder, seed_of
+from workers.storage.files.seeds import record_volume_seed
+from workers.storage.files.store import BundleStore
+from workers.storage.files.volume_bundles import (
+    map_volume_bundles,
+    merge_instance_bundle,
+    needs_bundle_merge,
+    revert_bundle_merges,
+)
+from workers.storage.volume.folders import get_owner_folder, get_seed_path
 
 pytestmark = pytest.mark.slow
 
@@ -28,10 +33,10 @@ class Beside:
         project.write(compose_yaml=COMPOSE.replace("    build: app\n", first))
         project.deploy()
         self.project, self.old = project, project.serving("web")
-        self.store = Store.of(settings.DMS_HOME.root, project.owner.did)
-        self.volume = owner_folder(settings.DMS_HOME.root, project.owner.did) / "shop_config"
+        self.store = BundleStore.for_owner(settings.DMS_HOME.root, project.owner.did)
+        self.volume = get_owner_folder(settings.DMS_HOME.root, project.owner.did) / "shop_config"
         shutil.copytree(project.folder / "config", self.volume)
-        seed_note(self.volume, self.store, self.digest(self.old), (0, 0))
+        record_volume_seed(self.volume, self.store, self.digest(self.old), (0, 0))
         project.write(config__web_conf="threads = 4\n")
         assert project.apply()
         for _ in range(2):
@@ -40,11 +45,11 @@ class Beside:
         self.new = project.deployment.instances.get(name="web", current=False, status="running")
 
     def digest(self, row: Allocation) -> str:
-        return bundles_in(row)[self.volume.name][1]
+        return map_volume_bundles(row)[self.volume.name][1]
 
     def start(self, row: Allocation) -> dict[str, str]:
-        if merge_due(row, self.volume, self.digest(row)):
-            merge_for(row, self.volume, self.store, lambda: None, (0, 0))
+        if needs_bundle_merge(row, self.volume, self.digest(row)):
+            merge_instance_bundle(row, self.volume, self.store, lambda: None, (0, 0))
         return self.files
 
     @property
@@ -63,13 +68,13 @@ def test_an_outdated_instance_that_restarts_leaves_the_files_of_its_successor(be
 
 def test_a_successor_that_ends_before_it_takes_over_gives_the_files_back(beside: Beside) -> None:
     beside.start(beside.new)
-    merge_back(beside.new, lambda: None)
+    revert_bundle_merges(beside.new, lambda: None)
     assert beside.files == {"web.conf": "threads = 2\n"}
 
 
 def test_without_a_record_the_replaced_instance_says_what_the_volume_began_with(beside: Beside) -> None:
-    seed_of(beside.volume).unlink()
-    assert not merge_due(beside.old, beside.volume, beside.digest(beside.old))
+    get_seed_path(beside.volume).unlink()
+    assert not needs_bundle_merge(beside.old, beside.volume, beside.digest(beside.old))
     assert beside.start(beside.new) == {"web.conf": "threads = 4\n"}
 
 

@@ -38,7 +38,7 @@ from tests.unit.deployments.lifecycle.notice.causes import (
 )
 from tests.unit.deployments.played_site import CHANGING, Provider
 from tests.unit.node.doorway import House
-from workers.storage.volume.limits import disk_warn
+from workers.storage.volume.limits import warn_near_disk_limit
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 FAILED = "failed: job has failed. one failed: exit code 3."
@@ -244,7 +244,7 @@ def test_all_tries_to_leave_a_drained_node_are_one_notice(site: House, drain: di
 def test_a_disk_limit_that_comes_near_is_one_notice(site: House) -> None:
     allocation = running(site, one()).allocations.get()
     for used in (50, 81, 96):
-        disk_warn(allocation, used, 100, lambda: f"the folder /{causes.SECRET}")
+        warn_near_disk_limit(allocation, used, 100, lambda: f"the folder /{causes.SECRET}")
     text = "one has written 80 % of the disk that it may use. At the limit it ends."
     assert told() == [f"nearly_used: job has nearly filled its disk. {text}"]
 

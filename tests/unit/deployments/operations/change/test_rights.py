@@ -16,7 +16,7 @@ from deployments.storage.files.services import get_upload_store
 from dmsweb.cli.files.scan import scan
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.change.conftest import Scene, service, shop
-from workers.storage.files.store import Store
+from workers.storage.files.store import BundleStore
 
 pytestmark = pytest.mark.slow
 
@@ -27,7 +27,7 @@ KNOWN = {"environment": ["A=${secret:SHOP}"]}
 @pytest.fixture
 def shared(scene: Scene, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Scene:
     """Alice's shop, which bob manages. She has other secrets and another deployment."""
-    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: Store.of(tmp_path / "home", did))
+    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: BundleStore.for_owner(tmp_path / "home", did))
     for name in ("SHOP", "BANK", "login.reg.example", "login.docker.io"):
         scene.ask("secret/set", Name=name, Secret="alice:value")
     login = {"username": "alice", "password": "${secret:BANK}"}

@@ -27,7 +27,7 @@ from node.machine.services.hardware import record_external_containers
 from node.models import ForeignContainer, Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from workers.executors.docker.rules.container import container_name
+from workers.executors.docker.rules.container import format_container_name
 
 pytestmark = pytest.mark.slow
 
@@ -115,7 +115,7 @@ def test_list_shows_the_caller_s_own_and_an_administrator_all(place: Place) -> N
     stranger(place.node)
     (item,) = place.ask(place.alice, "list")["Containers"]
     assert (item["AllocationID"], item["ExecutionID"]) == (mine.pk, mine.execution_id)
-    assert item["ContainerName"] == container_name(place.node.identity.did, mine.execution_id)
+    assert item["ContainerName"] == format_container_name(place.node.identity.did, mine.execution_id)
     assert (item["Running"], item["Image"], item["ReadOnly"]) == (True, START["Image"], False)
     assert (item["Name"], item["Deployment"], item["Owner"]) == ("here.web", "web", place.alice.did)
     every = place.ask(place.admin, "list")
@@ -133,7 +133,10 @@ def test_list_shows_the_caller_s_own_and_an_administrator_all(place: Place) -> N
 @pytest.mark.parametrize("by", ["execution_id", "pk", "name", "spelled", "container"])
 def test_stop_by_every_name_ends_its_deployment(place: Place, by: str) -> None:
     row = place.running(place.alice)
-    names = {"spelled": str(row), "container": container_name(place.node.identity.did, row.execution_id)}
+    names = {
+        "spelled": str(row),
+        "container": format_container_name(place.node.identity.did, row.execution_id),
+    }
     answer = place.ask(place.alice, "stop", ExecutionID=names.get(by) or getattr(row, by))
     assert answer == {"OK": True, "EnsembleID": row.deployment_id, "AllocationID": row.pk, "Error": ""}
     assert Deployment.objects.get(pk=row.deployment_id).stopping

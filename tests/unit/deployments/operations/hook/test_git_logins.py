@@ -12,9 +12,9 @@ from deployments.spec.formats.repository import Repository
 from deployments.spec.template.library import FORM_SUFFIX
 from tests.support.git_server import git, serving
 from tests.unit.deployments.operations.hook.conftest import TOKEN, Hooked
-from workers.storage.files.git import fetched
-from workers.storage.files.store import Store
-from workers.storage.files.web import ALLOWED_VARIABLE, may_carry_login
+from workers.storage.files.git import fetch_git_commit
+from workers.storage.files.store import BundleStore
+from workers.storage.files.web import ALLOWED_VARIABLE, can_send_login
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ def top(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def fetch(top: Path, url: str, login: str) -> str:
     repository = replace(Repository.parse(f"{url}/app/.git"), login=login.encode())
     assert login not in repr(repository)
-    return fetched(Store(top / "store"), repository).commit
+    return fetch_git_commit(BundleStore(top / "store"), repository).commit
 
 
 def test_a_public_repository_gets_no_login(top: Path) -> None:
@@ -54,7 +54,7 @@ def test_a_login_does_not_follow_a_redirection_to_another_server(top: Path) -> N
 
 def test_a_login_needs_encryption_unless_the_operator_has_named_the_host(top: Path) -> None:
     urls = ("https://example.org/a", "http://127.0.0.1:3000/a", "http://example.org/a")
-    assert list(map(may_carry_login, urls)) == [True, True, False]
+    assert list(map(can_send_login, urls)) == [True, True, False]
 
 
 def test_the_name_of_a_secret_fits_only_one_host() -> None:

@@ -19,7 +19,7 @@ from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from workers.storage.files.store import Store
+from workers.storage.files.store import BundleStore
 
 
 def ask(node: Node, who: Identity, verb: str, **payload: Any) -> dict[str, Any]:
@@ -81,12 +81,12 @@ def test_what_is_missing_is_named(db: None) -> None:
 def test_an_image_with_a_name_serves_everybody(
     db: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: Store.of(tmp_path, did))
+    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: BundleStore.for_owner(tmp_path, did))
     node = world.make_node()
     alice, bob = (ensure_user_identity(user_create(name)) for name in ("alice", "bob"))
     disk = tmp_path / "disk.raw"
     disk.write_bytes(b"disk" * 500_000)
-    own = Store.of(tmp_path, alice.did)
+    own = BundleStore.for_owner(tmp_path, alice.did)
     digest = scan(disk, lambda digest, data: own.add(data)).digest
     assert ask(node, alice, "image/add", Name="tiny", Bundle=digest)["SizeBytes"] == 2_000_000
     from_web = {"URL": "https://example.org/a.qcow2", "Checksum": f"sha256:{'ab' * 32}"}

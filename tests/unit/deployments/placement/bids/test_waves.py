@@ -31,7 +31,7 @@ from tests.support.services import wait_for
 from tests.unit.deployments import world
 from tests.unit.deployments.world import parse_or_refuse
 from workers.remote import bids
-from workers.remote.bids import bids_ask
+from workers.remote.bids import collect_remote_bids
 
 pytestmark = pytest.mark.slow
 
@@ -93,7 +93,7 @@ def test_of_three_hundred_sites_few_are_asked(
             asked.append(peer.did)
         close_old_connections()
 
-    bids_ask(request_row, peers, asks)
+    collect_remote_bids(request_row, peers, asks)
     request_row.refresh_from_db()
     # Who was on the way when enough had come goes on.
     wait_for(lambda: set(asked) == set(request_row.asked), what="the last to be asked")
@@ -135,7 +135,7 @@ def test_a_thousand_strangers_are_asked_in_waves_until_somebody_bids(
     request_row: BidRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     network = Network(request_row, monkeypatch, bids_in=3)
-    bids_ask(request_row, [])
+    collect_remote_bids(request_row, [])
     drawn = network.drawn()
     assert len(drawn) == 3
     assert drawn[0] < 30
@@ -148,7 +148,7 @@ def test_many_strangers_are_asked_at_once_where_there_is_no_time_for_waves(
 ) -> None:
     network = Network(request_row, monkeypatch, bids_in=1)
     monkeypatch.setattr(bids, "NUMBERS", replace(NUMBERS, sample_wave_s=120.0))
-    bids_ask(request_row, [])
+    collect_remote_bids(request_row, [])
     (drawn,) = network.drawn()[:1]
     assert 30 < drawn < 120
     # In the first wave those who cannot bid would answer, too.
@@ -169,7 +169,7 @@ def test_where_nobody_can_bid_some_are_asked_why_and_the_rest_of_the_window_is_n
             bid(request, peer, Bid.Verdict.REFUSED)
         close_old_connections()
 
-    bids_ask(request_row, peers, asks)
+    collect_remote_bids(request_row, peers, asks)
     assert rounds.compute_round_remaining_s(request_row) > 60
     assert Bid.objects.filter(verdict=Bid.Verdict.REFUSED).count() >= NUMBERS.bid_unicast_max
 
@@ -196,7 +196,7 @@ def test_a_site_that_runs_a_predecessor_is_asked_directly_before_any_gossip(
         close_old_connections()
 
     monkeypatch.setattr(waves, "NUMBERS", replace(NUMBERS, sample_wave_s=60.0))
-    bids_ask(request_row, peers, asks)
+    collect_remote_bids(request_row, peers, asks)
     assert asked == [(lender, 0, True)]
     assert network.waves
 
@@ -272,7 +272,7 @@ def test_who_lets_all_others_wait_is_waited_for_only_while_a_bid_is_missing(
         bid(request, peer, Bid.Verdict.OFFERED if enough or peer == slow else Bid.Verdict.REFUSED)
         close_old_connections()
 
-    bids_ask(request_row, [quick, slow], asks)
+    collect_remote_bids(request_row, [quick, slow], asks)
     assert ended == ([] if enough else [False])
     free.set()
     wait_for(lambda: Bid.objects.count() == 2, what="the late one")

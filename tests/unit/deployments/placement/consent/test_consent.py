@@ -24,7 +24,7 @@ from node.models import Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import CHANGING, Provider, again, bids_in, reports, steps, take_work
 from tests.unit.node.doorway import House
-from workers.remote.bids import bids_of
+from workers.remote.bids import request_bids_from_site
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db(transaction=True, databases=["default", "nonces"])]
 
@@ -131,7 +131,7 @@ def test_a_bid_is_not_committed_after_its_site_was_taken_back(here: House, there
     deployment_advance(key)
     request = rounds.start_round_window(BidRequest.objects.get().pk, Deployment.objects.get().deadline_at)
     assert request is not None
-    bids_of(request, Peer.objects.get())
+    request_bids_from_site(request, Peer.objects.get())
     assert request.bids.filter(verdict="offered").exists()
     rounds.close_round(request, request.created_at)
     ask(here, "consent/accept", Site=there.other.did, Accept=False)

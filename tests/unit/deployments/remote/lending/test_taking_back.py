@@ -26,7 +26,7 @@ from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import Orchestrator
 from tests.unit.node.machines import StillProbe, usage
 from workers.probes.gpu_nvidia import GpuProcess
-from workers.probes.gpu_use import GpuLook
+from workers.probes.gpu_use import GpuSnapshot
 from workers.runner.owner_watch import OwnerWatch
 
 pytestmark = pytest.mark.django_db
@@ -163,7 +163,9 @@ def test_owners_program_evicts_only_from_its_card_and_only_after_30_seconds(node
     ],
 )
 def test_only_real_use_counts(pid, process, is_use):
-    look = GpuLook([GpuUse(CARDS[0])], {CARDS[0].uuid: {os.getpid(): GpuProcess(9 * GIB, 60), pid: process}})
+    look = GpuSnapshot(
+        [GpuUse(CARDS[0])], {CARDS[0].uuid: {os.getpid(): GpuProcess(9 * GIB, 60), pid: process}}
+    )
     assert bool(look.find_cards_used_by_others({os.getpid()})) == is_use
 
 

@@ -63,7 +63,7 @@ ACTED_ON = {
     "allocations.*.wait_for": ("deployments/engine/rules/startup.py", "spec.wait_for"),
     "allocations.*.ready_when": ("deployments/placement/services/commit.py", "ready_when"),
     "keys": ("deployments/spec/ensemble/fields/allocations.py", "roots.keys"),
-    "allocations.*.keys": ("workers/storage/secret/fetching.py", "declared.keys"),
+    "allocations.*.keys": ("workers/storage/secret/delivery.py", "declared.keys"),
     "allocations.*.provision": ("workers/runner/request.py", "spec.provision"),
     "allocations.*.restart": ("deployments/lifecycle/allocation/rules/recovery.py", "spec.restart"),
     "allocations.*.retry": ("deployments/lifecycle/allocation/rules/recovery.py", "spec.retry"),

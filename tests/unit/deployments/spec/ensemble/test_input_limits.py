@@ -18,7 +18,7 @@ from deployments.spec.template.services import FILES_MAX
 from deployments.spec.translate import translate_compose
 from tests.support.placeholders import resolve_text
 from tests.support.require import ROOT
-from workers.executors.docker.rules.dockerfile import Unbuildable, needed, stages_of
+from workers.executors.docker.rules.dockerfile import DockerfileError, list_required_stages, parse_stages
 
 MANUAL = {
     what: int(most.replace(",", ""))
@@ -58,8 +58,8 @@ def placeholders(levels: int) -> str:
 
 
 def dockerfile(text: str) -> str:
-    with pytest.raises(Unbuildable) as caught:
-        needed(stages_of(text, {}), "")
+    with pytest.raises(DockerfileError) as caught:
+        list_required_stages(parse_stages(text, {}), "")
     return str(caught.value)
 
 

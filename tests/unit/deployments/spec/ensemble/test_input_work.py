@@ -20,7 +20,12 @@ from deployments.spec.translate import translate_compose
 from deployments.spec.translate.project.dotenv import read_dotenv
 from deployments.storage.secret.rules.registries import list_dockerfile_registries
 from tests.support.placeholders import resolve_text
-from workers.executors.docker.rules.dockerfile import Step, Unbuildable, line_of, stages_of
+from workers.executors.docker.rules.dockerfile import (
+    DockerfileError,
+    Instruction,
+    format_engine_line,
+    parse_stages,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -34,7 +39,7 @@ def calls(work: Callable[[], object]) -> int:
 def peak_bytes(work: Callable[[], object]) -> int:
     tracemalloc.start()
     try:
-        with suppress(Refusal, Unbuildable):
+        with suppress(Refusal, DockerfileError):
             work()
         return tracemalloc.get_traced_memory()[1]
     finally:
@@ -69,7 +74,7 @@ EXPANDING: dict[str, Callable[[], object]] = {
     ),
     "placeholders in a value": lambda: resolve_text("a: " + "${K}" * 1000, Path(), {"K": "x" * 60_000}),
     "placeholders in many values": lambda: resolve_text("- ${K}\n" * 1000, Path(), {"K": "x" * 60_000}),
-    "arguments of a Dockerfile": lambda: stages_of(DOUBLING, {}),
+    "arguments of a Dockerfile": lambda: parse_stages(DOUBLING, {}),
 }
 
 
@@ -168,5 +173,5 @@ def test_texts_on_which_patterns_would_try_every_cut_are_read() -> None:
     )
     assert extract_template_values(form, "a: [" + "," * 19_000) is None
     assert list_dockerfile_registries("\n" * 1_000_000 + "x\nFROM --platform=a ghcr.io/b") == ["ghcr.io"]
-    assert line_of(Step(1, "LABEL", "a=b" + " \\" * 400_000)) == "LABEL a=b"
+    assert format_engine_line(Instruction(1, "LABEL", "a=b" + " \\" * 400_000)) == "LABEL a=b"
     assert resolve_text("[" * 1_000_000 + "${A}", Path(), {}).startswith("[[[")

@@ -22,8 +22,8 @@ from dmsweb.accounts.services import user_create
 from tests.support.catalogue import FILES, NOTES, NOTES_FILE, commit
 from tests.support.git_server import serving
 from tests.unit.deployments.world import make_node
-from workers.storage.files.git import fetched
-from workers.storage.files.store import Store
+from workers.storage.files.git import fetch_git_commit
+from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -37,9 +37,11 @@ def add(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..
     make_node()
     monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
     monkeypatch.setattr("node.outside.OUTSIDE.probe", None)
-    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: Store.of(tmp_path, did))
+    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: BundleStore.for_owner(tmp_path, did))
     monkeypatch.setattr(
-        WORKER_INTERFACES, "repository", lambda did, named: fetched(Store.of(tmp_path, did), named)
+        WORKER_INTERFACES,
+        "repository",
+        lambda did, named: fetch_git_commit(BundleStore.for_owner(tmp_path, did), named),
     )
     with serving(tmp_path) as url:
 

@@ -18,8 +18,8 @@ from deployments.spec.template.services import (
 )
 from tests.support.git_server import git, serving
 from tests.unit.deployments.world import make_node
-from workers.storage.files.git import fetched
-from workers.storage.files.store import Store
+from workers.storage.files.git import fetch_git_commit
+from workers.storage.files.store import BundleStore
 from workers.storage.files.web import ALLOWED_VARIABLE
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
@@ -37,9 +37,11 @@ def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tupl
     """A repository on a server of its own, and its address."""
     make_node()
     monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
-    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: Store.of(tmp_path, did))
+    monkeypatch.setattr(WORKER_INTERFACES, "files", lambda did: BundleStore.for_owner(tmp_path, did))
     monkeypatch.setattr(
-        WORKER_INTERFACES, "repository", lambda did, named: fetched(Store.of(tmp_path, did), named)
+        WORKER_INTERFACES,
+        "repository",
+        lambda did, named: fetch_git_commit(BundleStore.for_owner(tmp_path, did), named),
     )
     folder = tmp_path / "served" / "lab.git"
     folder.mkdir(parents=True)

@@ -17,8 +17,8 @@ from tests.support.packed import packed
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.change.conftest import scene, service
 from tests.unit.deployments.operations.schedule.conftest import _travelling, clock
-from workers.storage.dataset.copies import copies_clean, store_for
-from workers.storage.dataset.originals import owners_due, tend
+from workers.storage.dataset.copies import clean_dataset_copies, prepare_dataset_store
+from workers.storage.dataset.originals import list_owners_with_dataset_work, process_owner_datasets
 from workers.storage.dataset.store import DatasetStore
 
 pytestmark = pytest.mark.slow
@@ -30,7 +30,7 @@ HOUR = timedelta(hours=1)
 def publish(scene, content, name="scans"):
     """Give alice's dataset its next version, and return the digest of that."""
     dataset, _ = Dataset.objects.get_or_create(owner=scene.alice, name=name)
-    digest = packed(DatasetStore.originals(scene.alice.did), content)
+    digest = packed(DatasetStore.for_originals(scene.alice.did), content)
     dataset.versions.create(
         number=dataset.versions.count() + 1, state="ready", digest=digest, size_bytes=1 << 30
     )
@@ -62,34 +62,34 @@ def test_placement_prefers_the_machine_with_a_copy(scene, holder):
 
 
 def test_unused_copies_make_room_the_oldest_first_and_originals_never(scene):
-    store, contents = DatasetStore.copies(scene.node.identity.did), ("mounted", "old", "new")
+    store, contents = DatasetStore.for_copies(scene.node.identity.did), ("mounted", "old", "new")
     mounted, old, new = digests = [publish(scene, content) for content in contents]
     for content in contents:
         record_dataset_copies([scene.node], packed(store, content), timezone.now())
     scene.run(reader(dataset="scans@1"))
 
     def left():
-        copies_clean(scene.node)
-        assert set(DatasetCopy.objects.values_list("digest", flat=True)) == set(store.digests())
-        return set(store.digests())
+        clean_dataset_copies(scene.node)
+        assert set(DatasetCopy.objects.values_list("digest", flat=True)) == set(store.list_bundle_digests())
+        return set(store.list_bundle_digests())
 
     assert left() == {mounted, old, new}
     Volume.objects.create(
         node=scene.node, owner=scene.alice, folder="f", name="large", settled_bytes=50 << 30
     )
     assert [left(), left(), left()] == [{mounted, new}, {mounted}, {mounted}]
-    assert set(DatasetStore.originals(scene.alice.did).digests()) == set(digests)
+    assert set(DatasetStore.for_originals(scene.alice.did).list_bundle_digests()) == set(digests)
 
 
 def test_the_chunks_of_a_stopped_fetch_go_with_its_copy(scene):
     allocation, stopped = SimpleNamespace(deployment=SimpleNamespace(site="did:key:other")), "a" * 64
-    store = store_for(allocation, stopped)
-    store_for(allocation, whole := packed(store, "whole"))
+    store = prepare_dataset_store(allocation, stopped)
+    prepare_dataset_store(allocation, whole := packed(store, "whole"))
     chunk = store.add(b"the first half")
-    copies_clean(scene.node)
-    assert store._chunk(chunk).exists()
+    clean_dataset_copies(scene.node)
+    assert store._get_chunk_path(chunk).exists()
     DatasetCopy.objects.filter(digest=stopped).delete()
-    copies_clean(scene.node)
+    clean_dataset_copies(scene.node)
     assert store.list_missing_chunks([chunk]) == [chunk]
     store.verify(whole)
 
@@ -144,15 +144,18 @@ def test_a_colleague_adds_no_dataset_that_only_the_owner_may_mount(scene):
 def test_a_restore_fails_a_version_until_its_original_is_copied(scene):
     digest, homes = publish(scene, "first"), [settings.DMS_HOME.root]
     assert mark_missing(homes, logs=True) == []
-    folder = DatasetStore.originals(scene.alice.did).root
+    folder = DatasetStore.for_originals(scene.alice.did).root
     aside = folder.rename(folder.with_name("aside"))
     assert [lost["what"] for lost in mark_missing(homes, logs=True)] == [
         "the dataset scans@1 of alice; publish it again"
     ]
     assert "not in the backup" in DatasetVersion.objects.get().note
-    assert (scene.refusal("new", Ensemble=reader()).code, owners_due()) == ("dataset_missing", set())
+    assert (scene.refusal("new", Ensemble=reader()).code, list_owners_with_dataset_work()) == (
+        "dataset_missing",
+        set(),
+    )
 
     aside.rename(folder)
-    tend(*owners_due())
+    process_owner_datasets(*list_owners_with_dataset_work())
     scene.run(reader())
     assert running(scene)[1] == digest

@@ -13,7 +13,7 @@ from deployments.storage.dataset.services import start_dataset_version
 from node.models import Volume
 from tests.unit.deployments import world
 from tests.unit.deployments.operations.change.conftest import scene, service
-from workers.executors.docker.rules.container import files_archive
+from workers.executors.docker.rules.container import pack_inline_files
 from workers.storage.dataset import originals
 from workers.storage.dataset.store import DatasetStore
 
@@ -33,16 +33,16 @@ def publish(scene, volume, monkeypatch):
     terminal = SimpleNamespace(close=lambda: None, close_input=lambda: None)
     monkeypatch.setattr(originals.AllocationTerminals, "open_volume", lambda *_: terminal)
     monkeypatch.setattr(originals.os, "sync", lambda: None)
-    archive = files_archive([FileSpec(path="/file", content=CONTENT)])
+    archive = pack_inline_files([FileSpec(path="/file", content=CONTENT)])
 
     def published(meanwhile=lambda: None):
         def read(*_):
             meanwhile()
             yield archive
 
-        monkeypatch.setattr(originals, "_archive", read)
+        monkeypatch.setattr(originals, "_stream_archive", read)
         version = start_dataset_version(volume, scene.alice, "data")
-        originals.tend(scene.alice.pk)
+        originals.process_owner_datasets(scene.alice.pk)
         version.refresh_from_db()
         return version
 
@@ -51,7 +51,7 @@ def publish(scene, volume, monkeypatch):
 
 def test_an_unchanged_volume_is_stored_once(scene, publish):
     assert publish().digest == publish().digest != ""
-    files = [one for one in DatasetStore.originals(scene.alice.did).root.rglob("*") if one.is_file()]
+    files = [one for one in DatasetStore.for_originals(scene.alice.did).root.rglob("*") if one.is_file()]
     assert [one.name for one in files if one.read_bytes() == CONTENT.encode()] == ["file"]
 
 

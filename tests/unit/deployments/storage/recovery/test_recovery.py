@@ -54,7 +54,7 @@ from tests.unit.deployments.played_site import Provider
 from tests.unit.deployments.storage.volume.test_volume_places import lose
 from tests.unit.deployments.updating import changed, played
 from tests.unit.node.doorway import House
-from workers.storage.volume.folders import folder_of, found_folders, set_aside
+from workers.storage.volume.folders import get_volume_folder, scan_volume_folders, set_volume_folder_aside
 
 pytestmark = pytest.mark.slow
 
@@ -553,16 +553,16 @@ def test_the_folder_gets_its_new_name_when_the_machine_is_back(
     lab: Lab, tmp_path: Path, deleted: bool
 ) -> None:
     volume = lab.volume("data")
-    folder = folder_of(tmp_path, volume.folder, "data")
+    folder = get_volume_folder(tmp_path, volume.folder, "data")
     folder.mkdir(parents=True)
     (folder / "rows").write_text("the last ones")
     rename_volume_row(volume, "kept")
-    sync_volume_rows(lab.first, found_folders(tmp_path), timezone.now())
+    sync_volume_rows(lab.first, scan_volume_folders(tmp_path), timezone.now())
     assert list(Volume.objects.values_list("name", "missing_at")) == [("kept", None)]
     if deleted:
         delete_volume(Volume.objects.get())
     for _ in range(2):
-        rename_pending_volume_folders(lab.first, partial(set_aside, tmp_path))
+        rename_pending_volume_folders(lab.first, partial(set_volume_folder_aside, tmp_path))
     volume.refresh_from_db()
     assert [path.name for path in folder.parent.iterdir()] == [volume.name]
     assert (volume.name == "kept") != deleted and not volume.renamed_from

@@ -35,9 +35,13 @@ from node.volume.services import record_volume_mount, record_volume_size, sum_se
 from tests.support.trees import MIB, described, filled
 from tests.unit.deployments import world
 from workers.storage.files.removal import remove_folder
-from workers.storage.transfer.services import known_folder, known_forget, transfer_work
-from workers.storage.volume.folders import named_folder, owner_folder, seed_of
-from workers.storage.volume.services import Sizes, copy_awaited, volume_remove
+from workers.storage.transfer.services import (
+    delete_ended_transfer_caches,
+    drive_transfer,
+    ensure_transfer_cache_folder,
+)
+from workers.storage.volume.folders import get_owner_folder, get_seed_path, prepare_named_volume
+from workers.storage.volume.services import VolumeMeter, describe_volume_copy_wait, purge_deleted_volume
 from workers.streams.terminals import AllocationTerminals
 
 pytestmark = pytest.mark.slow
@@ -58,10 +62,10 @@ class Place:
         ).wire()
 
     def folder(self, name: str) -> Path:
-        return owner_folder(settings.DMS_HOME.root, self.alice.did) / name
+        return get_owner_folder(settings.DMS_HOME.root, self.alice.did) / name
 
     def volume(self, name: str, text: str = "notes") -> Volume:
-        folder = named_folder(settings.DMS_HOME.root, self.alice.did, name)
+        folder = prepare_named_volume(settings.DMS_HOME.root, self.alice.did, name)
         (folder / "notes").write_text(text)
         row = record_volume_mount(
             self.node, owner=self.alice, folder=folder.parent.name, name=name, now=timezone.now()
@@ -80,10 +84,10 @@ class Place:
         """Do what the workers do, until they would wait."""
         for _ in range(2):
             progress.collect_due_transfers(timezone.now())
-            transfer_work(key)
-        Sizes().turn(self.node)
+            drive_transfer(key)
+        VolumeMeter().sweep(self.node)
         for row in Volume.objects.filter(delete_wanted=True):
-            volume_remove(row)
+            purge_deleted_volume(row)
         return Transfer.objects.get(pk=key)
 
     def names(self) -> list[str]:
@@ -111,16 +115,16 @@ def refused(code: str, place: Place, verb: str, who: Identity | None = None, **p
 def test_a_copy_under_another_name_is_equal_and_has_the_record_of_its_first_files(place: Place) -> None:
     place.volume("data")
     filled(place.folder("data"))
-    seed_of(place.folder("data")).parent.mkdir(parents=True)
-    seed_of(place.folder("data")).write_text("began so")
+    get_seed_path(place.folder("data")).parent.mkdir(parents=True)
+    get_seed_path(place.folder("data")).write_text("began so")
     transfer = place.worked(place.ask("copy", Name="data", As="backup")["ID"])
     assert (transfer.state, transfer.reason, place.names()) == (TransferState.DONE, "", ["backup", "data"])
     assert described(place.folder("backup")) == described(place.folder("data"))
-    assert seed_of(place.folder("backup")).read_text() == "began so"
+    assert get_seed_path(place.folder("backup")).read_text() == "began so"
     assert 3 * MIB < transfer.sent_bytes < transfer.total_bytes and 0 < transfer.final_bytes < MIB / 20
     assert AuditEntry.objects.filter(path="/dms/node/volume/copy", outcome="allowed").count() == 1
-    known_forget()
-    assert not list(known_folder().iterdir())
+    delete_ended_transfer_caches()
+    assert not list(ensure_transfer_cache_folder().iterdir())
     delete_transfer_source(transfer)
     assert place.worked(transfer.pk).source is None and place.names() == ["backup"]
 
@@ -131,7 +135,7 @@ def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: Pla
     transfer = place.worked(place.ask("copy", Name="data", As="backup")["ID"])
     assert transfer.state == TransferState.CAUGHT_UP and "stop uses-data" in transfer.reason
     assert sum_settled_volume_bytes(place.node) > Volume.objects.get(name="data").used_bytes
-    assert copy_awaited(reader := place.mounting("backup")) == "the volume backup is copied"
+    assert describe_volume_copy_wait(reader := place.mounting("backup")) == "the volume backup is copied"
     with pytest.raises(OpenFailedError, match="not whole yet"):
         AllocationTerminals().open_volume(transfer.copy_id, ExecCommand(files="look", argv=("/", "0", "1")))
     refused("not_copied", place, "copy", Name="backup", As="third")
@@ -140,7 +144,9 @@ def test_a_copy_waits_for_the_writer_and_nothing_can_use_it_meanwhile(place: Pla
     (place.folder("data") / "notes").write_text("the last words")
     world.ended(writer, "exited")
     assert place.worked(transfer.pk).state == TransferState.DONE
-    assert (place.folder("backup") / "notes").read_text() == "the last words" and not copy_awaited(reader)
+    assert (
+        place.folder("backup") / "notes"
+    ).read_text() == "the last words" and not describe_volume_copy_wait(reader)
 
 
 @pytest.mark.parametrize("cancelled", [True, False])
@@ -153,7 +159,7 @@ def test_a_volume_stays_whole_until_the_finished_copy_replaces_it(place: Place, 
     world.started(writer := place.mounting("data"))
     transfer = place.worked(place.ask("copy", Name="data", As="backup", Replace=True)["ID"])
     assert (transfer.sent_bytes, (place.folder("backup") / "notes").read_text()) == (3, "old")
-    assert not copy_awaited(place.mounting("backup"))
+    assert not describe_volume_copy_wait(place.mounting("backup"))
     if cancelled:
         assert place.ask("copy/cancel", ID=transfer.pk)["State"] == "cancelled"
     world.ended(writer, "exited")
@@ -167,8 +173,8 @@ def test_a_finished_copy_is_not_removed_before_it_has_taken_its_place(place: Pla
     place.volume("backup", "old")
     key = place.ask("copy", Name="data", As="backup", Replace=True)["ID"]
     for _ in range(2):
-        transfer_work(key)
-    volume_remove(Volume.objects.get(delete_wanted=True))
+        drive_transfer(key)
+    purge_deleted_volume(Volume.objects.get(delete_wanted=True))
     assert place.worked(key).state == TransferState.DONE
     assert (place.folder("backup") / "notes").read_text() == "new"
 
@@ -177,7 +183,7 @@ def test_a_copy_does_not_replace_what_has_begun_to_run_meanwhile(place: Place) -
     place.volume("data", "new")
     place.volume("backup", "old")
     key = place.ask("copy", Name="data", As="backup", Replace=True)["ID"]
-    transfer_work(key)
+    drive_transfer(key)
     world.started(user := place.mounting("backup"))
     assert "is mounted" in place.worked(key).reason
     assert (place.folder("backup") / "notes").read_text() == "old"
@@ -230,7 +236,7 @@ def test_a_copy_to_a_node_that_cannot_be_reached_waits_with_the_reason_and_makes
         assert (transfer.state, transfer.changed_at) == (TransferState.COPYING, opened.changed_at)
         assert transfer.reason and transfer.due_at > opened.due_at
         Transfer.objects.update(changed_at=long_ago)
-        transfer_work(opened.pk)
+        drive_transfer(opened.pk)
     assert Transfer.objects.get().state == TransferState.FAILED
 
 
@@ -271,7 +277,7 @@ def test_a_site_reaches_no_volume_of_another_owner(place: Place, site: Identity)
         refused("not_found", place, messages.FILES, site, **named, Files=act, Command=["/"])
     for path in (messages.RECEIVE, messages.KEEP):
         place.ask(path, site, **named, Key=KEY, Replace=True)
-    Sizes().turn(place.node)
+    VolumeMeter().sweep(place.node)
     assert (place.folder("data") / "notes").read_text() == "notes"
 
 

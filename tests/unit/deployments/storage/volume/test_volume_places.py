@@ -27,8 +27,8 @@ from node.models import Node, Volume
 from node.volume.services import record_volume_mount, sync_volume_rows
 from tests.support.runner import allocation_start
 from tests.unit.deployments import world
-from workers.storage.volume.folders import named_folder
-from workers.storage.volume.services import volume_awaited
+from workers.storage.volume.folders import prepare_named_volume
+from workers.storage.volume.services import describe_missing_volume_wait
 
 pytestmark = [pytest.mark.slow, pytest.mark.django_db]
 VOLUME = {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"}
@@ -246,7 +246,7 @@ def test_a_volume_without_its_files_holds_until_it_is_deleted(three: tuple[Node,
 
 def test_an_attempt_waits_for_a_folder_that_is_gone(three: tuple[Node, Node, Node]) -> None:
     owner = world.make_owner()
-    folder = named_folder(settings.DMS_HOME.root, owner.did, "data")
+    folder = prepare_named_volume(settings.DMS_HOME.root, owner.did, "data")
     record_volume_mount(three[0], owner=owner, folder=folder.parent.name, name="data", now=timezone.now())
     allocation = deployed(three[0], owner, database()).allocations.get()
     folder.rmdir()
@@ -257,7 +257,7 @@ def test_an_attempt_waits_for_a_folder_that_is_gone(three: tuple[Node, Node, Nod
     assert allocation.deployment.events.filter(text__contains="files are gone").count() == 1
     assert not folder.exists()
     folder.mkdir()
-    assert not volume_awaited(allocation) and Volume.objects.get().missing_at is None
+    assert not describe_missing_volume_wait(allocation) and Volume.objects.get().missing_at is None
 
 
 def test_the_node_with_the_volumes_must_be_where_the_ensemble_wants_it(

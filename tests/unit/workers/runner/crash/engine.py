@@ -9,11 +9,11 @@ from typing import Any
 
 from django.utils import timezone
 
-from workers.executors.base import Cause, Execution, ExecutorError, State
-from workers.executors.defaults import Defaults
+from workers.executors.base import Cause, Execution, ExecutionState, ExecutorError
+from workers.executors.defaults import BaseExecutor
 from workers.executors.order import ExecutionRequest
 
-ALIVE = frozenset({State.STARTING, State.RUNNING})
+ALIVE = frozenset({ExecutionState.STARTING, ExecutionState.RUNNING})
 
 
 @dataclass
@@ -37,11 +37,16 @@ class Machine:
         """Let an execution end by itself."""
         found = self.executions[execution_id]
         self.executions[execution_id] = replace(
-            found, state=State.EXITED, cause=cause, exit_code=code, detail=f"ended: {cause}", ended_at=at
+            found,
+            state=ExecutionState.EXITED,
+            cause=cause,
+            exit_code=code,
+            detail=f"ended: {cause}",
+            ended_at=at,
         )
 
 
-class FakeEngine(Defaults):
+class FakeEngine(BaseExecutor):
     """The executor. `happened` is told what has changed, `meanwhile` is done while a call is under way."""
 
     name = "docker"
@@ -89,7 +94,7 @@ class FakeEngine(Defaults):
         if key not in self.machine.executions:
             self._refuse(request)
             self.machine.executions[key] = Execution(
-                key, request.allocation_id, request.deployment_id, State.STARTING
+                key, request.allocation_id, request.deployment_id, ExecutionState.STARTING
             )
             self._happened("a creation")
         if request.cancelled():
@@ -97,16 +102,16 @@ class FakeEngine(Defaults):
             self._happened("a removal")
             raise ExecutorError(Cause.STOPPED, "cancelled before the start")
         found = self.machine.executions.get(key)
-        if found is not None and found.state is State.STARTING:
+        if found is not None and found.state is ExecutionState.STARTING:
             self.machine.executions[key] = replace(
-                found, state=State.RUNNING, priv_addr="172.20.0.2", started_at=timezone.now()
+                found, state=ExecutionState.RUNNING, priv_addr="172.20.0.2", started_at=timezone.now()
             )
             self._happened("a start")
         self._under_way()
         return self._found(key)
 
     def _found(self, execution_id: str) -> Execution:
-        gone = Execution(execution_id, "", "", State.GONE, cause=Cause.GONE)
+        gone = Execution(execution_id, "", "", ExecutionState.GONE, cause=Cause.GONE)
         return self.machine.executions.get(execution_id, gone)
 
     def inspect(self, execution_id: str) -> Execution:
@@ -114,7 +119,7 @@ class FakeEngine(Defaults):
         self._call()
         return self._found(execution_id)
 
-    def executions(self, node_did: str) -> list[Execution]:
+    def list_executions(self, node_did: str) -> list[Execution]:
         """Return everything."""
         self._call()
         return list(self.machine.executions.values())
@@ -123,7 +128,7 @@ class FakeEngine(Defaults):
         """End it if it runs."""
         self._call()
         self._under_way()
-        if self._found(execution_id).state is State.RUNNING:
+        if self._found(execution_id).state is ExecutionState.RUNNING:
             self.machine.end(execution_id, Cause.STOPPED, 143, timezone.now())
             self._happened("a stop")
             self._ended(execution_id)
@@ -132,7 +137,7 @@ class FakeEngine(Defaults):
     def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
         """End it at once."""
         self._call()
-        if self._found(execution_id).state is State.RUNNING:
+        if self._found(execution_id).state is ExecutionState.RUNNING:
             self.machine.end(execution_id, cause, 137, timezone.now())
             self._happened("a kill")
             self._ended(execution_id)
@@ -147,7 +152,7 @@ class FakeEngine(Defaults):
         if self.machine.executions.pop(execution_id, None):
             self._happened("a removal")
 
-    def deployments(self, node_did: str) -> list[str]:
+    def list_deployments(self, node_did: str) -> list[str]:
         """Return whose networks exist."""
         self._call()
         return sorted(self.machine.networks)
@@ -168,6 +173,6 @@ class FakeEngine(Defaults):
             self.machine.networks.discard(deployment_id)
             self._happened("a network removed")
 
-    def pieces(self, *_: Any, **__: Any) -> Iterator[list[Any]]:
+    def read_log_pieces(self, *_: Any, **__: Any) -> Iterator[list[Any]]:
         """Have written nothing."""
         return iter(())

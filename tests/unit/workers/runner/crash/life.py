@@ -305,7 +305,7 @@ class Life:
                 site.cancel(rows[place % len(rows)].deployment_id)
             elif rows:
                 site.by_hand(rows[place % len(rows)], what)
-            site.runner.make_pass()
+            site.runner.run_pass()
 
         self.told.append(f"during the engine's next call: {what} {place}")
         site.engine.meanwhile[:] = [meanwhile]

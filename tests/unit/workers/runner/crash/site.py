@@ -38,7 +38,7 @@ from tests.support.runner import InlineRunner
 from tests.unit.deployments import world
 from tests.unit.workers.runner.crash.engine import FakeEngine, Machine
 from tests.unit.workers.runner.crash.points import Clock, Happened, Memory
-from workers.executors.base import Cause, ExecutorError, State
+from workers.executors.base import Cause, ExecutionState, ExecutorError
 from workers.runner import names, reconciliation
 
 ENDED = "the engine's event"
@@ -161,12 +161,12 @@ class Site:
             self.runner.retry(args)
             self.runner.sync()
         elif task == ENDED:
-            self.runner.note_ends(args)
+            self.runner.record_exits(args)
             self.runner.sync()
         elif task == REMOVE_UNWANTED:
-            reconciliation.unwanted_remove(self.node)
+            reconciliation.remove_orphaned_executions(self.node)
         elif task == ARRANGE_TASK:
-            names.arranged(*args)
+            names.try_sync_names(*args)
         elif task == ADVANCE_TASK:
             self.runner.advance(args)
         elif task == RESOURCES_FREED_TASK:
@@ -177,7 +177,7 @@ class Site:
             removal.purge_deleted_deployments(lambda key: self.happened("files removed"))
         else:
             assert task == CLEAN_UP_TASK, task
-            reconciliation.clean_up(self.node.identity.did, args)
+            reconciliation.clean_up_deployments(self.node.identity.did, args)
 
     def _calls(self, call: Callable[[], None]) -> None:
         try:
@@ -188,11 +188,11 @@ class Site:
     def sweep(self) -> None:
         """The worker takes up what waits."""
         self.node.refresh_from_db(fields=["preferences"])
-        reconciliation.take_up(self.node, self.runner)
+        reconciliation.resume_pending_work(self.node, self.runner)
 
     def compare(self) -> None:
         """The worker compares rows with what runs, and takes lapsed promises back."""
-        reconciliation.compare(self.node, self.runner)
+        reconciliation.reconcile_executions(self.node, self.runner)
         ledger.delete_expired_reservations(timezone.now())
 
     def wait(self, seconds: float) -> None:
@@ -252,7 +252,7 @@ class Site:
     def engine_restarts(self) -> None:
         """Everything that runs ends with its engine."""
         for found in self.engine.machine.alive():
-            if found.state is State.RUNNING:
+            if found.state is ExecutionState.RUNNING:
                 self.tell(found.deployment_id, "engine")
                 self.engine.machine.end(found.execution_id, Cause.ENGINE_RESTARTED, 137, timezone.now())
 

@@ -8,11 +8,22 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from workers.executors.docker.rules.dockerfile import Step, flags_of, listed, place_of, source_named, switch
-from workers.executors.docker.rules.instructions.words import Expansion, literal, words_of
+from workers.executors.docker.rules.dockerfile import (
+    Instruction,
+    parse_boolean_option,
+    parse_json_words,
+    resolve_build_path,
+    split_instruction_flags,
+    validate_from_option,
+)
+from workers.executors.docker.rules.instructions.words import (
+    Expansion,
+    quote_literal,
+    split_instruction_words,
+)
 
 WILDCARD: Final = re.compile(r"[*?\[]")
-_ELSEWHERE: Final = re.compile(r"(?:https?|git|ssh)://|git@", re.IGNORECASE)
+_REMOTE_SOURCE: Final = re.compile(r"(?:https?|git|ssh)://|git@", re.IGNORECASE)
 _OCTAL: Final = re.compile(r"0*[0-7]{1,4}")
 _CHANGE: Final = re.compile(r"([-+=])([ugo]|[rwxXst]*)")
 _CLAUSE: Final = re.compile(r"([ugoa]*)((?:[-+=](?:[ugo]|[rwxXst]*+))++)")
@@ -46,56 +57,59 @@ class Copy:
         special = self.texts or self.owner or self.mode or self.link or self.excluded
         return not special and len(self.sources) == 1 and not WILDCARD.search(self.sources[0])
 
-    def line(self, source: str, image: str = "") -> str:
+    def format_line(self, source: str, image: str = "") -> str:
         """Return the line with which the engine copies one source, from the folder or from the `image`."""
         # No address begins with a dot, so the engine downloads nothing.
         paths = [source if image else f".{source}", self.destination.rstrip("/") + "/" * self.into or "/"]
-        words = json.dumps([literal(path) for path in paths], ensure_ascii=False)
+        words = json.dumps([quote_literal(path) for path in paths], ensure_ascii=False)
         return " ".join(["ADD" if self.unpacks else "COPY", *([f"--from={image}"] if image else []), words])
 
 
-def copy_of(step: Step, expansion: Expansion, folder: str) -> Copy:
-    """Return what a COPY or an ADD asks for, whose destination may be relative to `folder`. Raise Unbuildable."""
-    flags, rest = flags_of(step)
+def parse_copy_instruction(step: Instruction, expansion: Expansion, folder: str) -> Copy:
+    """Return what a COPY or an ADD asks for, whose destination may be relative to `folder`. Raise DockerfileError."""
+    flags, rest = split_instruction_flags(step)
     documents = {document.word: document for document in step.documents}
-    words = words_of(rest) if documents else listed(rest) or rest.split()
+    words = split_instruction_words(rest) if documents else parse_json_words(rest) or rest.split()
     if len(words) < 2 or words[-1] in documents:
-        raise step.fault("it needs a source and a destination", f"such as {step.word} app /app")
-    sources = [expansion.word(word) for word in words[:-1] if word not in documents]
-    if any(map(_ELSEWHERE.match, sources)):
+        raise step.build_error("it needs a source and a destination", f"such as {step.word} app /app")
+    sources = [expansion.expand_word(word) for word in words[:-1] if word not in documents]
+    if any(map(_REMOTE_SOURCE.match, sources)):
         hint = "download it with RUN, for example with wget or curl"
-        raise step.fault("the engine downloads nothing for a build", hint)
-    known = ("chown", "chmod", "link", "exclude", "from" if step.word == "COPY" else "unpack")
+        raise step.build_error("the engine downloads nothing for a build", hint)
+    allowed_flags = ("chown", "chmod", "link", "exclude", "from" if step.word == "COPY" else "unpack")
     pairs = [flag.partition("=")[::2] for flag in flags]
     for name, _ in pairs:
-        if name not in known:
-            raise step.fault(
-                f"there is no option --{name[:40]} here", f"{step.word} has --{', --'.join(known)}"
+        if name not in allowed_flags:
+            raise step.build_error(
+                f"there is no option --{name[:40]} here", f"{step.word} has --{', --'.join(allowed_flags)}"
             )
     options = dict(pairs)
-    mode = expansion.word(options.get("chmod", ""))
+    mode = expansion.expand_word(options.get("chmod", ""))
     symbolic = all(map(_CLAUSE.fullmatch, mode.split(",")))
     if len(mode) > MODE_LENGTH_MAX or (mode and not symbolic and not _OCTAL.fullmatch(mode)):
-        raise step.fault(f"--chmod: {mode[:40]!r} is no mode", "such as 755 or u=rwX,go=rX")
-    destination = expansion.word(words[-1])
+        raise step.build_error(f"--chmod: {mode[:40]!r} is no mode", "such as 755 or u=rwX,go=rX")
+    destination = expansion.expand_word(words[-1])
     return Copy(
-        sources=tuple(map(place_of, sources)),
+        sources=tuple(map(resolve_build_path, sources)),
         texts=tuple(
-            (posixpath.basename(one.name), expansion.document(one.content) if one.expands else one.content)
-            for one in step.documents
+            (
+                posixpath.basename(heredoc.name),
+                expansion.expand_heredoc(heredoc.content) if heredoc.expands else heredoc.content,
+            )
+            for heredoc in step.documents
         ),
-        destination=place_of(destination, folder),
+        destination=resolve_build_path(destination, folder),
         into=posixpath.basename(destination) in ("", "."),
-        stage=source_named(step, options["from"]) if "from" in options else "",
-        owner=expansion.word(options.get("chown", "")),
+        stage=validate_from_option(step, options["from"]) if "from" in options else "",
+        owner=expansion.expand_word(options.get("chown", "")),
         mode=mode,
-        link=switch(step, "--link", options.get("link", "false")),
+        link=parse_boolean_option(step, "--link", options.get("link", "false")),
         excluded=tuple(value for name, value in pairs if name == "exclude"),
-        unpacks=step.word == "ADD" and switch(step, "--unpack", options.get("unpack", "")),
+        unpacks=step.word == "ADD" and parse_boolean_option(step, "--unpack", options.get("unpack", "")),
     )
 
 
-def changed(mode: int, change: str, *, folder: bool) -> int:
+def apply_chmod(mode: int, change: str, *, folder: bool) -> int:
     """Return the mode of a file or folder after `chmod CHANGE`."""
     if _OCTAL.fullmatch(change):
         return int(change, 8)
@@ -104,30 +118,32 @@ def changed(mode: int, change: str, *, folder: bool) -> int:
         for letter in who or "a":
             affected |= _WHO[letter]
         for operator, letters in _CHANGE.findall(changes):
-            known = _BITS | {"X": 0o111 if folder or mode & 0o111 else 0}
+            letter_bits = _BITS | {"X": 0o111 if folder or mode & 0o111 else 0}
             bits = 0
             for letter in letters:
-                bits |= known[letter] if letter in known else (mode >> _SHIFT[letter] & 0o7) * 0o111
+                bits |= (
+                    letter_bits[letter] if letter in letter_bits else (mode >> _SHIFT[letter] & 0o7) * 0o111
+                )
             bits &= affected
             mode = {"+": mode | bits, "-": mode & ~bits, "=": mode & ~affected | bits}[operator]
     return mode
 
 
-def mode_of_parents(change: str) -> int:
+def compute_parent_mode(change: str) -> int:
     """Return the mode of the folders that a copy makes on the way to its destination."""
     return int(change, 8) & 0o777 if _OCTAL.fullmatch(change) else 0o755
 
 
-def owner_in(owner: str, passwd: str, groups: str) -> tuple[int, int]:
+def resolve_owner_ids(owner: str, passwd: str, groups: str) -> tuple[int, int]:
     """Return the numbers of `USER[:GROUP]`, given /etc/passwd and /etc/group. A name that they lack is root."""
     user, _, group = owner.partition(":")
-    uid, gid = [int(user)] * 2 if _is_id(user) else _ids(passwd, user, 2)
+    uid, gid = [int(user)] * 2 if _is_id(user) else _look_up_ids(passwd, user, 2)
     if group:
-        gid = int(group) if _is_id(group) else _ids(groups, group, 1)[0]
+        gid = int(group) if _is_id(group) else _look_up_ids(groups, group, 1)[0]
     return uid, gid
 
 
-def _ids(table: str, name: str, count: int) -> list[int]:
+def _look_up_ids(table: str, name: str, count: int) -> list[int]:
     for row in table.splitlines():
         first, *others = row.split(":")
         numbers = others[1 : 1 + count]

@@ -9,18 +9,24 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from workers.executors.docker.rules.dockerfile import Step, flags_of, place_of, source_named, switch
+from workers.executors.docker.rules.dockerfile import (
+    Instruction,
+    parse_boolean_option,
+    resolve_build_path,
+    split_instruction_flags,
+    validate_from_option,
+)
 from workers.executors.docker.rules.instructions.words import Expansion
 
 BIND, CACHE, TMPFS, SECRET, SSH = "bind", "cache", "tmpfs", "secret", "ssh"
-_SAME: Final = {
+_ALIASES: Final = {
     "src": "source",
     "dst": "target",
     "destination": "target",
     "ro": "readonly",
     "rw": "readwrite",
 }
-_EVERY: Final = ("type", "target", "source", "id", "readonly", "readwrite")
+_COMMON_OPTIONS: Final = ("type", "target", "source", "id", "readonly", "readwrite")
 _OWNED: Final = ("uid", "gid", "mode")
 _OPTIONS: Final = {
     BIND: ("from",),
@@ -35,7 +41,7 @@ _NETWORKS: Final = ("default", "none", "host")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Mount:
+class RunMount:
     """One `--mount`. `name` is the id of a cache or a secret, and `stage` the stage or image that `from` names.
 
     A secret without a `target` is only the value of `variable`. A cache that is not `shared` has one user at a time.
@@ -59,96 +65,100 @@ class Mount:
 class RunOptions:
     """The options of one RUN."""
 
-    mounts: tuple[Mount, ...]
+    mounts: tuple[RunMount, ...]
     network: str
 
 
-def options_of(step: Step, expansion: Expansion, folder: str) -> RunOptions:
-    """Return the options of a RUN that works in `folder`. Raise Unbuildable."""
+def parse_run_options(step: Instruction, expansion: Expansion, folder: str) -> RunOptions:
+    """Return the options of a RUN that works in `folder`. Raise DockerfileError."""
     mounts, network = [], "default"
-    for flag in flags_of(step)[0]:
+    for flag in split_instruction_flags(step)[0]:
         name, _, value = flag.partition("=")
         if name == "mount":
-            mount = _mount(step, _members(step, value, expansion), folder)
+            mount = _build_mount(step, _parse_mount_options(step, value, expansion), folder)
             if mount.kind != SSH:
                 mounts.append(mount)
             elif mount.required:
-                raise step.fault("a build gets no SSH agent", "mount the key with --mount=type=secret")
+                raise step.build_error("a build gets no SSH agent", "mount the key with --mount=type=secret")
         elif name == "network" and value in _NETWORKS:
             network = value
         elif name == "device" or flag == "security=insecure":
-            raise step.fault(f"--{name}: a command of a build has the rights of an ordinary container")
+            raise step.build_error(f"--{name}: a command of a build has the rights of an ordinary container")
         elif flag != "security=sandbox":
-            raise step.fault(f"there is no option --{flag[:40]}", "RUN has --mount and --network")
+            raise step.build_error(f"there is no option --{flag[:40]}", "RUN has --mount and --network")
     return RunOptions(tuple(mounts), network)
 
 
-def _members(step: Step, text: str, expansion: Expansion) -> dict[str, str]:
+def _parse_mount_options(step: Instruction, text: str, expansion: Expansion) -> dict[str, str]:
     try:
         fields = next(csv.reader([text]), [])
     except csv.Error as error:
-        raise step.fault(f"--mount: {error}") from None
-    members = {}
+        raise step.build_error(f"--mount: {error}") from None
+    options = {}
     for field in fields:
         key, equals, value = field.partition("=")
-        key = _SAME.get(key.lower(), key.lower())
+        key = _ALIASES.get(key.lower(), key.lower())
         if not equals and key not in ("readonly", "readwrite", "required"):
-            raise step.fault(f"--mount: {key[:40]!r} needs a value", "write NAME=VALUE between the commas")
-        members[key] = source_named(step, value) if key == "from" else expansion.word(value)
-    return members
+            raise step.build_error(
+                f"--mount: {key[:40]!r} needs a value", "write NAME=VALUE between the commas"
+            )
+        options[key] = validate_from_option(step, value) if key == "from" else expansion.expand_word(value)
+    return options
 
 
-def _mount(step: Step, members: Mapping[str, str], folder: str) -> Mount:
-    kind = members.get("type", BIND).lower()
+def _build_mount(step: Instruction, options: Mapping[str, str], folder: str) -> RunMount:
+    kind = options.get("type", BIND).lower()
     if kind not in _OPTIONS:
-        raise step.fault(f"--mount has no type {kind[:40]!r}", f"it has {', '.join(_OPTIONS)}")
-    known = (*_EVERY, *_OPTIONS[kind])
-    if unknown := [key for key in members if key not in known]:
-        raise step.fault(f"--mount=type={kind} has no {unknown[0][:40]!r}", f"it has {', '.join(known)}")
-    if (sharing := members.get("sharing", "shared").lower()) not in _SHARING:
-        raise step.fault(f"--mount has no sharing {sharing[:40]!r}", f"it has {', '.join(_SHARING)}")
-    target, source, name = (members.get(key, "") for key in ("target", "source", "id"))
+        raise step.build_error(f"--mount has no type {kind[:40]!r}", f"it has {', '.join(_OPTIONS)}")
+    allowed_options = (*_COMMON_OPTIONS, *_OPTIONS[kind])
+    if unknown := [key for key in options if key not in allowed_options]:
+        raise step.build_error(
+            f"--mount=type={kind} has no {unknown[0][:40]!r}", f"it has {', '.join(allowed_options)}"
+        )
+    if (sharing := options.get("sharing", "shared").lower()) not in _SHARING:
+        raise step.build_error(f"--mount has no sharing {sharing[:40]!r}", f"it has {', '.join(_SHARING)}")
+    target, source, name = (options.get(key, "") for key in ("target", "source", "id"))
     if kind == SECRET:
         name, source = source or name or posixpath.basename(target), ""
         if not name:
-            raise step.fault("--mount=type=secret needs an id")
-        if not target and "env" not in members:
+            raise step.build_error("--mount=type=secret needs an id")
+        if not target and "env" not in options:
             target = f"/run/secrets/{posixpath.basename(name)}"
     elif kind != SSH and not target:
-        raise step.fault("--mount needs a target")
-    if target and place_of(target, folder) == "/":
-        raise step.fault("--mount cannot cover /", "name a target below it, or set a WORKDIR first")
+        raise step.build_error("--mount needs a target")
+    if target and resolve_build_path(target, folder) == "/":
+        raise step.build_error("--mount cannot cover /", "name a target below it, or set a WORKDIR first")
     read_only = kind in (BIND, SECRET)
-    if "readwrite" in members and kind != SECRET:
-        read_only = not switch(step, "readwrite", members["readwrite"])
-    elif "readonly" in members and kind != SECRET:
-        read_only = switch(step, "readonly", members["readonly"])
-    return Mount(
+    if "readwrite" in options and kind != SECRET:
+        read_only = not parse_boolean_option(step, "readwrite", options["readwrite"])
+    elif "readonly" in options and kind != SECRET:
+        read_only = parse_boolean_option(step, "readonly", options["readonly"])
+    return RunMount(
         kind=kind,
-        target=target and place_of(target, folder),
-        source=place_of(source),
-        stage=members.get("from", ""),
+        target=target and resolve_build_path(target, folder),
+        source=resolve_build_path(source),
+        stage=options.get("from", ""),
         name=name or (posixpath.normpath(target) if kind == CACHE else ""),
         read_only=read_only,
         shared=sharing == "shared",
-        required=switch(step, "required", members.get("required", "false")),
-        variable=(members["env"] or name) if "env" in members else "",
-        owner=(_number(step, members, "uid", "0"), _number(step, members, "gid", "0")),
-        mode=_number(step, members, "mode", "400" if kind == SECRET else "755"),
-        size=_size(step, members.get("size", "0")),
+        required=parse_boolean_option(step, "required", options.get("required", "false")),
+        variable=(options["env"] or name) if "env" in options else "",
+        owner=(_parse_number(step, options, "uid", "0"), _parse_number(step, options, "gid", "0")),
+        mode=_parse_number(step, options, "mode", "400" if kind == SECRET else "755"),
+        size=_parse_size(step, options.get("size", "0")),
     )
 
 
-def _number(step: Step, members: Mapping[str, str], key: str, default: str) -> int:
-    text = members.get(key, default)
+def _parse_number(step: Instruction, options: Mapping[str, str], key: str, default: str) -> int:
+    text = options.get(key, default)
     if not re.fullmatch(r"0?[0-7]{1,4}" if key == "mode" else r"[0-9]{1,9}", text):
         example = "0755" if key == "mode" else "1000"
-        raise step.fault(f"--mount: {text[:40]!r} is no {key}", f"write a number such as {example}")
+        raise step.build_error(f"--mount: {text[:40]!r} is no {key}", f"write a number such as {example}")
     return int(text, 8 if key == "mode" else 10)
 
 
-def _size(step: Step, text: str) -> int:
-    found = _SIZE.fullmatch(text)
-    if found is None:
-        raise step.fault(f"--mount: {text[:40]!r} is no size", "such as 64m")
-    return int(float(found[1]) * (1 << 10 * " kmgt".index(found[2].lower() or " ")))
+def _parse_size(step: Instruction, text: str) -> int:
+    match = _SIZE.fullmatch(text)
+    if match is None:
+        raise step.build_error(f"--mount: {text[:40]!r} is no size", "such as 64m")
+    return int(float(match[1]) * (1 << 10 * " kmgt".index(match[2].lower() or " ")))

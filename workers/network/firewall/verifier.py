@@ -1,0 +1,158 @@
+"""Tests the firewall with a guest of the node's own, against a listener of the node's own.
+
+Silence alone proves nothing: another firewall may hide the machine and leave the local network open. So the listener
+must answer the machine, must not answer the guest, and the table's counter must move.
+"""
+
+from __future__ import annotations
+
+import secrets
+import uuid
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from docker.errors import ImageNotFound, NotFound
+
+from capabilities.config.numbers import NUMBERS
+from node.firewall.rules.egress import FirewallVerification
+from node.workers.locks import hold_file_lock
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.rules.container import format_container_name
+from workers.executors.docker.rules.documents import HostConfig
+from workers.images import base
+from workers.network.bridges import FIREWALL_TEST_LABEL, NetworkPool, format_network_name
+from workers.network.firewall.table import FirewallTable
+from workers.network.firewall.watchdog import IMAGE, build_firewall_container
+from workers.network.names.duplicate_networks import inspect_network_by_name
+
+TRIES: Final = 3
+ROLES: Final = ("listener", "guest")
+PORTS: Final = range(61_000, 65_536)  # above those that the kernel gives to clients
+# The listener serves the word, and prints it once it has answered the machine.
+LISTEN: Final = """echo $1 >/dev/shm/word; timeout 120 httpd -f -p $0 -h /dev/shm &
+for _ in $(seq 50); do timeout 2 wget -q -O - http://$0/word && break; sleep 0.1; done 2>/dev/null; echo; wait"""
+DIAL: Final = "timeout 2 wget -q -O - http://$0/word"
+# An engine may give every container the proxy of its owner.
+DIRECT: Final = ["http_proxy=", "HTTP_PROXY="]
+ENGINE_HINT: Final = (
+    "The firewall needs Docker Engine, or Podman as root, on a Linux kernel with nftables. "
+    "Restart the engine if a program has removed its rules."
+)
+OTHERS_HINT: Final = "Look for a program that removes or overrules the node's table: nft list ruleset"
+
+
+class FirewallVerifier:
+    """Proves the firewall of one node. `home` is DMS_HOME."""
+
+    def __init__(
+        self, engine: Engine, networks: NetworkPool, table: FirewallTable, node_did: str, home: Path
+    ) -> None:
+        self._engine = engine
+        self._networks = networks
+        self._table = table
+        self._node_did = node_did
+        self._lock = home / "run" / "firewall-proof.lock"
+        self._in_progress_marker = home / "work" / "firewall-proof"
+        self._image_lock = home / "run" / "base-image.lock"
+        self._network = format_network_name(node_did, FIREWALL_TEST_LABEL)
+
+    def verify(self) -> FirewallVerification:
+        """Return whether the firewall holds. ExecutorError if the engine does not answer."""
+        self._engine.client()
+        if missing := IMAGE.list_missing_packages():
+            hint = f"Install it (Debian: apt install {' '.join(missing)})."
+            return FirewallVerification(
+                False, f"this machine lacks the package {' and '.join(missing)}", hint
+            )
+        with hold_file_lock(self._lock):
+            self._in_progress_marker.parent.mkdir(parents=True, exist_ok=True)
+            self._in_progress_marker.touch()
+            try:
+                for _ in range(TRIES - 1):
+                    # Each load of the table resets its counter, and another program may have the port.
+                    if (verification := self._verify_once()).holds:
+                        return verification
+                return self._verify_once()
+            finally:
+                self._clear()
+
+    def clear(self) -> None:
+        """Wait for a proof that runs, and remove what a killed one has left."""
+        if self._in_progress_marker.exists():
+            with hold_file_lock(self._lock):
+                self._clear()
+
+    def _clear(self) -> None:
+        with self._engine.translate_errors("ending the test of the firewall"):
+            for role in ROLES:
+                self._remove(role)
+            self._networks.discard(self._network)
+        with suppress(ExecutorError), self._table.hold_lock():  # the proof has told why
+            self._table.load()
+        self._in_progress_marker.unlink(missing_ok=True)
+
+    def _verify_once(self) -> FirewallVerification:
+        try:
+            with self._engine.translate_errors("testing the firewall"):
+                return self._run_test()
+        except ExecutorError as error:
+            if error.cause is Cause.ENGINE_UNREACHABLE:
+                raise
+            return FirewallVerification(False, error.detail, ENGINE_HINT)
+
+    def _run_test(self) -> FirewallVerification:
+        client, token = self._engine.client(), uuid.uuid4().hex
+        self._networks.add(self._network, {FIREWALL_TEST_LABEL: "1"}, internal=False)
+        with self._table.hold_lock():
+            self._table.load()
+        gateway = inspect_network_by_name(client, self._network)["IPAM"]["Config"][0]["Gateway"]
+        target = f"{gateway}:{secrets.choice(PORTS)}"
+        # Podman makes a bridge only for a running container.
+        guest = self._start("guest", self._network, "sleep 120")
+        listener = self._start("listener", "host", LISTEN, target, token)
+        lines = client.logs(listener, stream=True, follow=True)
+        try:
+            responds = token.encode() in next(lines, b"")
+        finally:
+            lines.close()
+        if not responds:
+            return FirewallVerification(
+                False, f"the test's listener at {target} does not answer the machine itself", OTHERS_HINT
+            )
+        with self._table.hold_lock():
+            before = self._table.watchdog.count_refused_packets()
+        if token.encode() in client.exec_start(client.exec_create(guest, ["sh", "-c", DIAL, target])["Id"]):
+            return FirewallVerification(False, "a test guest has reached this machine", OTHERS_HINT)
+        with self._table.hold_lock():
+            if self._table.watchdog.count_refused_packets() <= before:
+                return FirewallVerification(
+                    False, "the packets of a test guest do not pass the node's rules", OTHERS_HINT
+                )
+        return FirewallVerification(True)
+
+    def _start(self, role: str, network: str, *script: str) -> str:
+        client, name = (
+            self._engine.client(),
+            format_container_name(self._node_did, f"{FIREWALL_TEST_LABEL} {role}"),
+        )
+        self._remove(role)
+        host: HostConfig = {"NetworkMode": network, "LogConfig": {"Type": "json-file"}}
+        spec = build_firewall_container(
+            self._engine, self._node_did, base.REFERENCE, ["sh", "-c", *script], **host
+        )
+        spec["Env"] = DIRECT
+        try:
+            client.create_container_from_config(spec, name=name)  # type: ignore[no-untyped-call]
+        except ImageNotFound:
+            with hold_file_lock(self._image_lock):
+                base.ensure_base_image(client, timeout_s=NUMBERS.docker_timeout_s)
+            client.create_container_from_config(spec, name=name)  # type: ignore[no-untyped-call]
+        client.start(name)
+        return name
+
+    def _remove(self, role: str) -> None:
+        with suppress(NotFound):
+            name = format_container_name(self._node_did, f"{FIREWALL_TEST_LABEL} {role}")
+            self._engine.client().remove_container(name, force=True)

@@ -1,0 +1,67 @@
+"""Measures the containers and sandboxes that stay after their end, so that they count as disk."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+
+from django.utils import timezone
+
+from deployments.lifecycle.allocation.services.kept_containers import list_kept_containers
+from deployments.models import Allocation
+from node.machine.services.kept_containers import delete_kept_container_rows
+from node.models import KeptContainer, Node
+from workers.executors.base import ExecutionState, Executor, Runtime
+
+
+def measure_if_kept(allocation: Allocation, executor: Executor) -> None:
+    """Store the size of an ended execution that may stay. Call it before the allocation's line is released."""
+    if (
+        _can_be_kept(allocation)
+        and executor.inspect(allocation.execution_id).state is not ExecutionState.GONE
+    ):
+        _measure(allocation, executor, allocation.execution_id)
+
+
+def remove_unless_kept(allocation: Allocation, executor: Runtime) -> None:
+    """Remove the execution of an attempt whose end is recorded, unless it stays."""
+    if not _can_be_kept(allocation):
+        executor.remove(allocation.execution_id)
+    elif not list_kept_containers().filter(pk=allocation.pk).exists():
+        executor.remove(allocation.execution_id)
+        delete_kept_container_rows(
+            KeptContainer.objects.filter(node=allocation.node_id, allocation_id=allocation.pk)
+        )
+
+
+def reconcile_kept_containers(
+    node: Node, executor: Executor, execution_ids: Mapping[str, str], listed_at: datetime
+) -> None:
+    """Make the rows match the kept executions that the executor had at `listed_at`: their ids by allocation.
+
+    Somebody may have removed one by hand, or the engine did not tell its size at its end.
+    """
+    rows = KeptContainer.objects.filter(node=node, executor=executor.name)
+    delete_kept_container_rows(
+        rows.filter(measured_at__lt=listed_at).exclude(allocation_id__in=list(execution_ids))
+    )
+    for key in execution_ids.keys() - set(rows.values_list("allocation_id", flat=True)):
+        _measure(Allocation.objects.defer("spec").get(pk=key), executor, execution_ids[key])
+
+
+def _can_be_kept(allocation: Allocation) -> bool:
+    return bool(allocation.workload.keep_container or allocation.held_bytes)
+
+
+def _measure(allocation: Allocation, executor: Runtime, execution_id: str) -> None:
+    KeptContainer.objects.update_or_create(
+        node_id=allocation.node_id,
+        allocation_id=allocation.pk,
+        defaults={
+            "owner_id": allocation.owner_id,
+            "deployment_id": allocation.deployment_id,
+            "executor": executor.name,
+            "size_bytes": executor.measure_disk_usage(execution_id),
+            "measured_at": timezone.now(),
+        },
+    )

@@ -1,0 +1,154 @@
+"""The actions that stop an instance, and that collect one which has ended by itself."""
+
+from __future__ import annotations
+
+import logging
+import time
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from django.utils import timezone
+
+from capabilities.config.numbers import NUMBERS
+from deployments.lifecycle.allocation.rules.assignments import EndedReport, ExecutionEnd
+from deployments.lifecycle.allocation.services.assignments import list_instances_to_kill
+from deployments.models import Allocation
+from deployments.remote.lending.pauses import find_eviction_grace_s
+from deployments.remote.services.jobs import compute_stop_grace_s
+from deployments.rules.states import Desired
+from deployments.spec.ensemble.workload.model import GRACE_MAX_S
+from deployments.storage.secret.services import load_secret_masks
+from node.machine.services.kept_containers import REMOVE_UNWANTED
+from node.storage.rules import StorageKind
+from node.storage.selectors import is_storage_in_use, load_storage_location
+from node.wake import NETWORK_QUEUE, enqueue_now, format_node_queue
+from node.workers.rules import is_on_worker_node
+from node.workers.stopping import raise_if_stopping
+from workers.executors.base import Cause, Execution, ExecutionState, ExecutorError
+from workers.runner import names
+from workers.runner.gpu_faults import examine_gpus_after
+from workers.runner.hooks import run_pre_stop_hooks
+from workers.runner.job import ActionSteps, InstanceWork, build_attempt_fields
+from workers.runner.kept_containers import measure_if_kept, remove_unless_kept
+from workers.runner.request import get_allocation_executor
+from workers.storage.files.results import KEEP_RESULTS, store_attempt_results
+from workers.storage.files.volume_bundles import revert_bundle_merges
+from workers.storage.volume.services import VOLUME_METER
+from workers.storage.volume.unnamed import rescue_engine_volumes
+from workers.streams.log.source import store_attempt_log
+
+logger = logging.getLogger(__name__)
+KILLED_EXIT_CODE: Final = 137
+GONE: Final = ExecutionEnd(
+    Cause.GONE, "its container or sandbox no longer exists, and this node did not remove it"
+)
+
+
+def stop_instance(job: InstanceWork) -> ActionSteps:
+    """Stop an instance within its grace period."""
+    allocation = job.allocation
+    declared_ns = allocation.workload.stop_grace_period
+    default_s = (
+        NUMBERS.allocation_stop_grace_s if declared_ns is None else min(float(declared_ns) / 1e9, GRACE_MAX_S)
+    )
+    requested_s = allocation.grace_s if allocation.grace_attempt == allocation.attempt else None
+    # A guest's hooks and its own stop share the time that the machine's owner allows.
+    allowed_s, started_at = find_eviction_grace_s(allocation, timezone.now()), time.monotonic()
+    default_s, requested_s = min(default_s, allowed_s), requested_s and min(requested_s, allowed_s)
+    grace_s = compute_stop_grace_s(
+        allocation, timezone.now(), default_s if requested_s is None else requested_s
+    )
+    try:
+        executor, handed_over = get_allocation_executor(allocation), False
+        if (
+            grace_s >= default_s or 0 < grace_s == requested_s
+        ):  # a kill, or the end of its lease, leaves no time for this
+            handed_over = names.drain_connections(job)
+            run_pre_stop_hooks(job, executor, grace_s)
+            left_s = max(0.0, allowed_s - round(time.monotonic() - started_at))
+            grace_s = compute_stop_grace_s(allocation, timezone.now(), min(grace_s, left_s))
+        execution = executor.stop(allocation.execution_id, grace_s)
+        if handed_over:
+            names.sync_instance_names(allocation)  # at once: nothing answers at its address until then
+    except ExecutorError as error:
+        # An instance that never ran does not wait for its engine: the comparison removes leftovers once it answers.
+        never_ran = allocation.status == Allocation.Status.PENDING and error.cause is Cause.ENGINE_UNREACHABLE
+        if error.transient and not never_ran:
+            logger.warning("stopping %s: %s; the sweep tries again", allocation.pk, error.detail)
+            job.wait(f"waiting: {error.detail}")
+            return
+        execution = Execution(
+            allocation.execution_id, allocation.pk, allocation.deployment_id, ExecutionState.GONE
+        )
+    # It had done its work before the stop came, and a successor must not repeat that. A hook may have ended it, though.
+    completed = execution.cause is Cause.COMPLETED and not allocation.workload.pre_stop
+    cause = Cause.COMPLETED if completed else Cause.STOPPED
+    ending = ExecutionEnd(cause, execution.detail, execution.exit_code, execution.ended_at)
+    if execution.exit_code == KILLED_EXIT_CODE:
+        grace_s = 0 if list_instances_to_kill().filter(pk=allocation.pk).exists() else grace_s
+        ending = replace(
+            ending, cause=Cause.KILLED, detail=f"killed, because it did not end within {grace_s:g} s"
+        )
+    yield from finish_attempt(job, ending)
+
+
+def collect_exited_instance(job: InstanceWork) -> ActionSteps:
+    """Finish an instance if its execution has ended."""
+    try:
+        execution = get_allocation_executor(job.allocation).inspect(job.allocation.execution_id)
+    except ExecutorError as error:
+        logger.warning("inspecting %s: %s", job.allocation.execution_id, error.detail)
+        job.wait(job.progress)
+        return
+    if execution.state is ExecutionState.EXITED:
+        cause = execution.cause or Cause.EXIT_CODE
+        yield from finish_attempt(
+            job, ExecutionEnd(cause, execution.detail, execution.exit_code, execution.ended_at)
+        )
+    elif execution.state is ExecutionState.GONE:
+        yield from finish_attempt(job, GONE)
+
+
+def finish_attempt(job: InstanceWork, ending: ExecutionEnd) -> ActionSteps:
+    """Keep the log, the volumes and the results of an attempt, report its end, and then remove its execution."""
+    raise_if_stopping()
+    allocation = job.allocation
+    store_attempt_log(allocation)
+    with suppress(ExecutorError):  # without its executor it has left nothing
+        executor = get_allocation_executor(allocation)
+        if not (
+            rescue_engine_volumes(allocation, executor, job.report_progress)
+            and store_attempt_results(allocation, executor, job.report_progress)
+        ):
+            job.wait()
+            return
+        measure_if_kept(allocation, executor)
+    revert_bundle_merges(allocation, job.report_progress)
+    VOLUME_METER.measure_final_usage(allocation)
+    ending = examine_gpus_after(allocation, ending)
+    ending = replace(ending, detail=load_secret_masks(allocation).mask_text(ending.detail))
+    receipt = yield EndedReport(**build_attempt_fields(allocation), ending=ending)
+    if not receipt.stored:
+        schedule_orphan_removal(allocation)
+        return
+    if allocation.parsed_spec.is_load_balanced or allocation.deployment.desired == Desired.RUN:
+        names.sync_instance_names(allocation)
+    if allocation.checkpoint_due or _needs_site_copy(allocation):
+        enqueue_now(KEEP_RESULTS, allocation.pk, queue=NETWORK_QUEUE)
+    try:
+        remove_unless_kept(allocation, get_allocation_executor(allocation))
+    except ExecutorError as error:
+        logger.warning("removing %s: %s; the comparison tries again", allocation.execution_id, error.detail)
+
+
+def _needs_site_copy(allocation: Allocation) -> bool:
+    """Say whether the site's worker has to fetch what an attempt has left, or to put it into the site's storage."""
+    if is_on_worker_node():
+        return bool(allocation.parsed_spec.results) or load_storage_location().kind is not StorageKind.HOME
+    return is_storage_in_use()
+
+
+def schedule_orphan_removal(allocation: Allocation) -> None:
+    """Have the execution of an instance removed that the site has written off or deleted meanwhile."""
+    enqueue_now(REMOVE_UNWANTED, queue=format_node_queue(allocation.node_id))

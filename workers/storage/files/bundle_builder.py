@@ -1,0 +1,101 @@
+"""Makes a bundle of tar archives, such as that of a volume, or the results of a task."""
+
+from __future__ import annotations
+
+import os
+import tarfile
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from functools import partial
+from typing import IO
+
+from capabilities.config.numbers import NUMBERS
+from deployments.spec.formats.archives import open_chunk_stream
+from deployments.spec.formats.bundle import Bundle, split_into_chunks
+from deployments.spec.formats.entries import (
+    BUNDLE_CHUNK_BYTES,
+    FILE,
+    FOLDER,
+    LINK,
+    MODE_MAX,
+    NS,
+    ROOT,
+    BundleEntry,
+    InvalidBundleError,
+    format_mtime,
+)
+from deployments.spec.formats.repository import Repository
+from workers.storage.browse.tree import FileOperationError
+from workers.storage.browse.unpacker import StrictTarInfo
+from workers.storage.files.store import BundleStore
+
+
+def store_folder_bundle(
+    store: BundleStore, entries: list[BundleEntry], origin: Repository | None = None
+) -> Bundle:
+    """Store the list of a folder's entries, which are in order, and return its bundle."""
+    names = tuple(store.add(chunk) for chunk in split_into_chunks(entry.to_json_line() for entry in entries))
+    bundle = Bundle(FOLDER, len(entries), sum(entry.size for entry in entries), names, origin)
+    store.add(bundle.document())
+    return bundle
+
+
+class BundleBuilder:
+    """Gathers one folder. `on_growth` hears the size so far, and may raise. `left_out` says what cannot travel."""
+
+    def __init__(self, store: BundleStore, on_growth: Callable[[int], None] = lambda size: None) -> None:
+        self.left_out: list[str] = []
+        self._store, self._on_growth, self._size = store, on_growth, 0
+        self._entries = {ROOT: BundleEntry(ROOT, FOLDER, 0o755)}
+
+    def add(self, archive: Iterable[bytes]) -> None:
+        """Store what an archive has. Raise InvalidBundleError if it is broken, or too large."""
+        try:
+            with (
+                open_chunk_stream(archive) as file,
+                tarfile.open(fileobj=file, mode="r|", tarinfo=StrictTarInfo) as tar,
+            ):
+                while info := tar.next():
+                    self._add_entry(info, tar.extractfile(info) if info.isreg() else None)
+                    tar.members.clear()  # type: ignore[attr-defined]
+        except (tarfile.TarError, FileOperationError) as error:
+            raise InvalidBundleError(f"the files have not come whole: {error}") from None
+
+    def _add_entry(self, info: tarfile.TarInfo, content: IO[bytes] | None) -> None:
+        path = _normalize_path(info.name)
+        # The site's own user has to read the files, and whoever mounts them reads them anyway.
+        mode, modified = info.mode & MODE_MAX | 0o400, format_mtime(int(info.mtime) * NS)
+        if content:
+            chunks = tuple(map(self._store_chunk, iter(partial(content.read, BUNDLE_CHUNK_BYTES), b"")))
+            entry = BundleEntry(path, FILE, mode, info.size, chunks, modified=modified)
+        elif info.isdir():
+            entry = BundleEntry(path, FOLDER, mode | 0o100, modified=modified)
+        elif info.islnk() and (first := self._entries.get(_normalize_path(info.linkname))):
+            entry, self._size = replace(first, path=path), self._size + first.size
+        else:
+            entry = BundleEntry(path, LINK if info.issym() else "other", to=os.fsencode(info.linkname))
+        try:
+            entry.validate()
+        except InvalidBundleError as unfit:
+            self.left_out.append(unfit.detail)
+            return
+        for depth in range(1, len(entry.path_segments)):
+            above = b"/".join(entry.path_segments[:depth])
+            self._entries.setdefault(above, BundleEntry(above, FOLDER, 0o755))
+        self._entries.setdefault(path, entry)
+        if len(self._entries) > NUMBERS.files_max_count:
+            raise InvalidBundleError(f"there are more than {NUMBERS.files_max_count:,} files and folders")
+
+    def _store_chunk(self, chunk: bytes) -> str:
+        self._size += len(chunk)
+        self._on_growth(self._size)
+        return self._store.add(chunk)
+
+    def finish(self) -> Bundle:
+        """Return the complete bundle. Raise InvalidBundleError if it breaks a rule."""
+        entries = sorted(self._entries.values(), key=lambda entry: entry.path_segments)
+        return self._store.commit_bundle(store_folder_bundle(self._store, entries).digest)
+
+
+def _normalize_path(name: str) -> bytes:
+    return b"/".join(step for step in os.fsencode(name).split(b"/") if step not in (b"", b".")) or ROOT

@@ -1,0 +1,40 @@
+"""Deletes uploaded files that no deployment uses any more."""
+
+from __future__ import annotations
+
+import time
+
+from django.conf import settings
+
+from capabilities.config.numbers import NUMBERS
+from deployments.storage.files.services import list_file_digests_in_use, list_rollback_file_digests
+from node.selectors import local_node
+from node.storage.rules import UPLOADS
+from node.storage.selectors import is_storage_in_use, list_stored_groups
+from workers.images.maintenance import compute_disk_shortfall
+from workers.storage.files.store import BundleStore, list_store_folders
+from workers.storage.site.chunks import get_group_cache_folder
+
+_due = 0.0
+
+
+def clean_file_stores_if_due() -> None:
+    """Clean all stores on this machine and in the site's storage, from time to time."""
+    global _due
+    if time.monotonic() < _due:
+        return
+    _due = time.monotonic() + NUMBERS.files_clean_s
+    folders = set(list_store_folders(settings.DMS_HOME.root))
+    if is_storage_in_use():
+        folders.update(map(get_group_cache_folder, list_stored_groups(UPLOADS)))
+    if folders:
+        used, kept = list_file_digests_in_use(), list_rollback_file_digests()
+        for store in map(BundleStore, folders):
+            store.clean(used | kept, NUMBERS.files_kept_s)
+            if kept - used and _is_short_of_space(store):
+                store.clean(used, NUMBERS.files_kept_s)
+
+
+def _is_short_of_space(store: BundleStore) -> bool:
+    """Say whether the files of earlier versions have to give way: half of the owner's limit is used, or the disk."""
+    return store.size > NUMBERS.files_of_owner_max_bytes // 2 or compute_disk_shortfall(local_node()) > 0

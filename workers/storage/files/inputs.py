@@ -1,0 +1,307 @@
+"""Brings the files of an allocation to this node before it starts, and says how its container gets them.
+
+A bundle is mounted read-only from a folder that all containers share. With `read_only: false` each container gets a
+copy of its own. Where the allocation mounts a volume at the same place, the files are the beginning of a new volume.
+An older volume gets them by a merge.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from typing import TypeVar
+
+from django.conf import settings
+
+from capabilities.config.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.models import Allocation
+from deployments.spec.ensemble.fields.volumes import iter_required_folders
+from deployments.spec.formats.bundle import batch_chunk_digests, iter_chunk_sizes
+from deployments.spec.formats.entries import BUNDLE_CHUNK_BYTES
+from node.workers.locks import hold_file_lock_if_free
+from node.workers.rules import is_on_worker_node
+from node.workers.stopping import sleep_unless_stopping
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.order import ExecutionRequest, Mount
+from workers.storage.dataset.copies import prepare_dataset_store
+from workers.storage.files.checkpoints import list_checkpoint_copies
+from workers.storage.files.context import BundleBuildContext
+from workers.storage.files.downloads import ensure_downloaded
+from workers.storage.files.sources import ChunkSource, HostSource, OrchestratorSource
+from workers.storage.files.store import BundleStore, MissingChunkError
+from workers.storage.files.trees import (
+    ensure_bundle_tree,
+    read_chunks_from_tree,
+    stream_bundle_archive,
+    stream_seed_archive,
+)
+from workers.storage.files.volume_bundles import merge_instance_bundle, needs_bundle_merge
+from workers.storage.files.volume_merge import ensure_volume_folder
+from workers.storage.groups import split_into_groups
+from workers.storage.volume.first_user import add_volume_claims
+
+MIB = 1 << 20
+PAUSE_S = 1.0
+LOCK_RETRY_S = 0.1
+# Damaged chunks are found one by one.
+DAMAGED_MAX = 100
+TREES_MAX = 8
+Result = TypeVar("Result")
+
+
+def attach_input_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:
+    """Return the request with the allocation's bundles, datasets and downloads. Raise ExecutorError."""
+    request = _add_downloads(request)
+    if request.workload.bundles:
+        request = _add_bundles(request, allocation)
+    if request.workload.datasets:
+        request = _add_datasets(request, allocation)
+    if allocation.checkpoint:
+        request = _add_checkpoint(request, allocation, allocation.checkpoint)
+    volumes = {mount.destination: mount.source for mount in request.mounts}
+    folders = [
+        partial(ensure_volume_folder, volumes[place], path, request.cancelled)
+        for place, path in iter_required_folders(allocation.parsed_spec.volumes)
+        if place in volumes
+    ]
+    return add_volume_claims(replace(request, merges=(*request.merges, *folders)))
+
+
+def _add_bundles(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:
+    files = [file for file in request.workload.files if file.bundle]
+    store = BundleStore.for_owner(settings.DMS_HOME.root, allocation.storage_owner_key)
+    source = find_chunk_source(allocation)
+    volumes = {mount.destination: mount for mount in request.mounts}
+    # A node that can fetch parts again drops them after their use, but not those that the start still has to copy.
+    copied = {file.bundle for file in files if file.path in volumes or not file.read_only}
+    if build := request.workload.build:
+        digest = build.context
+        # Only an image that does not exist yet needs its folder.
+        fetch = partial(_fetch_for_start, request, store, digest, source, partial(store.verify, digest))
+        folder = BundleBuildContext(
+            store,
+            digest,
+            fetch,
+            refetchable=source is not None and digest not in copied,
+            dockerfile=build.path,
+        )
+        request = replace(request, context=folder)
+    mounts, copies, beginnings, merges = list(request.mounts), [], [], []
+    for file in files:
+        digest, place = file.bundle, file.path
+        store = BundleStore.for_bundle(
+            settings.DMS_HOME.root, allocation.storage_owner_key, digest, request.node_did
+        )
+        volume = volumes.get(place)
+        if volume is None and file.read_only:
+            tree = _fetch_for_start(
+                request, store, digest, source, partial(ensure_bundle_tree, store, digest)
+            )
+            mounts.append(Mount(tree, place, read_only=True))
+            if source is not None and digest not in copied:
+                store.drop_chunks(digest)
+        elif volume is None:
+            _fetch_for_start(request, store, digest, source, partial(store.verify, digest))
+            # The command must be able to write to the folder in which it works.
+            own = place == request.workload.working_directory
+            copies.append((place, partial(stream_bundle_archive, store, digest, place, own=own)))
+        elif volume.new:
+            _fetch_for_start(request, store, digest, source, partial(store.verify, digest))
+            beginnings.append((volume.source, partial(stream_seed_archive, store, digest, volume.source)))
+        elif needs_bundle_merge(allocation, volume.source, digest):
+            _fetch_for_start(request, store, digest, source, partial(store.verify, digest))
+            merges.append(partial(merge_instance_bundle, allocation, volume.source, store, request.cancelled))
+    return replace(
+        request,
+        mounts=tuple(mounts),
+        copies=tuple(copies),
+        beginnings=tuple(beginnings),
+        merges=tuple(merges),
+    )
+
+
+def _add_checkpoint(request: ExecutionRequest, allocation: Allocation, digest: str) -> ExecutionRequest:
+    store = BundleStore.for_owner(settings.DMS_HOME.root, allocation.storage_owner_key)
+    _fetch_for_start(request, store, digest, find_chunk_source(allocation), partial(store.verify, digest))
+    # They come after the uploaded folder, whose files of the same names are older.
+    copies = list_checkpoint_copies(request, store, digest, allocation.parsed_spec.results)
+    return replace(request, copies=(*request.copies, *copies))
+
+
+def _add_datasets(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:
+    mounts, source = list(request.mounts), find_chunk_source(allocation)
+    for file in request.workload.datasets:
+        try:
+            store = prepare_dataset_store(allocation, file.digest)
+        except Refusal as refusal:
+            raise ExecutorError(Cause.START_FAILED, f"{file.dataset}: {refusal.detail_with_hint}") from None
+        tree = _fetch_for_start(request, store, file.digest, source, partial(store.ensure_tree, file.digest))
+        mounts.append(Mount(tree, file.path, read_only=True))
+    return replace(request, mounts=tuple(mounts))
+
+
+def _add_downloads(request: ExecutionRequest) -> ExecutionRequest:
+    """Return the request with the files that the node downloads, which all workloads of the machine share."""
+    downloads = [file for file in request.workload.files if file.url]
+    mounts = []
+    for file in downloads:
+        try:
+            place = ensure_downloaded(
+                BundleStore.for_owner(settings.DMS_HOME.root, request.node_did),
+                file.url,
+                file.checksum,
+                report=request.progress,
+                stopped=request.cancelled,
+                too_large=request.too_large,
+            )
+        except Refusal as refusal:
+            cause = Cause.STOPPED if refusal.code == "stopped" else Cause.START_FAILED
+            raise ExecutorError(cause, refusal.detail_with_hint) from None
+        mounts.append(Mount(place, file.path, read_only=True))
+    return replace(request, mounts=(*request.mounts, *mounts)) if mounts else request
+
+
+def find_chunk_source(allocation: Allocation) -> ChunkSource | None:
+    """Return where this node gets missing chunks; None on the node to which they were uploaded."""
+    if is_on_worker_node():
+        return HostSource(allocation)
+    return OrchestratorSource(allocation) if allocation.deployment.site else None
+
+
+def _fetch_for_start(
+    request: ExecutionRequest,
+    store: BundleStore,
+    digest: str,
+    source: ChunkSource | None,
+    use: Callable[[], Result],
+) -> Result:
+    try:
+        return fetch_bundle_and_run(
+            store, digest, source, use, report=request.progress, stopped=request.cancelled
+        )
+    except Refusal as refusal:
+        raise ExecutorError(
+            Cause.START_FAILED, f"its files are not available: {refusal.detail_with_hint}"
+        ) from None
+
+
+def fetch_bundle_and_run(
+    store: BundleStore,
+    digest: str,
+    source: ChunkSource | None,
+    use: Callable[[], Result],
+    *,
+    report: Callable[[str], None] = lambda text: None,
+    stopped: Callable[[], bool] = lambda: False,
+) -> Result:
+    """Return the result of `use`, which needs a complete bundle. Get the chunks that it finds missing or damaged.
+
+    Raise Refusal if that is impossible.
+    """
+    for _ in range(DAMAGED_MAX):
+        try:
+            if not store.has_bundle(digest):
+                store.commit_bundle(digest)
+            return use()
+        except MissingChunkError:
+            if source is None:
+                raise
+            with _lock_fetch(store, digest, report, stopped) as waited:
+                if not waited:
+                    _fetch_bundle(store, digest, source, report, stopped)
+                    # The tree of another version may have taken shared chunks. The next round finds them there.
+                    with suppress(MissingChunkError):
+                        store.commit_bundle(digest)
+    raise Refusal("files_missing", "too many chunks are damaged: the disk of this node may be faulty")
+
+
+@contextmanager
+def _lock_fetch(
+    store: BundleStore, digest: str, report: Callable[[str], None], stopped: Callable[[], bool]
+) -> Iterator[bool]:
+    """Let one start at a time fetch a bundle, so that it travels once however many begin together.
+
+    Yield whether another start had the turn before: then the bundle is probably here.
+    """
+    name = hashlib.sha256(f"{store.root}:{digest}".encode()).hexdigest()[:32]
+    waited = False
+    while True:
+        with hold_file_lock_if_free(settings.DMS_HOME.path("run", "tasks", f"fetch.{name}")) as free:
+            if free:
+                yield waited
+                return
+        if stopped():
+            raise Refusal("stopped", "it was stopped before they had arrived")
+        if not waited:
+            report("waiting for its files, which another start fetches")
+        waited = True
+        sleep_unless_stopping(LOCK_RETRY_S)
+
+
+def _fetch_bundle(
+    store: BundleStore,
+    digest: str,
+    source: ChunkSource,
+    report: Callable[[str], None],
+    stopped: Callable[[], bool],
+) -> None:
+    """Get all missing chunks: first the bundle, then its list, then the files."""
+    fetch_chunks, at_once = partial(_fetch_chunks, store, digest, source, stopped), NUMBERS.files_asks_at_once
+    fetch_chunks([[digest]])
+    bundle = store.read_bundle(digest)
+    for groups in split_into_groups(
+        batch_chunk_digests((chunk, BUNDLE_CHUNK_BYTES) for chunk in bundle.list), at_once
+    ):
+        fetch_chunks(groups)
+    # A node keeps only the tree of a mounted bundle. Its next version has mostly the same chunks.
+    for tree in store.list_trees()[:TREES_MAX]:
+        lacking = set(
+            store.list_missing_chunks(chunk for chunk, _ in iter_chunk_sizes(store.read_entries(digest)))
+        )
+        for data in read_chunks_from_tree(tree, store.read_entries(digest), lacking.__contains__):
+            store.add(data, lacking)
+    seen_bytes = 0
+
+    def list_missing_chunks() -> Iterator[tuple[str, int]]:
+        nonlocal seen_bytes
+        for chunk, size in iter_chunk_sizes(store.read_entries(digest)):
+            seen_bytes += size
+            if store.list_missing_chunks([chunk]):
+                yield chunk, size
+
+    for groups in split_into_groups(batch_chunk_digests(list_missing_chunks()), at_once):
+        report(f"fetching files: {seen_bytes // MIB} of {bundle.size // MIB} MiB")
+        fetch_chunks(groups)
+
+
+def _fetch_chunks(
+    store: BundleStore,
+    digest: str,
+    source: ChunkSource,
+    stopped: Callable[[], bool],
+    groups: Sequence[Sequence[str]],
+) -> None:
+    """Get these chunks. A source that does not answer is asked again for a while."""
+    deadline = time.monotonic() + NUMBERS.files_lost_s
+    while left := [missing for group in groups if (missing := store.list_missing_chunks(group))]:
+        if stopped():
+            raise Refusal("stopped", "it was stopped before they had arrived")
+        refused: Refusal | None = None
+        names = {chunk for group in left for chunk in group}
+        received = 0
+        try:
+            for data in source.fetch(digest, left):
+                received += bool(store.add(data, names))
+        except Refusal as refusal:
+            refused = refusal
+        if received:
+            deadline = time.monotonic() + NUMBERS.files_lost_s
+        elif time.monotonic() > deadline or (refused is not None and refused.status in (403, 404, 409)):
+            raise refused or Refusal("files_missing", f"{source.name} does not have all of them")
+        else:
+            sleep_unless_stopping(PAUSE_S)
